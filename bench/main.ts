@@ -1,5 +1,6 @@
 /**
- * `npm run bench`: Strata and vanilla Postgres (the same binaries) in the same run on the same machine; medians of several rounds.
+ * `npm run bench`: measures Strata and plain Postgres with the same binaries, in the same run on the same machine.
+ * Results are medians of several rounds.
  */
 import { Command, InvalidArgumentError, Option } from 'commander';
 import { agents } from './branches/agents.ts';
@@ -62,7 +63,7 @@ const QUESTIONS: Readonly<Record<string, (contenders: Contenders) => Promise<Row
   'sql-over-http': sqlOverHttp,
 };
 
-/** Questions to parts of Strata, for which no platform is started. */
+/** Benchmarks that do not use the shared platform. */
 const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolean }) => Promise<Row[]>>> = {
   append,
   'compute-cache': computeCache,
@@ -101,7 +102,7 @@ const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
 interface Options {
   readonly quick: boolean;
   readonly only: readonly string[];
-  /** Milliseconds. */
+  /** Extra latency of each disk flush, in milliseconds. */
   readonly syncDelay: number;
   readonly json: boolean;
 }
@@ -155,7 +156,8 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
     await load(strata.connectionString, scale);
     for (const name of platformNames) {
       console.error(`${name} …`);
-      await strata.caughtUp(); // as vanilla has after its checkpoint, and with what the last question has left
+      // Finish the previous benchmark's background work, as plain Postgres has after its checkpoint.
+      await strata.caughtUp();
       rows.push(...(await QUESTIONS[name]!({ vanilla, strata, env, ...size })));
     }
   } finally {
@@ -163,7 +165,7 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
   }
 }
 
-/** In the order that they have here: some leave no compute awake for others. */
+/** Returns the names in their declared order, because some benchmarks suspend the compute that others need. */
 function parseNames(text: string): string[] {
   const given = text.split(',');
   const unknown = given.find((name) => !KNOWN.includes(name));

@@ -1,4 +1,7 @@
-/** Workers that grow a tree of branches: each step branches from a node, works there, and sometimes prunes the result. */
+/**
+ * Workers that grow a tree of branches. Each step branches from a node, runs a workload there, and sometimes deletes
+ * the result.
+ */
 import type { Client } from 'pg';
 import { type Lineage, type OrderEntry, ROOT } from './order-entry.ts';
 
@@ -7,7 +10,7 @@ export interface Shape {
   readonly workerCount: number;
   readonly stepsPerWorker: number;
   readonly depthMax: number;
-  /** INSERT and UPDATE statements of one step. */
+  /** Number of INSERT and UPDATE statements per step. */
   readonly writeCount: number;
   readonly prunedShare: number;
 }
@@ -33,7 +36,7 @@ interface TreeNode<Branch> {
   readonly lineage: Lineage;
 }
 
-/** A worker goes on from its own last result this often, and otherwise from any node. */
+/** Probability that a worker continues from its own last branch, rather than from a random node. */
 const DEEPENING_SHARE = 0.9;
 
 /** Workers begin no further step once `mustStop` returns true. */

@@ -1,15 +1,13 @@
 /**
- * What do many branches cost? Creating one, by the API, of the running parent's head, when many are there; the memory that each takes; what is
- * asked about all of them; and a start of the platform.
- *
- * STRATA_BENCH_BRANCHES: how many.
+ * Measures the cost of many branches: the latency of branching a running parent through the API, memory per branch,
+ * listing requests, and platform startup. STRATA_BENCH_BRANCHES sets the number of branches.
  */
 import { readFileSync } from 'node:fs';
 import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 import type { Contenders } from '../harness/contenders.ts';
 import type { BenchedPlatform } from '../harness/strata.ts';
 
-/** Made one after the other and measured; those before them several at a time. */
+/** Number of final branches that are created sequentially and timed. The earlier ones are created concurrently. */
 const MEASURED = 200;
 const AT_A_TIME = 8;
 

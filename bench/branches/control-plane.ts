@@ -1,4 +1,7 @@
-/** How long do people and programs wait for the API and the command line? Each request on a kept connection, of a platform that does nothing else. */
+/**
+ * Measures the latency of API requests and CLI commands on an otherwise idle platform. Requests use a keep-alive
+ * connection.
+ */
 import { Client } from 'pg';
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';

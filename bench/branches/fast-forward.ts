@@ -21,7 +21,7 @@ export async function fastForward({ quick }: { readonly quick: boolean }): Promi
   }
 }
 
-/** The migration changes the key of every row. */
+/** Creates a source branch with a migration that changes the key of every row. */
 async function createMigration(branches: MergedBranches, size: number): Promise<void> {
   const [base, migrated] = [`base-${size}`, `migrated-${size}`];
   await branches.create(base);
@@ -34,7 +34,7 @@ async function createMigration(branches: MergedBranches, size: number): Promise<
   await branches.run(migrated, 'ALTER TABLE items ALTER id TYPE bigint USING id + 1e10');
 }
 
-/** Both branches are new, and their computes are active. */
+/** Times one fast-forward between two new branches whose computes are active. */
 async function measure(branches: MergedBranches, size: number, round: number): Promise<number> {
   const [source, target] = [`source-${round}`, `target-${round}`];
   await branches.create(source, `migrated-${size}`);

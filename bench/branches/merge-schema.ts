@@ -1,4 +1,7 @@
-/** Does the cost of a merge follow the change or the size of the schema? And do other projects notice it? */
+/**
+ * Measures whether a merge's cost depends on the size of the change or of the schema, and its effect on other projects'
+ * latency.
+ */
 import { readFileSync } from 'node:fs';
 import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../../test/harness/platform.ts';
@@ -58,7 +61,7 @@ export async function mergeSchema({ quick }: { readonly quick: boolean }): Promi
   }
 }
 
-/** Each table references the previous one. */
+/** Creates a project with `tableCount` tables, each of which references the previous one. */
 async function createProject(platform: TestPlatform, tableCount: number): Promise<Created> {
   const created = await call<Created>(platform, 'POST', '/projects', { project: { name: `tables-${tableCount}` } });
   const client = await platform.connect(created.connection_uris[0]!.connection_uri);
@@ -69,7 +72,7 @@ async function createProject(platform: TestPlatform, tableCount: number): Promis
     );
     await client.query(tables.join('; '));
   }
-  // Otherwise autovacuum would do this during the measurements.
+  // Vacuum the catalogs now, so that autovacuum does not run during the measurements.
   await client.query(
     'VACUUM ANALYZE pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_index, pg_sequence, pg_trigger, pg_type',
   );
@@ -77,7 +80,7 @@ async function createProject(platform: TestPlatform, tableCount: number): Promis
   return created;
 }
 
-/** The merge has to start its worker, and the computes of the base and the source. */
+/** Times a cold merge, which has to start its worker and the computes of the base and the source. */
 async function measureMerge(platform: TestPlatform, { project, branch }: Created, round: number): Promise<Sample> {
   const branches = `/projects/${project.id}/branches`;
   const source = await call<Created>(platform, 'POST', branches, { endpoints: [{ type: 'read_write' }] });
@@ -95,7 +98,7 @@ async function measureMerge(platform: TestPlatform, { project, branch }: Created
   return { mergeMs, cpuMs, workerMb, longestConnectionMs: Math.max(...connections) };
 }
 
-/** Connects to the platform's first project and runs a query, again and again until `work` is done. */
+/** Repeatedly connects to the platform's first project and runs a query until `work` is done. Returns the latencies. */
 async function connectionTimes(platform: TestPlatform, work: () => Promise<unknown>): Promise<number[]> {
   const connect = async (): Promise<void> => {
     const client = await platform.connect();

@@ -1,4 +1,4 @@
-/** How long do people wait for what differs between two branches, and for a merge? And does it depend on the table's size? */
+/** Measures the latency of diffs and merges, and whether it depends on the table's size. */
 import { randomInt, randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../../test/harness/platform.ts';
@@ -23,7 +23,7 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     const { projects } = await call<{ projects: { id: string }[] }>('GET', '/projects');
     const branches = `/projects/${projects[0]!.id}/branches`;
     const main = (await call<{ branches: { id: string }[] }>('GET', branches)).branches[0]!.id;
-    /** A branch whose compute is awake, with other rows than `main` has. */
+    /** Creates a branch with a running compute, and applies `sql` to it. */
     const changed = async (name: string, sql: string): Promise<{ readonly id: string; readonly uri: string }> => {
       const created = await call<{ branch: { id: string }; connection_uris: { connection_uri: string }[] }>(
         'POST',
@@ -51,7 +51,7 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     };
     await platform.psql('CREATE TABLE moves (at timestamptz DEFAULT now())');
     const sizes = quick ? [200_000, 2_000_000] : [1_000_000, 10_000_000];
-    // Both are there before anything is measured: storage works on for a while after so many rows.
+    // Load both tables before measuring, because storage does background work for a while after a bulk load.
     for (const size of sizes) {
       await onBoth(
         `CREATE TABLE of_${size} (id int PRIMARY KEY, name text, price int);
@@ -59,7 +59,10 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
       );
       await onBoth(`VACUUM of_${size}`);
     }
-    /** Asks of a new branch for each size in turns. The computes of a comparison are kept for a while, so `main` moves on before and after it is made. */
+    /**
+     * Times `ask` on a new branch, alternating between the table sizes. `main` is written before and after each branch
+     * is created, so that no cached comparison compute is reused.
+     */
     const ofNewBranches = async (question: string, ask: (source: string) => Promise<number>): Promise<void> => {
       const ofSize = (size: number) => async (): Promise<number> => {
         const step = size / CHANGED;
@@ -88,7 +91,7 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
       return elapsedMs(() => merge(id, true));
     });
     const [table, count] = quick ? ['of_2000000', 20_000] : ['of_10000000', 100_000];
-    /** Somebody else writes until `work` is done: how long each write took. */
+    /** Writes from another session until `work` is done, and returns the latency of each write. */
     const whileWriting = async (idOf: (turn: number) => number, pauseMs: number, work: () => Promise<unknown>) => {
       const other = await platform.connect();
       const waits: number[] = [];
@@ -108,7 +111,7 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     const rename = (last: number): string => `UPDATE ${table} SET name = name || '+' WHERE id <= ${last}`;
     const many = await changed('many', 'SELECT');
     const note = `${count} rows, with a second index`;
-    /** Vanilla has only the statement to run that made the change. */
+    /** Times a merge against a baseline of running the original statement on plain Postgres. */
     const beside = async (what: string, sql: string, source = many, times = 1): Promise<void> => {
       const [theirs, ours] = await inTurns(
         times,
@@ -161,7 +164,7 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     const strict: number[] = [];
     for (let round = 0; round < 3; round++) strict.push(await longest(count, 2, strictly));
     tell(question, Math.max(...strict), `the same with --max-wait 100ms; answers: ${statuses.join(', ')}`);
-    /** Somebody writes the first of the rows once, when the merge has it. */
+    /** Times one write to the first merged row, issued once the merge has locked that row. */
     const once = async (): Promise<number> => {
       await platform.psql(rename(count), many.uri);
       const other = await platform.connect();

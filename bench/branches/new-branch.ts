@@ -1,8 +1,9 @@
 /**
- * How fast is a new branch compared with its warm parent, and how much disk does it take? The baseline of every ratio is the parent.
+ * Measures a new branch's speed and disk usage. The baseline of every ratio is its warm parent.
  *
- * A *first* branch finds no shared pages on the host, so every page comes from the pageserver. A *later* branch starts at a later LSN, after a
- * sibling has read the same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by default).
+ * A *first* branch finds no shared pages on the host, so every page comes from the pageserver. A *later* branch starts
+ * at a later LSN, after a sibling has read the same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by
+ * default).
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -17,7 +18,7 @@ const SCAN = 'SELECT count(abalance) FROM pgbench_accounts';
 const UNVACUUMED_SCAN = 'SELECT count(abalance) FROM unvacuumed';
 const INDEX_SCAN = 'SET enable_seqscan = off; SELECT count(aid) FROM pgbench_accounts';
 const READS = ['-S', '-c', '8', '-j', '2'];
-/** Single page reads are this far apart, so that they sample the whole scan and take little CPU from it. */
+/** Pause between single page reads, so that they sample the whole scan and take little CPU from it. */
 const SINGLE_READ_PAUSE_MS = 1;
 
 export async function newBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
@@ -114,7 +115,9 @@ class Comparison {
     ];
   }
 
-  /** Measures in a branch that must fetch at least `fetchedBytesMin`, and leaves no shared pages behind. */
+  /**
+   * Runs a measurement in a cold branch that must fetch at least `fetchedBytesMin`, and then removes the shared pages.
+   */
   async #inFirstBranch<T>(
     fetchedBytesMin: number,
     measure: (branch: BenchedBranch) => Promise<T>,
@@ -133,7 +136,7 @@ class Comparison {
     return { value, fetchedBytes, note: `${megabytes(fetchedBytes)} from the pageserver` };
   }
 
-  /** A new branch whose compute is running. */
+  /** Creates a new branch and starts its compute. */
   async #branch(): Promise<BenchedBranch> {
     const branch = await this.#platform.createBranchWithEndpoint(`new-${++this.#branchCount}`);
     const uri = withoutTls(branch.uri);
@@ -153,7 +156,10 @@ class Comparison {
     }
   }
 
-  /** Latencies of random pages of the parent's timeline, requested from the pageserver while `scanning` runs its first scan. */
+  /**
+   * Measures the latency of random page reads from the pageserver, on the parent's timeline, while `scanning` runs its
+   * first scan.
+   */
   async #singleReadsMs(scanning: BenchedBranch, tableBytes: number): Promise<number[]> {
     const oidOf = async (sql: string): Promise<number> => Number(await this.#platform.value(this.#parent, sql));
     const db = await oidOf('SELECT oid FROM pg_database WHERE datname = current_database()');
@@ -164,7 +170,7 @@ class Comparison {
       return elapsedMs(() => pages.getPages({ spc: 1663, db, rel, fork: 0, blk, count: 1, lsn: scanning.startLsn }));
     };
     try {
-      // V8 compiles the client and the server's code for single pages before the measurement.
+      // Warm up V8's JIT for single page reads, in the client and the server.
       for (let i = 0; i < 500; i++) await readMs();
       const state = { isScanning: true };
       const sample = async (): Promise<number[]> => {
@@ -195,7 +201,7 @@ function megabytes(bytes: number): string {
   return `${(bytes / 1e6).toFixed(bytes < 1e7 ? 1 : 0)} MB`;
 }
 
-/** TLS would add the same cost to both sides, and so improve the ratios. */
+/** Disables TLS, which would add the same cost to both sides and so flatter the ratios. */
 function withoutTls(connectionString: string): string {
   const url = new URL(connectionString);
   url.searchParams.set('sslmode', 'disable');

@@ -3,19 +3,19 @@ import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 
 const LINES_PER_ORDER = 10;
-/** Statements of the transaction that enters an order. */
+/** Number of statements in the transaction that enters an order. */
 const WRITES_PER_ORDER = 5;
 const ITEMS = 10_000;
-/** Gives about 1 MB with their lines, customers and indexes. */
+/** This many orders take about 1 MB, with their lines, customers and indexes. */
 const ORDERS_PER_MB = 640;
 const ORDERS_PER_CUSTOMER = 4;
-/** Of the orders: the evaluating query reads this share of them, with their lines. */
+/** Fraction of the orders, with their lines, that the evaluating query reads. */
 const EVALUATED_SHARE = 0.01;
 
-/** What a branch has inherited from its ancestors and done itself. */
+/** The changes that a branch should contain: its own and those of its ancestors. */
 export interface Lineage {
   readonly depth: number;
-  /** Orders that steps have entered, and the sum of their amounts. */
+  /** Number of orders that steps have entered, and the sum of their amounts. */
   readonly orderCount: number;
   readonly amount: number;
 }
@@ -31,7 +31,7 @@ export class OrderEntry {
     this.#customers = Math.ceil(this.#orders / ORDERS_PER_CUSTOMER);
   }
 
-  /** Resolves to the size of the database. */
+  /** Creates and fills the tables, and resolves to the database's size in bytes. */
   async load(client: Client): Promise<number> {
     const [orders, customers] = [this.#orders, this.#customers];
     await client.query(`
@@ -57,8 +57,8 @@ export class OrderEntry {
   }
 
   /**
-   * Changes the schema, enters orders with `writeCount` statements in all, and evaluates the result. Throws unless the branch has exactly
-   * the changes of its lineage.
+   * Changes the schema, enters orders with `writeCount` statements in total, and checks the result. Throws unless the
+   * branch has exactly the changes of its lineage.
    */
   async step(client: Client, parent: Lineage, writeCount: number, random: () => number): Promise<Lineage> {
     const depth = parent.depth + 1;

@@ -1,4 +1,4 @@
-/** The most memory and disk space that a server uses while some work runs. */
+/** Measures a server's peak memory and disk usage while a workload runs. */
 import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -10,7 +10,7 @@ export interface PeakUsage {
   readonly diskBytes: number;
 }
 
-/** Sampling takes at most a twentieth of the time. */
+/** Pause this many times as long as a sample took, so that sampling uses at most a twentieth of the time. */
 const PAUSE_FACTOR = 20;
 const PAUSE_MS_MIN = 2_000;
 
@@ -42,11 +42,11 @@ function treeMemory(pid: number): number {
     const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1').split(' ').filter(Boolean);
     return children.reduce((sum, child) => sum + treeMemory(Number(child)), proportionalBytes(pid));
   } catch {
-    return 0; // It has just ended.
+    return 0; // The process has just exited.
   }
 }
 
-/** `du` fails when a file disappears, but still prints the total. */
+/** Returns a directory's allocated bytes. `du` fails if a file disappears, but still prints the total. */
 function allocatedBytes(directory: string): Promise<number> {
   return new Promise((resolve) => {
     execFile('du', ['-sk', directory], (_error, stdout) => resolve(Number.parseInt(stdout, 10) * 1024));

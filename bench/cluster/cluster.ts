@@ -1,4 +1,4 @@
-/** The targets of cluster mode. measure-cluster.ts runs in network namespaces, so it needs root. */
+/** Benchmarks for cluster mode. measure-cluster.ts runs in network namespaces, so it needs root. */
 import { execFileSync } from 'node:child_process';
 import { join } from 'node:path';
 import { noCondaPostgres, noMinio } from '../../test/clients/programs.ts';

@@ -1,6 +1,6 @@
 /*
- * delay MICROSECONDS: creates the device delay0, and sends each IPv4 packet that is routed to it through eth0 so much
- * later. It replaces netem, which many kernels lack. Prints a line when the device exists.
+ * delay MICROSECONDS: creates the device delay0, and forwards each IPv4 packet routed to it through eth0 after that
+ * delay. It replaces netem, which many kernels lack. Prints a line once the device exists.
  */
 #define _GNU_SOURCE
 #include <err.h>
@@ -39,7 +39,7 @@ int main(int argc, char **argv) {
   int in = open("/dev/net/tun", O_RDWR | O_NONBLOCK), out = socket(AF_INET, SOCK_RAW, IPPROTO_RAW);
   if (ioctl(in, TUNSETIFF, &device) < 0) err(1, "could not create delay0");
   if (setsockopt(out, SOL_SOCKET, SO_BINDTODEVICE, "eth0", 5) < 0) err(1, "could not bind to eth0");
-  /* A network does not wait for a CPU. */
+  /* Use real-time priority, so that CPU contention does not add to the simulated delay. */
   sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){.sched_priority = 1});
   prctl(PR_SET_TIMERSLACK, 1);
   puts("ready");

@@ -1,8 +1,8 @@
 /**
- * Prints the rows of cluster.ts as JSON. All hosts share this machine's CPUs and disk.
+ * Runs the benchmarks of cluster.ts and prints their rows as JSON. All hosts share this machine's CPUs and disk.
  *
- * Vanilla's primary runs on the host of the compute, and its standbys on those of two safekeepers. Its clients connect
- * directly, and Strata's go through a proxy on another host.
+ * The plain Postgres primary runs on the compute's host, and its standbys on the hosts of two safekeepers. Its clients
+ * connect directly, while Strata's go through a proxy on another host.
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
@@ -25,7 +25,7 @@ const SCALE = 10;
 const CLIENTS = ['-c', '8', '-j', '2'];
 const COLD_PAGES = 10_000;
 
-process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // Its OpenSSL is current, so connections can be spliced.
+process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // This build has a current OpenSSL, so connections can be spliced.
 const cluster = await TestCluster.start({ pageservers: 2, agents: 2 });
 const created = await cluster.api<ProjectCreated>('POST', '/projects', { project: { pg_version: 18 } });
 const main = created.connection_uris[0]!.connection_uri;
@@ -33,7 +33,7 @@ const endpointId = created.endpoints[0]!.id;
 const project = `/projects/${created.project.id}`;
 let tableCount = 0;
 try {
-  await cluster.kill('control'); // The first one waits long for heartbeats.
+  await cluster.kill('control'); // Restart the control plane, because the first one has a long heartbeat timeout.
   await cluster.start('control');
   cluster.addStandby();
   await (await cluster.launch('control-2')).printed(/standing by/);
@@ -90,7 +90,7 @@ function coldWakes(): Promise<Row> {
   });
 }
 
-/** Any error of the reading session ends the benchmark. */
+/** Measures read and commit latency during project moves. Any error in the reading session ends the benchmark. */
 function moves(): Promise<Row> {
   return timed('project moved, longest read of an uncached page and commit', 2 * LOSSES, () =>
     withColdPages(async (readPage, client) => {
@@ -113,7 +113,10 @@ function moves(): Promise<Row> {
   );
 }
 
-/** A host that is cut off closes no connection, so this is slower than a killed process. */
+/**
+ * Measures recovery from a network partition. A partitioned host closes no connection, so this is slower than a killed
+ * process.
+ */
 async function losses(): Promise<Row[]> {
   const whileCut = async (name: string, work: () => Promise<unknown>): Promise<number> => {
     cluster.hosts.get(name).setCut(true);
@@ -147,7 +150,7 @@ async function losses(): Promise<Row[]> {
   ];
 }
 
-/** Gives a session of a new branch, and a read of a page that no compute has fetched. */
+/** Calls `use` with a session on a new branch, and a function that reads a page that no compute has fetched yet. */
 async function withColdPages<T>(use: (readPage: () => Promise<void>, client: Client) => Promise<T>): Promise<T> {
   const table = `cold_${++tableCount}`;
   await cluster.sql(
@@ -194,5 +197,5 @@ async function owner(): Promise<string> {
 async function suspend(): Promise<void> {
   await cluster.api('POST', `${project}/endpoints/${endpointId}/suspend`, {});
   await waitUntil(() => cluster.postmasterCount(endpointId) === 0, 'the compute has stopped');
-  await sleep(300); // The agent saves its cache.
+  await sleep(300); // Give the agent time to save its cache.
 }

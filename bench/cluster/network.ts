@@ -1,4 +1,4 @@
-/** Programs on the hosts of a test cluster: a network delay, and vanilla Postgres with two synchronous standbys. */
+/** Runs programs on the hosts of a test cluster: a network delay, and plain Postgres with two synchronous standbys. */
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { appendFileSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -36,7 +36,7 @@ export async function withDelay<T>(
   }
 }
 
-/** A commit waits until one of the standbys has flushed it. All connections use TLS. */
+/** Runs plain Postgres whose commits wait until one of the standbys has flushed them. All connections use TLS. */
 export function withStandbys<T>(
   cluster: TestCluster,
   [primary, ...standbys]: readonly TestHost[],

@@ -1,11 +1,14 @@
-/** How much memory does an endpoint take that is awake, when many are? Each is of a branch of its own, and has answered a client that read and wrote. */
+/**
+ * Measures the memory per active endpoint when many are active. Each has its own branch, and has served a client that
+ * read and wrote.
+ */
 import { readFileSync } from 'node:fs';
 import type { Contenders } from '../harness/contenders.ts';
 import { proportionalBytes } from './idle-memory.ts';
 import { median, type Row } from '../harness/measure.ts';
 
 const ENDPOINTS = 50;
-/** Of pgbench's tables. */
+/** A workload on pgbench's tables. */
 const WORK = `UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 500 = 0; SELECT count(*) FROM pgbench_accounts WHERE aid < 10000`;
 
 export async function awakeEndpoints({ strata }: Contenders): Promise<Row[]> {

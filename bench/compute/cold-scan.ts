@@ -1,4 +1,7 @@
-/** How fast is the first scan of a table of which no page is here? Vanilla: after a restart, its pages in the system's cache. */
+/**
+ * Measures the first scan of a table on a compute with an empty cache. The baseline is a restarted plain Postgres with
+ * a warm OS cache.
+ */
 import { median, type Row } from '../harness/measure.ts';
 import type { Contenders } from '../harness/contenders.ts';
 

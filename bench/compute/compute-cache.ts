@@ -1,4 +1,7 @@
-/** What does it cost when a compute's disk holds a quarter of what is read and written at random? Against the same platform with room for all of it. */
+/**
+ * Measures random reads and writes when the compute cache holds a quarter of the data. The baseline is a cache that
+ * holds all of it.
+ */
 import type { Row } from '../harness/measure.ts';
 import { load, tps } from '../harness/pgbench.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
@@ -18,7 +21,8 @@ export async function computeCache({ quick }: { readonly quick: boolean }): Prom
       await load(platform.connectionString, scale);
       await platform.caughtUp();
       await platform.suspend();
-      if (share === 1) platform.forgetCache(); // The other is larger than its limit, and was not kept.
+      // The small cache was over its limit, so the suspend has already discarded it.
+      if (share === 1) platform.forgetCache();
       await platform.value(platform.connectionString, 'SELECT count(abalance) FROM pgbench_accounts');
       for (const [name, args] of Object.entries(LOADS)) {
         await tps(platform.connectionString, [...args, ...CLIENTS], seconds);

@@ -1,4 +1,7 @@
-/** How much memory does the platform take when nothing runs? Proportional set size of all its processes, the endpoint suspended. */
+/**
+ * Measures the memory of an idle platform with its endpoint suspended, as the proportional set size of all its
+ * processes.
+ */
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Row } from '../harness/measure.ts';
@@ -24,7 +27,7 @@ export async function idleMemory({ strata }: Contenders): Promise<Row[]> {
   ];
 }
 
-/** What is shared counts in parts. */
+/** Returns a process's proportional set size, which divides shared pages among the processes that map them. */
 export function proportionalBytes(pid: number): number {
   const match = /^Pss:\s+(\d+) kB/m.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'));
   return Number(match?.[1] ?? 0) * 1024;

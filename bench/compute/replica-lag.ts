@@ -1,4 +1,4 @@
-/** How long after a commit has returned does a read-only endpoint show it? */
+/** Measures the time from a commit's return until a read replica shows the change. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client } from 'pg';
 import { withoutVerification } from '../../test/harness/platform.ts';

@@ -1,4 +1,7 @@
-/** How long does it take until a running compute has another size, and until a read-only endpoint has one more compute? Once when it is asked for, and once from the moment at which the load begins. */
+/**
+ * Measures how long it takes to resize a running compute, and to add a compute to a read-only endpoint. Each is timed
+ * on request, and from the start of a load that triggers it.
+ */
 import type { Client } from 'pg';
 import { TestPlatform, waitUntil } from '../../test/harness/platform.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
@@ -11,7 +14,7 @@ interface Endpoint {
 }
 
 const BUSY = 'SELECT count(*) FROM generate_series(1, 20000)';
-/** More than two fifths of what a compute takes. */
+/** Number of clients that triggers scaling out: more than two fifths of a compute's capacity. */
 const CROWD = 42;
 const TIMEOUT_MS = 90_000;
 
@@ -41,7 +44,7 @@ async function largerSize(platform: TestPlatform, endpoints: string, count: numb
   if (refusal === undefined) {
     const times: number[] = [];
     for (let n = 0; n < count; n++) {
-      times.push(await elapsedMs(() => limit(1, 1))); // The answer comes when the kernel has it.
+      times.push(await elapsedMs(() => limit(1, 1))); // The API responds once the kernel has applied the limit.
       await limit(0.25, 0.25);
     }
     await limit(0.25, 1);

@@ -1,15 +1,16 @@
 /**
- * How long does a client wait for a suspended endpoint? From connect to the first row, with a cold cache and with a kept one, and where the time goes. Then: how long do the first queries take
- * on a cold cache, before and after the pages have been fetched that were in use?
+ * Measures a suspended endpoint's wake, from connecting to the first row, with a cold cache and with the kept cache,
+ * broken down by phase. Also measures the first queries on a cold cache, before and after the previously used pages are
+ * prefetched.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { elapsedMs, inTurns, median, percentile, type Row } from '../harness/measure.ts';
 import type { Contenders } from '../harness/contenders.ts';
 
-/** Of each kind, in a round. */
+/** Number of cold wakes, and of warm wakes, per round. */
 const WAKES = 15;
 const READS = 300;
-/** Pages that were in use are here by then. */
+/** Time allowed for prefetching the previously used pages. */
 const WARM_MS = 5_000;
 
 export async function wake(contenders: Contenders): Promise<Row[]> {
@@ -53,7 +54,7 @@ async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]
 
 interface Wakes {
   readonly tookMs: number[];
-  /** Of each wake, in milliseconds; some go on at the same time. */
+  /** Duration of each startup phase per wake, in milliseconds. Some phases overlap. */
   readonly parts: ReadonlyMap<string, number>[];
 }
 
@@ -66,7 +67,7 @@ function describe(parts: Wakes['parts']): string {
     .join(', ');
 }
 
-/** Rows here and there in a table that fits into shared buffers. */
+/** Times scattered single-row reads in a table that fits into shared buffers. */
 async function firstQueries({ strata, scale, rounds }: Contenders): Promise<Row> {
   const rows = Math.min(scale, 5) * 100_000;
   const reads = Array.from(

@@ -1,6 +1,6 @@
 /**
- * How fast are reads of pages that are here? pgbench -S, prepared statements: at the compute's own socket against vanilla's, and with the connection string that the
- * platform prints against vanilla over TCP, both with TLS.
+ * Measures reads of cached pages with `pgbench -S` and prepared statements. It compares Strata with plain Postgres over
+ * their Unix sockets, and over TCP with TLS using the printed connection string.
  */
 import type { Contenders } from '../harness/contenders.ts';
 import { inTurns, type Row } from '../harness/measure.ts';

@@ -1,15 +1,15 @@
-/** Who is asked, and how much, by every question to a whole platform. */
+/** The two systems under test and the run's parameters, for the benchmarks that use a whole platform. */
 import type { BenchedPlatform } from './strata.ts';
 import type { Vanilla } from './vanilla.ts';
 
 export interface Contenders {
   readonly vanilla: Vanilla;
   readonly strata: BenchedPlatform;
-  /** Of the processes of both. */
+  /** Extra environment variables for the processes of both systems. */
   readonly env: Readonly<Record<string, string>>;
   readonly rounds: number;
-  /** Of each pgbench run. */
+  /** Duration of each pgbench run. */
   readonly seconds: number;
-  /** Of pgbench's tables. */
+  /** pgbench's scale factor. */
   readonly scale: number;
 }

@@ -1,5 +1,6 @@
 /**
- * Repeated measurements: the two contenders take turns, so that what else the machine does falls on both, and the median is what counts.
+ * Helpers for repeated measurements. The systems alternate, so that background load affects both, and medians are
+ * reported.
  */
 import { readFileSync } from 'node:fs';
 
@@ -9,7 +10,7 @@ const TICKS_PER_SECOND = 100;
 export interface Row {
   readonly question: string;
   readonly unit: string;
-  /** Vanilla Postgres in the same run; undefined where it has no such thing. */
+  /** The result of plain Postgres in the same run, or undefined if it has no equivalent. */
   readonly vanilla: number | undefined;
   readonly strata: number;
   /** True when larger is better. */
@@ -30,8 +31,9 @@ export function percentile(values: readonly number[], fraction: number): number 
 }
 
 /**
- * Runs the contenders in turn, `rounds` times; the median of each. A machine that others use too is twice as fast in one minute as in the next: so each is compared with the first in the same
- * round, and the median of that counts.
+ * Runs the contenders alternately for `rounds` rounds, and returns a result for each. A shared machine's speed can
+ * double from one minute to the next. Each result is therefore the median of its per-round ratio to the first
+ * contender, times that contender's median.
  */
 export async function inTurns(rounds: number, ...contenders: readonly (() => Promise<number>)[]): Promise<number[]> {
   const results: number[][] = contenders.map(() => []);
@@ -49,7 +51,7 @@ export async function elapsedMs(work: () => Promise<unknown>): Promise<number> {
   return performance.now() - start;
 }
 
-/** Seconds of the processor that this process used, on all its threads, while `work` ran. */
+/** Returns the CPU seconds that this process used, on all threads, while `work` ran. */
 export function cpuSeconds(work: () => void): number {
   const before = process.cpuUsage();
   work();
@@ -57,7 +59,7 @@ export function cpuSeconds(work: () => void): number {
   return (user + system) / 1e6;
 }
 
-/** Seconds of the processor that a process and those below it used since they began; of those that have ended as well. */
+/** Returns the total CPU seconds of a process and its descendants, including those that have exited. */
 export function processorSeconds(pid: number): number {
   let stat: string;
   let children: string;
@@ -65,10 +67,10 @@ export function processorSeconds(pid: number): number {
     stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
     children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1');
   } catch {
-    return 0; // It has just ended: its parent has its time.
+    return 0; // The process has just exited, and its time now counts for its parent.
   }
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
-  // proc(5): utime, stime, cutime and cstime are fields 14 to 17, of which the first two are cut off here.
+  // utime, stime, cutime and cstime are fields 14 to 17 in proc(5). `fields` starts at field 3.
   const ticks = fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0);
   const below = children.split(' ').filter((child) => child !== '');
   return below.reduce((sum, child) => sum + processorSeconds(Number(child)), ticks / TICKS_PER_SECOND);

@@ -1,13 +1,14 @@
 /*
- * For benchmarks: asks a page server for pages as a backend of Postgres does, by the page shim's own connection (compute/shim/pages/wire.c): a request is written to
- * a socket that blocks, and the header and the pages of its answer are read from it. First single pages at random, each after the one before; then others
- * in batches, of which two are under way at a time, as in the shim's scans.
+ * A benchmark client that requests pages as a Postgres backend does, through the shim's own connection code
+ * (compute/shim/pages/wire.c) on a blocking socket. It first reads random single pages one at a time. It then reads
+ * batches with two requests in flight, as the shim's scans do.
  *
  *   page-client HOST PORT TOKEN_FILE TIMELINE LSN SPC DB REL FIRST BLOCKS SINGLES BATCH SEED
  *
- * Single pages come from the first half of the blocks [FIRST, FIRST + BLOCKS), batches of BATCH from the second. To standard output: a line with the
- * nanoseconds of each single page; then one with the processor time of the process that started this one, which is the server, for all of these; how many bytes
- * of pages the batches were; how long they took; and the server's processor time for them; times in nanoseconds.
+ * Single pages come from the first half of the blocks [FIRST, FIRST + BLOCKS), and batches of BATCH pages from the
+ * second half. The output has two lines, with all times in nanoseconds. The first has the latency of each single page.
+ * The second has the server's CPU time for the single pages, then the batches' total bytes, elapsed time and server CPU
+ * time. The server is the parent process.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -25,7 +26,7 @@
 
 struct shim_config config;
 const struct map_header *map;
-/* Here nothing stands before libc. */
+/* No shim is loaded here, so the "real" calls are libc's own. */
 struct real_calls real = {.open = open, .close = close, .fcntl = fcntl, .read = read, .send = send, .recv = recv};
 
 static uint8_t pages[256 * PAGE_SIZE_BYTES];
@@ -71,7 +72,7 @@ static void ask(uint32_t block, uint32_t count)
 		fail("the connection was lost");
 }
 
-/* The answer to the oldest request. */
+/* Receives the response to the oldest outstanding request. */
 static void receive(uint32_t request_id, uint32_t count)
 {
 	struct page_response response;
@@ -84,7 +85,7 @@ static void receive(uint32_t request_id, uint32_t count)
 		fail("the connection was lost");
 }
 
-/* Marsaglia's xorshift; never zero. */
+/* State of Marsaglia's xorshift generator. Never zero. */
 static uint32_t state;
 
 static uint32_t random_below(uint32_t end)

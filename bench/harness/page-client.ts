@@ -1,6 +1,6 @@
 /**
- * The asking side of get-page.ts and nested-branches.ts: a process of its own (page-client.c), which asks as a backend of Postgres does. The server is in this
- * process and has its main thread to itself meanwhile, as the pageserver has.
+ * Runs page-client.c, the client of get-page.ts and nested-branches.ts, as a separate process. The server runs in this
+ * process, and so has its main thread to itself, as the pageserver does.
  */
 import { execFile, execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -17,7 +17,9 @@ export interface PageWork {
   readonly table: { readonly spc: number; readonly db: number; readonly rel: number; readonly blocks: number };
   readonly lsn: number;
   readonly singles: number;
-  /** The part of the table that is read, as fractions: single pages in its first half, batches in the second. */
+  /**
+   * The range of the table to read, as fractions. Single pages come from its first half, and batches from the second.
+   */
   readonly from: number;
   readonly to: number;
 }
@@ -25,7 +27,7 @@ export interface PageWork {
 export interface PageTimes {
   readonly singlesUs: readonly number[];
   readonly batchesMegabytesPerSecond: number;
-  /** What a single page, and a page of a batch, took of the processor where the server is, on all threads. */
+  /** Server CPU time on all threads, per single page and per batched page. */
   readonly singleServerUs: number;
   readonly batchedServerUs: number;
 }
@@ -33,7 +35,7 @@ export interface PageTimes {
 const BATCH = 64;
 const OUTPUT_BYTES_MAX = 64 * 1024 * 1024;
 
-/** A compiled page-client.c, and where its tokens are. */
+/** Compiles and runs page-client.c in a temporary directory. */
 export class PageAsker implements Disposable {
   readonly #directory = mkdtempSync(join(tmpdir(), 'strata-page-client-'));
   readonly #program = join(this.#directory, 'page-client');
@@ -52,7 +54,7 @@ export class PageAsker implements Disposable {
     const first = Math.floor(table.blocks * work.from);
     const blocks = Math.floor(table.blocks * (work.to - work.from));
     const place = [timelineId, lsn, table.spc, table.db, table.rel, first, blocks];
-    // Other pages each time, and the same in each run of the benchmark.
+    // Each call reads different pages, but the sequence is the same in every benchmark run.
     const seed = this.#count++;
     const args = [host, port, tokenFile, ...place, singles, BATCH, seed].map(String);
     const { stdout } = await promisify(execFile)(this.#program, args, { maxBuffer: OUTPUT_BYTES_MAX });

@@ -1,11 +1,11 @@
-/** pgbench as an instrument: transactions per second as it prints them. */
+/** Runs pgbench and parses the transactions per second that it reports. */
 import { execFile, spawnSync } from 'node:child_process';
 import { promisify } from 'node:util';
 
 const run = promisify(execFile);
 const WITHOUT_CONNECTING = /tps = ([\d.]+) \(without initial connection time\)/;
 
-/** Ends the program where there is none, before anything is measured. */
+/** Exits if pgbench is not installed, before anything is measured. */
 export function requirePgbench(): void {
   if (spawnSync('pgbench', ['--version']).error === undefined) return;
   console.error('The benchmarks measure with pgbench, which is not on the PATH: install it (Debian: postgresql-15).');
@@ -17,17 +17,20 @@ export async function load(connectionString: string, scale: number): Promise<voi
   await run('psql', ['-X', '-q', '-c', 'CHECKPOINT', connectionString]);
 }
 
-/** Without the time to connect. */
+/** Returns transactions per second, excluding the initial connection time. */
 export function tps(connectionString: string, args: readonly string[], seconds: number): Promise<number> {
   return measured(WITHOUT_CONNECTING, connectionString, ['-T', String(seconds), ...args]);
 }
 
-/** The same for a number of transactions of each client. The time of many clients may be over before all have connected. */
+/**
+ * Like `tps`, but runs a fixed number of transactions per client. With many clients, a timed run could end before all
+ * have connected.
+ */
 export function tpsOf(connectionString: string, args: readonly string[], transactions: number): Promise<number> {
   return measured(WITHOUT_CONNECTING, connectionString, ['-t', String(transactions), ...args]);
 }
 
-/** With `-C`, which connects for each transaction. */
+/** Returns transactions per second including connection time, for `-C`, which reconnects for each transaction. */
 export function tpsWithConnecting(connectionString: string, args: readonly string[], seconds: number): Promise<number> {
   return measured(/tps = ([\d.]+) \(including reconnection times\)/, connectionString, [
     '-T',

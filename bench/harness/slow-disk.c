@@ -1,7 +1,7 @@
 /*
- * For benchmarks: a disk whose flushes take longer, loaded before libc (LD_PRELOAD). After each fsync and fdatasync, and each write to a file that is open
- * with O_DSYNC or O_SYNC, the caller sleeps for STRATA_SYNC_DELAY_US microseconds more. Flushes of different callers do not wait for one another, as on a
- * disk that is reached over a network.
+ * An LD_PRELOAD library that simulates a slow disk for benchmarks. After each fsync and fdatasync, and each write to a
+ * file opened with O_DSYNC or O_SYNC, the caller sleeps for STRATA_SYNC_DELAY_US microseconds. Concurrent flushes do
+ * not wait for each other, as on network storage.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -49,7 +49,10 @@ static ssize_t written(int file, ssize_t result)
   if (real == NULL) \
     real = (typeof(name) *)dlsym(RTLD_NEXT, #name)
 
-/* The platform gives a compute an environment of its own, and it is that Postgres which flushes: so this follows into all that Node starts, behind the shim. */
+/*
+ * Adds this library to LD_PRELOAD, after the shim, in every program that Node starts. The platform gives each compute a
+ * fresh environment, and it is the compute's Postgres that flushes.
+ */
 int execvp(const char *file, char *const arguments[])
 {
   REAL(execvp);

@@ -1,13 +1,13 @@
 /**
- * `--sync-delay MS`: both contenders on a disk whose flushes take so much longer (slow-disk.c), as the disks of clouds do; what a commit costs is
- * then less a matter of this machine's processors.
+ * `--sync-delay MS`: adds latency to every disk flush of both systems (slow-disk.c), like a cloud disk. Commit latency
+ * then depends less on this machine's CPUs.
  */
 import { execFileSync } from 'node:child_process';
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-/** The environment of processes that are to have such a disk. */
+/** Builds the library, and returns the environment variables that enable it. */
 export function slowDisk(delayMs: number): Readonly<Record<string, string>> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-slow-disk-'));
   process.once('exit', () => rmSync(directory, { recursive: true, force: true }));

@@ -1,6 +1,4 @@
-/**
- * A platform under measurement: the test suite's platform, with the ways in that a benchmark needs.
- */
+/** Wraps the test suite's platform with the accessors that benchmarks need. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -15,9 +13,12 @@ import { type Lsn, parseLsn } from '../../src/postgres/lsn.ts';
 import { TestPlatform, withoutVerification } from '../../test/harness/platform.ts';
 import { elapsedMs } from './measure.ts';
 
-/** Merges of layers wait for a pause, which is noticed within ten seconds. */
+/**
+ * How long storage must stay idle to count as caught up. Compaction starts after a pause, which is detected within ten
+ * seconds.
+ */
 const IDLE_LOOK_MS = 12_000;
-/** Of a core, by all processes of storage together. */
+/** Storage counts as idle if all its processes together use less than this fraction of a core. */
 const IDLE_SHARE = 0.03;
 
 export interface BenchedBranch {
@@ -59,12 +60,12 @@ export class BenchedPlatform {
     return this.#platform.connectionString;
   }
 
-  /** Of the API. */
+  /** The API's port. */
   get httpPort(): number {
     return this.#platform.httpPort;
   }
 
-  /** The compute's own Unix socket, past the proxy. */
+  /** Returns a connection string for the compute's own Unix socket, bypassing the proxy. */
   directConnectionString(): string {
     const url = new URL(this.connectionString);
     const socketDir = encodeURIComponent(this.#socketDir());
@@ -77,19 +78,19 @@ export class BenchedPlatform {
     return this.#platform.socketDirOf(basename(dirname(dirname(postmaster.dataDir))));
   }
 
-  /** kill -9 of the one that runs. */
+  /** Sends SIGKILL to the running postmaster. */
   killPostgres(): void {
     const [postmaster] = this.#platform.postmasters();
     if (postmaster === undefined) throw new Error('no compute is running');
     process.kill(postmaster.pid, 'SIGKILL');
   }
 
-  /** Of the supervisor. */
+  /** The supervisor's process ID. */
   get pid(): number {
     return this.#platform.pid;
   }
 
-  /** The platform's own first. */
+  /** Lists the platform's processes, with the supervisor first. */
   processes(): readonly { readonly pid: number; readonly command: string }[] {
     return [{ pid: this.#platform.pid, command: 'platform' }, ...this.#platform.descendants()];
   }
@@ -98,7 +99,7 @@ export class BenchedPlatform {
     await this.#platform.stop();
   }
 
-  /** After `stop`: again on its data. */
+  /** Restarts the platform on the same data after `stop`. */
   async start(): Promise<void> {
     await this.#platform.start();
   }
@@ -118,12 +119,12 @@ export class BenchedPlatform {
     }
   }
 
-  /** Milliseconds of the statement alone, without connecting. */
+  /** Returns the statement's latency in milliseconds, excluding the time to connect. */
   async timedQuery(connectionString: string, sql: string): Promise<number> {
     return (await this.timedQueries(connectionString, [sql]))[0]!;
   }
 
-  /** Of each statement, one after the other in one session. */
+  /** Runs the statements in order in one session, and returns the latency of each. */
   async timedQueries(connectionString: string, statements: readonly string[]): Promise<number[]> {
     const client = new Client({ connectionString: withoutVerification(connectionString) });
     await client.connect();
@@ -136,7 +137,10 @@ export class BenchedPlatform {
     }
   }
 
-  /** Resolves when all WAL is in pages, all pages that were flushed are in the object store, and no process of storage has work left (merges of layers): to the milliseconds until then, which are known only later. */
+  /**
+   * Waits until all WAL is ingested, all flushed layers are uploaded, and compaction is idle. Resolves to the
+   * milliseconds until that point, excluding the time spent confirming it.
+   */
   async caughtUp(): Promise<number> {
     const beginMs = performance.now();
     for (;;) {
@@ -164,7 +168,7 @@ export class BenchedPlatform {
     }, 0);
   }
 
-  /** Milliseconds that the parts of all starts of computes have taken so far. */
+  /** Returns the total milliseconds spent in each phase of all compute starts so far. */
   async startPartsMs(): Promise<ReadonlyMap<string, number>> {
     const text = await this.#metrics();
     const sums = text.matchAll(/^strata_compute_start_part_duration_seconds_sum\{.*part="(\w+)".*\} (\S+)$/gm);
@@ -215,7 +219,10 @@ export class BenchedPlatform {
     await this.#platform.cli(['endpoints', 'suspend', this.#endpointId]);
   }
 
-  /** Removes what a suspended compute left on this machine, in the data directory or, where Postgres cannot reach that, beside the sockets. */
+  /**
+   * Deletes the suspended compute's kept cache and the shared bases. They are in the data directory or, if Postgres
+   * cannot access that, in the run directory.
+   */
   forgetCache(): void {
     const parents = [this.#platform.dataDir, dirname(this.#platform.socketDirOf(this.#endpointId))];
     const folder = parents.map((parent) => join(parent, 'computes', this.#endpointId)).find((path) => existsSync(path));
@@ -232,7 +239,7 @@ export class BenchedPlatform {
     await this.#create(name, []);
   }
 
-  /** Of a new branch; its connection string. */
+  /** Creates a branch with an endpoint, and returns its connection string. */
   async createEndpoint(name: string): Promise<string> {
     return (await this.createBranchWithEndpoint(name)).uri;
   }
@@ -253,7 +260,7 @@ export class BenchedPlatform {
     }
   }
 
-  /** Of the branch that writes; its connection string. */
+  /** Creates a read replica of `main`, and returns its connection string. */
   async createReadOnlyEndpoint(): Promise<string> {
     const { id } = await this.#platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
     return (await this.#platform.cli(['connection-string', id])).stdout.trim();
@@ -266,7 +273,7 @@ export class BenchedPlatform {
     return body as CreatedBranch;
   }
 
-  /** Process ids. */
+  /** Returns the process IDs of the running postmasters. */
   postmasters(): number[] {
     return this.#platform.postmasters().map(({ pid }) => pid);
   }

@@ -1,5 +1,6 @@
 /**
- * The other contender: the same Postgres binaries with the same memory settings, fsync and full-page writes on, on a local directory.
+ * The baseline: plain Postgres on a local directory, with the same binaries and memory settings, and with fsync and
+ * full-page writes on.
  */
 import { chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -13,12 +14,12 @@ import { openClientAuthority } from '../../src/platform/host/client-authority.ts
 import { withFreshCluster } from '../../src/platform/storage/template.ts';
 
 export interface Vanilla {
-  /** By TCP, with TLS unless that is asked not to be. */
+  /** Connects over TCP, with TLS by default. */
   readonly connectionString: string;
   readonly certificate: Certificate;
   readonly socketPath: string;
   readonly dataDir: string;
-  /** At its Unix socket: to be compared with a compute's. */
+  /** Returns a connection string for the Unix socket, for comparison with a compute's socket. */
   directConnectionString(): string;
   readonly pid: number;
   stop(): Promise<void>;

@@ -11,7 +11,7 @@ export type Contender = { readonly megabytes: number } & (
   | { readonly kind: 'pglite'; readonly installDir: string }
 );
 
-/** With an open connection. Disposing of it deletes the database. */
+/** A copy of the database with an open connection. Disposing of it deletes the database. */
 export interface Copy extends AsyncDisposable {
   query(sql: string): Promise<{ rows: unknown[] }>;
 }

@@ -1,6 +1,7 @@
 /**
- * A database for each test: the library's leases beside `CREATE DATABASE … TEMPLATE` and PGlite's `clone()`. Plain
- * Postgres runs without fsync and full-page writes, and its faster copy strategy counts. Strata runs as the built package.
+ * Compares ways to give each test its own database: the library's leases, `CREATE DATABASE … TEMPLATE` and PGlite's
+ * `clone()`. Plain Postgres runs without fsync and full-page writes, with the faster of its copy strategies. Strata
+ * runs as the built package.
  */
 import assert from 'node:assert/strict';
 import { execFileSync, fork } from 'node:child_process';
@@ -16,14 +17,14 @@ import { elapsedMs, median, type Row } from '../harness/measure.ts';
 import { withVanilla } from '../harness/vanilla.ts';
 import { type Contender, execute, openSource, readFirstRow } from './contenders.ts';
 
-/** Only this benchmark needs it, so it is installed for each run. */
+/** Only this benchmark needs PGlite, so it is installed for each run. */
 const PGLITE = '@electric-sql/pglite@0.6.4';
 const STRATEGIES = ['wal_log', 'file_copy'];
 const WORKER_COUNT = 4;
 const SMALL_MB = 10;
-/** Between two latency samples: a pool refills, and the last database is deleted. */
+/** Pause between two latency samples, in which the pool refills and the last database is deleted. */
 const PAUSE_MS = 250;
-/** After this, Strata's idle processes have returned their free memory. */
+/** Time after which Strata's idle processes have returned their free memory. */
 const REST_MS = 23_000;
 
 interface Setting {

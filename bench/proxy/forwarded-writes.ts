@@ -1,4 +1,7 @@
-/** What does it cost to write at a read-only endpoint, and how long does the client wait until it sees there what it wrote? One client, once in a while and without a pause. */
+/**
+ * Measures the latency of a write sent to a read-only endpoint, and the time until the client can read it there. One
+ * client runs with and without pauses.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client } from 'pg';
 import { TestPlatform, withoutVerification } from '../../test/harness/platform.ts';

@@ -1,4 +1,6 @@
-/** PgBouncer before a Postgres: transaction pooling as it is without any tuning, over the same Unix socket that Strata's pool uses. */
+/**
+ * Runs PgBouncer with untuned transaction pooling, in front of the same Postgres Unix socket that Strata's pool uses.
+ */
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -15,18 +17,18 @@ export interface PgBouncer {
   stop(): Promise<void>;
 }
 
-/** Undefined when it is not installed. */
+/** Returns PgBouncer's version, or undefined if it is not installed. */
 export function pgBouncerVersion(): string | undefined {
   const { stdout } = spawnSync('pgbouncer', ['--version'], { encoding: 'utf8' });
   return /^PgBouncer (\S+)/.exec(stdout ?? '')?.[1];
 }
 
-/** `connectionString`: of the Postgres, whose role and password clients have too. */
+/** `connectionString` is that of Postgres. Clients log in to PgBouncer with the same role and password. */
 export async function startPgBouncer(connectionString: string, socketPath: string): Promise<PgBouncer> {
   const postgres = new URL(connectionString);
   const port = await freePort();
   const folder = mkdtempSync(join(tmpdir(), 'strata-pgbouncer-'));
-  const user = unprivilegedUser(); // it refuses to run as root
+  const user = unprivilegedUser(); // PgBouncer refuses to run as root.
   writeFileSync(join(folder, 'users'), `"${postgres.username}" "${postgres.password}"\n`);
   const settings = {
     listen_addr: '127.0.0.1',

@@ -1,5 +1,6 @@
 /**
- * What does transaction pooling cost? Strata's pool and PgBouncer before one Postgres, in turns, without TLS. The processor's time tells them apart even when the machine has other things to do.
+ * Measures the cost of transaction pooling: Strata's pool against PgBouncer, alternately, in front of one Postgres and
+ * without TLS. CPU time is reported because it is comparable even on a busy machine.
  */
 import { execFile } from 'node:child_process';
 import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -17,7 +18,7 @@ import { withVanilla } from '../harness/vanilla.ts';
 
 const MANY = 10_000;
 const IDLE = 1_000;
-/** Clients that come first: what they cost is the program's, not their own. */
+/** Clients that connect before the measurement, to exclude the proxy's one-time memory costs. */
 const WARM_UP = 500;
 const run = promisify(execFile);
 
@@ -69,7 +70,7 @@ export async function pool({ quick }: { readonly quick: boolean }): Promise<Row[
   }
 }
 
-/** A client hashes its password as often as the role's verifier says: thousands of times, if nobody says otherwise. */
+/** Creates a role with one SCRAM iteration. By default, each client would hash its password thousands of times. */
 async function roleThatConnectsFast(connectionString: string): Promise<URL> {
   const admin = new Client({ connectionString });
   await admin.connect();
@@ -99,15 +100,15 @@ async function idleClients(proxy: ProxyProcess, uri: string): Promise<Row> {
   return { question: 'memory of an idle pooled client', vanilla: undefined, strata, unit: 'kB', isRate: false };
 }
 
-/** How much longer the unlucky wait. */
+/** Measures tail latency, as p99 / p50, with very many clients. */
 async function manyClients(uri: string, transactions: number): Promise<Row> {
   const folder = mkdtempSync(join(tmpdir(), 'strata-bench-'));
   try {
     const log = ['-l', '--log-prefix', join(folder, 'log')];
     await run('pgbench', ['-n', '-S', '-c', String(MANY), '-j', '2', '-t', String(transactions), ...log, uri], {
-      maxBuffer: 1 << 28, // each is told when it waits long
+      maxBuffer: 1 << 28, // Each client that waits long prints a notice.
     });
-    // Client, transaction, microseconds, script, time.
+    // pgbench log columns: client, transaction, latency in microseconds, script, time.
     const lines = readdirSync(folder).flatMap((name) => readFileSync(join(folder, name), 'latin1').trim().split('\n'));
     const times = lines.map((line) => Number(line.split(' ')[2]) / 1000);
     const [p50, p99] = [percentile(times, 0.5), percentile(times, 0.99)];

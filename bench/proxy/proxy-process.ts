@@ -1,4 +1,4 @@
-/** The proxy in a process of its own, as in a platform, before one Postgres that is always awake. */
+/** Runs the proxy in its own process, as a platform does, in front of one Postgres that is always running. */
 import { fork } from 'node:child_process';
 import { once } from 'node:events';
 import { Client } from 'pg';
@@ -8,7 +8,7 @@ import { readRoleLogin } from '../../src/compute/admin/admin.ts';
 import { startProxy } from '../../src/proxy/proxy.ts';
 
 interface ProxiedPostgres {
-  /** Of a superuser, for the pool. */
+  /** A superuser's connection string, with which the pool looks up roles. */
   readonly connectionString: string;
   readonly socketPath: string;
   readonly certificate: Certificate;
@@ -40,7 +40,7 @@ if (import.meta.main) {
   process.once('message', async (postgres: ProxiedPostgres) => {
     const { connectionString, socketPath, certificate, libraryDirs } = postgres;
     const admin = new Client({ connectionString });
-    admin.on('error', () => {}); // Postgres ends first
+    admin.on('error', () => {}); // Postgres stops before this process does.
     await admin.connect();
     const compute = { endpointId: 'ep-bench', socketPath, tlsClients: 'all' } as const;
     const { port } = await startProxy({

@@ -1,4 +1,7 @@
-/** What does HTTP add to a query? The same one, one after the other on a connection that is kept, over TCP and by `POST /sql`: at the port of the connection string, and at the API's. */
+/**
+ * Measures the overhead of SQL over HTTP. The same query runs sequentially on a persistent connection: over TCP, and
+ * with `POST /sql` on the Postgres port and on the API port.
+ */
 import { connect, type Socket } from 'node:net';
 import { Client } from 'pg';
 import { withoutVerification } from '../../test/harness/platform.ts';
@@ -6,7 +9,7 @@ import type { Contenders } from '../harness/contenders.ts';
 import { elapsedMs, inTurns, median, type Row } from '../harness/measure.ts';
 
 const QUERIES = 1_000;
-const WARM_UP = 2_000; // until the code of a proxy that has just started is compiled
+const WARM_UP = 2_000; // Queries to warm up the JIT of a newly started proxy.
 
 export async function sqlOverHttp({ strata, rounds }: Contenders): Promise<Row[]> {
   const { connectionString } = strata;
@@ -49,7 +52,7 @@ async function p50(query: () => Promise<unknown>): Promise<number> {
   return median(times);
 }
 
-/** A connection that is kept, of a client that does no more than needed: what a driver takes for HTTP is its own. */
+/** A minimal keep-alive HTTP client, so that no driver's overhead is measured. */
 class SqlConnection {
   readonly #socket: Socket;
   readonly #request: string;

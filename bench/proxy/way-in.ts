@@ -1,4 +1,7 @@
-/** What does the way in cost? One Postgres that clients reach by its own port, and by the proxy, which hands them over; with TLS both ways. */
+/**
+ * Measures the overhead of the proxy. Clients reach one Postgres directly, and through the proxy's socket handoff, both
+ * with TLS.
+ */
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -8,7 +11,7 @@ import { load, tps, tpsWithConnecting } from '../harness/pgbench.ts';
 import { startProxyProcess } from './proxy-process.ts';
 import { withVanilla } from '../harness/vanilla.ts';
 
-/** An address as endpoints have them (control/endpoints/endpoint-addresses.ts). */
+/** A per-endpoint loopback address (control/endpoints/endpoint-addresses.ts). */
 const ENDPOINT_ADDRESS = '127.16.0.1';
 
 export async function wayIn({ quick }: { readonly quick: boolean }): Promise<Row[]> {

@@ -1,6 +1,7 @@
 /**
- * At which total write rate does the project's one pageserver limit its shards? On a few cores, the computes cannot
- * write that fast. So the pageserver is stopped while they write, and then works off the WAL of all shards at once.
+ * Measures the total write rate at which a project's single pageserver limits its shards. On a few cores, the computes
+ * cannot write that fast. The pageserver is therefore paused while they write, and then ingests the WAL of all shards
+ * at once.
  */
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
@@ -22,7 +23,7 @@ export async function shardIngest({ quick }: { readonly quick: boolean }): Promi
     const rowCount = quick ? 100_000 : 1_000_000;
     const args = ['-f', scriptFile(platform, RANDOM_TENANT + INSERT), '-c', String(CLIENT_COUNT)];
     const write = (rows: number) => tpsOf(tenants.url, args, rows / ROWS_PER_INSERT / CLIENT_COUNT);
-    await write(100_000); // The computes get the pages that they need.
+    await write(100_000); // Warm up, so that the computes have the pages that they need.
     const { pid } = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
     const rounds: { bytes: number; writeMs: number; ingestMs: number }[] = [];
     while (rounds.length < 3) {

@@ -1,4 +1,7 @@
-/** What does the router cost, and what do more shards gain? The `vanilla` column is the unsharded pool, or one shard. */
+/**
+ * Measures the router's overhead and the gain from more shards. The `vanilla` column is the unsharded pool, or one
+ * shard.
+ */
 import { execFileSync } from 'node:child_process';
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, inTurns, type Row } from '../harness/measure.ts';

@@ -13,7 +13,7 @@ import { READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
 
 const WARM_UP_MS = 1500;
 const LOAD_SECONDS = 5;
-/** Leaves CPU time for the start of the new shard, even on two cores. */
+/** A rate that leaves CPU time for starting the new shard, even on two cores. */
 const MODERATE_TPS = 300;
 const CLIENT_COUNT = 32;
 /** Each group has its own clients, so that waiting clients do not hold up the others. */
@@ -27,7 +27,9 @@ interface Sample {
   readonly ms: number;
   /** How long the moving buckets were closed. */
   readonly pauseMs: number;
-  /** For each group: the longest transaction of each client during the change, and in as long a time before it. */
+  /**
+   * For each group, each client's longest transaction during the change, and during an equally long period before it.
+   */
   readonly longest: readonly { readonly during: number[]; readonly before: number[] }[];
 }
 
@@ -57,7 +59,7 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
   }
 }
 
-/** Two idle projects take turns. The baseline is the one with a tenth of the data. */
+/** Alternates between two idle projects. The baseline has a tenth of the data. */
 export async function shardSizes({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = gigabytesOf(quick);
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
@@ -82,7 +84,7 @@ export async function shardSizes({ quick }: { readonly quick: boolean }): Promis
   }
 }
 
-/** An undo copies the rows, so it takes time in proportion to them. */
+/** Measures an undo, which copies rows and so takes time in proportion to their number. */
 export async function shardUndo({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
   try {
@@ -140,7 +142,7 @@ function changeRows(
   ];
 }
 
-/** Throws if a client gets an error. */
+/** Runs a layout change under client load. Throws if any client gets an error. */
 async function underLoad(
   tenants: Tenants,
   moving: BucketRange,
@@ -181,7 +183,7 @@ async function underLoad(
   const fromMs = Date.now();
   const timed = change().then(({ pause_ms: pauseMs }) => ({ ms: Date.now() - fromMs, pauseMs }));
   const [{ ms, pauseMs }, ...logs] = await Promise.all([timed, ...loads]);
-  // A new shard is slow until it has its first pages.
+  // Extend the window past the change, because a new shard is slow until it has fetched its first pages.
   const [toMs, earlierMs] = [fromMs + ms + 500, fromMs - Math.min(ms + 500, WARM_UP_MS / 2)];
   const longest = (log: number[][], from: number, to: number): number[] => {
     const byClient: number[] = [];

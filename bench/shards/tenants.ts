@@ -28,7 +28,7 @@ const SCHEMA = `
 
 export class Tenants {
   readonly platform: TestPlatform;
-  /** Pooled. */
+  /** The project's pooled connection string. */
   url = '';
   #project = '';
   #branch = '';
@@ -68,7 +68,7 @@ export class Tenants {
     await this.run('SELECT FROM accounts WHERE tenant_id = 1');
   }
 
-  /** A new branch waits until the pageserver has the WAL of all shards. It gets no compute. */
+  /** Waits until the pageserver has ingested the WAL of all shards, by creating a branch without a compute. */
   async untilIngested(): Promise<void> {
     await this.#call('POST', `${this.#project}/branches`, {});
   }
@@ -92,7 +92,7 @@ export class Tenants {
     await this.#call('POST', `${this.#branch}/shards/cleanup`);
   }
 
-  /** Of all shards but the home shard: their history and their private caches. */
+  /** Returns the bytes of history and private cache of all shards except the home shard. */
   async shardBytes(): Promise<number> {
     const { branches } = await this.#call<ProjectStorage>('GET', `${this.#project}/storage`);
     const shards = branches.filter(({ kind }) => kind === 'shard');
@@ -111,7 +111,7 @@ export class Tenants {
   }
 }
 
-/** The path of a pgbench script, which is removed with the platform. */
+/** Writes a pgbench script and returns its path. The file is removed with the platform. */
 export function scriptFile(platform: TestPlatform, text: string): string {
   const path = join(mkdtempSync(join(platform.dataDir, 'script-')), 'script.sql');
   writeFileSync(path, text);

@@ -1,6 +1,7 @@
 /**
- * How fast does WAL in large records become durable? A proposer in this process, safekeepers in theirs. In memory (a tmpfs) the disk does not count, and what is left
- * is our own work; on the disk the floor is one file written with O_DSYNC in pieces of the size that a safekeeper writes.
+ * Measures the throughput of making large WAL records durable, with a proposer in this process and each safekeeper in
+ * its own. On tmpfs, only Strata's own work is measured. On disk, the baseline is one file written with O_DSYNC in the
+ * chunk size that a safekeeper uses.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -30,7 +31,7 @@ import { median, type Row } from '../harness/measure.ts';
 const MEMORY_DIRECTORY = '/dev/shm';
 const RECORD_BYTES = 100_000;
 const MEGABYTE = 1_000_000;
-/** As Postgres' walsender sends them. */
+/** The chunk size of Postgres' walsender. */
 const CHUNK_BYTES = 128 * 1024;
 const TIMEOUT_MS = 120_000;
 
@@ -82,7 +83,10 @@ async function appendRate(count: number, directory: string, wal: Buffer): Promis
   return wal.length / MEGABYTE / seconds;
 }
 
-/** A proposer in this process that leads a new timeline at MID_SEGMENT_LSN, kept by safekeepers in processes of their own, each with idle timelines beside. */
+/**
+ * Calls `use` with an in-process proposer for a new timeline at `MID_SEGMENT_LSN`. Each safekeeper runs in its own
+ * process, and also has `idleCount` idle timelines.
+ */
 export async function withSafekeepers(
   count: number,
   directory: string,
@@ -124,7 +128,7 @@ function directoryOf(root: string, index: number): string {
   return join(root, `safekeeper-${index}`);
 }
 
-/** As safekeepers have those that nobody has written to yet. */
+/** Creates the safekeeper files of timelines that were never written to. */
 function makeIdleTimelines(dataDir: string, count: number): void {
   const tenantId = randomBytes(16).toString('hex');
   const startLsn = segmentStart(MID_SEGMENT_LSN);

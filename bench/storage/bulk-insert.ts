@@ -1,6 +1,8 @@
 /**
- * How fast do many rows come in? Transactions of 20,000 small rows from one client: for each row a WAL record, which safekeepers, pageserver and object store all take.
- * What storage still has to do after each round, merging layers and uploading them, is waited for and is not in the rate; it is in the processor time.
+ * Measures bulk inserts: one client runs transactions of 20,000 small rows. Each row is a WAL record that passes
+ * through the safekeepers, the pageserver and the object store.
+ *
+ * Compaction and uploads after each round are included in the CPU time, but not in the rate.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,6 +1,7 @@
 /**
- * Does finding what changed cost what changed, and not what there is? Windows of one change and of many, in a branch and in the history of a large timeline after
- * everything was merged into one run; against the floor of reading all of its index.
+ * Checks that the cost of finding changes depends on the size of the change, not of the data. It scans windows with one
+ * change and with many, in a branch and in a large, fully compacted timeline. The baseline is reading the whole layer
+ * index.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -57,7 +58,7 @@ export async function changes({ quick }: { readonly quick: boolean }): Promise<R
   }
 }
 
-/** Changes `count` neighbouring blocks in the middle, in one record, and flushes. */
+/** Changes `count` adjacent blocks in the middle of the relation, and flushes. */
 async function change(timeline: Timeline, blocks: number, count: number): Promise<void> {
   const first = Math.floor((blocks - count) / 2);
   const value = encodeDerived(1, Buffer.alloc(60, count));
@@ -73,7 +74,7 @@ async function change(timeline: Timeline, blocks: number, count: number): Promis
   await timeline.flush();
 }
 
-/** Processor time, the smallest of some rounds. */
+/** Measures a change scan's CPU time, as the minimum of several rounds. */
 async function measure(what: string, timeline: Timeline, fromLsn: number): Promise<Row> {
   let best = Infinity;
   let found = 0;

@@ -1,6 +1,7 @@
 /**
- * What do proposer and safekeepers add to the write that makes a commit durable? Records of a commit's size, one after the other: from `append` to the commit
- * event, against one write of the same size to one file, which is the floor, in turns. And does it cost anything that the safekeeper has many idle branches?
+ * Measures the latency that the proposer and safekeepers add to a commit's durable write. Commit-sized records are
+ * timed one at a time, from `append` to the commit event. The baseline is one synchronous write of the same size to a
+ * file. It also measures a safekeeper with many idle timelines.
  */
 import { closeSync, constants, mkdtempSync, openSync, rmSync, writeSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -60,7 +61,7 @@ export async function commitLatency({ quick }: { readonly quick: boolean }): Pro
   return rows;
 }
 
-/** One file that has its full size, written with O_DSYNC. */
+/** The baseline: one preallocated file, written with O_DSYNC. */
 class FloorFile {
   readonly #directory = mkdtempSync(join(tmpdir(), 'strata-floor-'));
   readonly #file: number;

@@ -1,7 +1,6 @@
 /**
- * How fast is WAL cut into records, decoded and checked? From memory: page headers, CRC of every record, block references. The floor is
- * the CRC of the same bytes. Time is that of the processor, so that what else the machine does counts less. Each WAL is decoded in a process of
- * its own, as by a pageserver: the one that made it has its heap full of what that took.
+ * Measures WAL decoding from memory, in CPU time: page headers, each record's CRC and block references. The baseline is
+ * the CRC of the same bytes. Decoding runs in a fresh process, because generating the WAL has filled this one's heap.
  */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -19,12 +18,12 @@ const CHUNK_BYTES = 1024 * 1024;
 interface Measured {
   readonly bytes: number;
   readonly records: number;
-  /** MB/s, medians. */
+  /** Median throughput of decoding and of the baseline, in MB/s. */
   readonly speed: number;
   readonly floor: number;
 }
 
-/** What the process that decodes is told, as its argument. */
+/** The argument of the decoding process. */
 interface Task {
   readonly file: string;
   readonly startLsn: number;
@@ -64,7 +63,7 @@ function toRows({ bytes, records, speed, floor }: Measured, what: string): Row[]
 }
 
 function measure(wal: BenchedWal, rounds: number): Measured {
-  const { bytes, records } = readAll(wal); // Once to warm up, and to know where it ends.
+  const { bytes, records } = readAll(wal); // Warm up, and find the end of the WAL.
   const speeds: number[] = [];
   const floors: number[] = [];
   for (let round = 0; round < rounds; round++) {
@@ -74,7 +73,7 @@ function measure(wal: BenchedWal, rounds: number): Measured {
   return { bytes, records, speed: median(speeds), floor: median(floors) };
 }
 
-/** How many bytes the records take, and how many they are. */
+/** Decodes all records, and returns their total size and their number. */
 function readAll({ startLsn, version, bytes }: BenchedWal): { bytes: number; records: number } {
   const reader = new WalReader(startLsn, version);
   let records = 0;
@@ -84,7 +83,7 @@ function readAll({ startLsn, version, bytes }: BenchedWal): { bytes: number; rec
       while (reader.next() !== undefined) records++;
     }
   } catch (error) {
-    if (!(error instanceof WalError)) throw error; // The end: zeroes.
+    if (!(error instanceof WalError)) throw error; // The zeroes after the last record end the WAL.
   }
   return { bytes: reader.position - startLsn, records };
 }

@@ -1,7 +1,7 @@
 /**
- * How fast are durable commits? pgbench -N with one safekeeper, and with three, against one vanilla Postgres with fsync on: the compute itself, over its Unix
- * socket, against vanilla over its own, and with the connection string that the platform prints against vanilla over TCP, both with TLS. Beside the rate, which
- * depends on what else the machine does, the processor time of all processes for each commit.
+ * Measures durable commits with `pgbench -N`, with one and with three safekeepers, against plain Postgres with fsync
+ * on. Both are measured over their Unix sockets, and over TCP with TLS. CPU time per commit is also reported, because
+ * the rate depends on other load on the machine.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { inTurns, processorSeconds, type Row } from '../harness/measure.ts';
@@ -10,10 +10,10 @@ import type { Contenders } from '../harness/contenders.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
 import type { Vanilla } from '../harness/vanilla.ts';
 
-/** For each round: two turns that follow each other differ by a tenth on a virtual machine, whoever has them. */
+/** Alternations per round. On a virtual machine, consecutive runs of the same system differ by a tenth. */
 const TURNS = 5;
 const TURN_SECONDS = 3;
-/** What a backend has used is its parent's once it has ended, and the last batch of WAL is in pages by then. */
+/** Pause before reading CPU times, so that exited backends are counted in their parent and the last WAL is ingested. */
 const SETTLE_MS = 700;
 
 export async function durableCommits({ vanilla, strata, env, scale, ...size }: Contenders): Promise<Row[]> {
@@ -41,7 +41,7 @@ export async function durableCommits({ vanilla, strata, env, scale, ...size }: C
 }
 
 interface Contender {
-  /** The process below which everything runs that works for it. */
+  /** The root of the contender's process tree. */
   readonly pid: number;
   readonly connectionString: string;
 }
@@ -50,7 +50,7 @@ function direct(server: Vanilla | BenchedPlatform): Contender {
   return { pid: server.pid, connectionString: server.directConnectionString() };
 }
 
-/** Processor time is that of all rounds together, pgbench's own not counted. */
+/** Compares commit rates. CPU time is summed over all rounds, and excludes pgbench. */
 async function compare(
   question: string,
   rounds: number,

@@ -1,6 +1,7 @@
 /**
- * How long are commits away when the primary dies? kill -9 of the Postgres under load; then a client that connects anew, through the same connection
- * string, until it has committed. The load is what keeps the page store and the safekeepers busy; its own clients end with their connections.
+ * Measures the commit outage when the primary dies. Postgres is killed under load, and a new client retries the same
+ * connection string until it commits. The load only keeps storage busy, and its clients exit when their connections
+ * break.
  */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,12 +1,14 @@
 /**
- * How long does one page take from the page store, and how fast do many come? Over a socket: with what ingest has flushed (pages of about 10 records
- * to be replayed, and of 100 to 200), then after compaction (images). And how long is the main thread held up while another compacts?
+ * Measures GetPage latency and throughput over a socket: first from flushed delta layers (pages with about 10, and with
+ * 100 to 200, records to replay), then from images after compaction. Also measures how long a compaction in another
+ * thread stalls the main thread.
  *
- * The asking side is a process with a blocking socket (page-client.c), for that is who waits for pages: a backend of Postgres, by the page shim. (A client in
- * Node has an event loop of its own to go through and collects garbage for what it receives, which took longer than all that the server does.) The floor is a
- * server that answers the same requests of the same client with as many bytes from memory, in this process like the other one: what is above it is what the
- * page store takes. Images are read again and again from a table much larger than the cache of blocks, which is full, as it is in a pageserver that has been up for
- * a while: nearly every block is read and decompressed. "Read before" is a table for which there is room.
+ * The client is a C process with a blocking socket (page-client.c), like a Postgres backend with the shim. A Node
+ * client's event loop and garbage collection took longer than all of the server's work. The baseline is an in-process
+ * server that returns as many bytes from memory, so the difference is the pageserver's cost.
+ *
+ * Images are read repeatedly from a table much larger than the block cache, which is full, as in a long-running
+ * pageserver. Nearly every block is therefore read and decompressed. "Read before" is a table that fits in the cache.
  */
 import { createServer } from 'node:net';
 import { monitorEventLoopDelay } from 'node:perf_hooks';
@@ -35,9 +37,9 @@ import type { RecordedTable } from './page-store.ts';
 
 const SECRET = Buffer.alloc(32, 1);
 const HOST = '127.0.0.1';
-/** Of which three quarters are for values: a tenth of the large table. */
+/** Three quarters of the block cache hold values, which is a tenth of the large table. */
 const BLOCK_CACHE_BYTES = 16 * 1024 * 1024;
-/** Of pages, of the table whose images all have room in the cache. */
+/** Size of the table whose images all fit in the cache. */
 const SMALL_TABLE_BLOCKS = 1500;
 
 export async function getPage({ quick }: { readonly quick: boolean }): Promise<Row[]> {
@@ -56,7 +58,7 @@ export async function getPage({ quick }: { readonly quick: boolean }): Promise<R
     floor.close();
 
     let service = await serve(store);
-    // What is made of records is kept: each page is asked for once, and the first of them are for V8's compiler.
+    // Replayed pages are cached, so request each page only once. The first ones warm up the JIT.
     const tenRecords = { ...all, port: service.port, table: recorded.tenRecords! };
     await asker.ask({ ...tenRecords, to: 0.3 });
     const few = await asker.ask({ ...tenRecords, from: 0.3 });
@@ -99,7 +101,7 @@ export async function getPage({ quick }: { readonly quick: boolean }): Promise<R
   });
 }
 
-/** Images of the pages of a table, over and over, as those of another one. */
+/** Creates a relation of `blocks` page images by repeating the pages of another table. */
 async function putImages(timeline: Timeline, from: RecordedTable, rel: number, blocks: number): Promise<RecordedTable> {
   const { spc, db } = from;
   const before = timeline.lastRecordLsn;
@@ -119,7 +121,7 @@ async function serve(timelines: Timelines): Promise<PageService> {
   return PageService.start({ host: HOST, port: 0, identity: await identityOf(SECRET, 'pageserver'), timelines, log });
 }
 
-/** Some rounds for V8's compiler, then those that count. */
+/** Runs a few rounds to warm up the JIT, and then the measured rounds. */
 async function askOften(asker: PageAsker, work: PageWork, quick: boolean): Promise<PageTimes> {
   const times: PageTimes[] = [];
   for (let round = 0; round < 3; round++) await asker.ask(work);
@@ -160,7 +162,7 @@ function rate(what: string, times: PageTimes, floor: PageTimes): Row {
 }
 
 async function startFloor(): Promise<{ port: number; close: () => void }> {
-  // More than the client has under way.
+  // More response buffers than the client has requests in flight.
   const memories = [1, 2, 3, 4].map((fill) =>
     Buffer.alloc(PAGE_RESPONSE_HEADER_BYTES + MAX_PAGES_PER_REQUEST * BLOCK_SIZE, fill),
   );

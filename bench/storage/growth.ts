@@ -1,9 +1,10 @@
 /**
- * Does what a user waits for grow with the data? A platform of its own is filled to a size and then to ten times that; at both: creating a branch, waking with
- * a cold cache, and the first read of a row (a leaf of the index and a page of the table, which are not here yet). And how much memory do the processes take
- * meanwhile? Each of `scale.ts`'s questions is to the page store alone; these go through everything.
+ * Checks whether user-visible latency grows with the data. A separate platform is filled to one size, and then to ten
+ * times that. At both sizes it measures branch creation, a cold wake, the first read of a row (an uncached index leaf
+ * and heap page), and each process's memory. Unlike scale.ts, which tests only the pageserver's store, this covers the
+ * whole stack.
  *
- * STRATA_BENCH_GB: the larger size in gigabytes, of tables and WAL each.
+ * STRATA_BENCH_GB is the larger size in gigabytes, of tables and of WAL each.
  */
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
@@ -11,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
 
-/** Of the table's rows, 15 in a page. */
+/** Size of a row, of which 15 fit in a page. */
 const ROW_BYTES = 540;
 const CHUNK_ROWS = 200_000;
 const BRANCHES = 50;
@@ -25,7 +26,7 @@ interface AtSize {
   readonly readMs: readonly number[];
   readonly loadSeconds: number;
   readonly catchUpSeconds: number;
-  /** By process, megabytes. */
+  /** Peak resident memory in megabytes, by process. */
   readonly rssMax: ReadonlyMap<string, number>;
 }
 
@@ -112,8 +113,8 @@ async function atSize(platform: BenchedPlatform, fromGb: number, toGb: number): 
 }
 
 /**
- * Of the compute's own files, which are never synced, by the system: while it writes gigabytes of them back, and frees what was removed, each fsync on the same file system
- * waits for that. It is the disk that is measured then.
+ * Flushes the OS cache. The compute never syncs its own files, and writing gigabytes of them back would delay every
+ * fsync on the file system during the measurement.
  */
 function writeBack(): void {
   execFileSync('sync');
@@ -132,7 +133,7 @@ async function sampleMemory(
       try {
         status = readFileSync(`/proc/${pid}/status`, 'utf8');
       } catch {
-        continue; // It has ended meanwhile.
+        continue; // The process has exited.
       }
       const megabytes = Number(/^VmRSS:\s+(\d+) kB/m.exec(status)?.[1] ?? 0) / 1000;
       rssMax.set(name, Math.max(rssMax.get(name) ?? 0, megabytes));

@@ -1,7 +1,8 @@
 /**
- * How fast does WAL of small records become durable layers? Processor time of all threads counts, compression's and the garbage collector's too: megabytes for
- * each second of one core. The floor is cutting and checking the same records, and nothing else. Each round takes the same WAL into a new branch of the
- * cluster that it came from. The first rounds are for V8 to compile the code, and are not counted: a pageserver that is busy has long been through it.
+ * Measures ingest of small WAL records into durable layers, in megabytes per CPU second. All threads count, including
+ * compression and garbage collection. The baseline only splits and verifies the same records.
+ *
+ * Each round ingests the same WAL into a new branch. The first rounds warm up the JIT and are not counted.
  */
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { WalReader } from '../../src/postgres/wal/reader.ts';
@@ -51,7 +52,7 @@ export async function ingest({ quick }: { readonly quick: boolean }): Promise<Ro
   ];
 }
 
-/** A new branch where the cluster's WAL begins. */
+/** Creates a branch at the start of the recorded WAL. */
 function branchOf({ store, timeline, startLsn }: RecordedCluster, round: number): Promise<Timeline> {
   return store.create({
     tenantId: TIMELINE_ID,

@@ -1,4 +1,4 @@
-/** What does a page cost that a branch inherits through a thousand nested branches, each with changes of its own? */
+/** Measures reading a page that a branch inherits through a thousand nested branches, each with changes of its own. */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -50,7 +50,7 @@ export async function nestedBranches({ quick }: { readonly quick: boolean }): Pr
       return performance.now() - startMs;
     };
     const times: [first: number, deepest: number][] = [];
-    // The first rounds are for V8's compiler and the caches.
+    // The first rounds warm up the JIT and the caches.
     for (let round = 0; round < 25; round++) times.push([roundUs(1), roundUs(depth)]);
     const first = median(times.slice(4).map(([us]) => us));
     const deepest = median(times.slice(4).map(([, us]) => us));
@@ -79,7 +79,7 @@ export async function nestedBranches({ quick }: { readonly quick: boolean }): Pr
   }
 }
 
-/** The median of single pages, for each timeline; in turns. */
+/** Returns the median single-page latency over a socket for each timeline, measured alternately. */
 async function overSocketUs(
   store: Timelines,
   log: Logger,

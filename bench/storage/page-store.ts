@@ -1,6 +1,6 @@
 /**
- * A page store alone, without a platform around it: a fresh cluster, the WAL of many small changes that a real server wrote from it, and
- * a store that has imported the first and may ingest the second.
+ * Sets up the pageserver's store without a platform. It imports a fresh cluster, and records the WAL of many small
+ * changes from a real server, ready to ingest.
  */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -26,18 +26,18 @@ export interface RecordedCluster {
   readonly store: Timelines;
   readonly timeline: Timeline;
   readonly startLsn: Lsn;
-  /** From startLsn on, without the zeroes of the last segment. */
+  /** The WAL from `startLsn` on, without the zeroes at the end of the last segment. */
   readonly wal: Buffer;
   readonly recordCount: number;
   /** The table that the workload changed. */
   readonly table: RecordedTable;
-  /** A table of which each page was made by about ten records, where it was asked for. */
+  /** A table whose pages each took about ten WAL records. Present only if the workload requested it. */
   readonly tenRecords: RecordedTable | undefined;
   /** Closes the store, and opens it again with these limits. */
   readonly reopen: (limits: Partial<StoreLimits>) => Promise<{ store: Timelines; timeline: Timeline }>;
 }
 
-/** A table, and its size in blocks at the end. */
+/** A table, and its final size in blocks. */
 export interface RecordedTable {
   readonly spc: number;
   readonly db: number;
@@ -47,11 +47,14 @@ export interface RecordedTable {
 
 export interface Workload {
   readonly rows: number;
-  /** Pages of a table that is filled with rows of which ten fill a page. */
+  /** Number of pages for an extra table with ten rows per page. */
   readonly pagesOfTenRecords?: number;
 }
 
-/** `rows` of about 100 bytes are inserted with a primary key, half of them then updated in small transactions. */
+/**
+ * Records a workload that inserts `rows` rows of about 100 bytes with a primary key, and then updates half of them in
+ * small transactions.
+ */
 export async function withRecordedCluster<T>(
   workload: Workload,
   use: (recorded: RecordedCluster) => Promise<T>,
@@ -89,7 +92,7 @@ export async function withRecordedCluster<T>(
   }
 }
 
-/** As the WAL receiver does it, without the network. */
+/** Ingests the recorded WAL as the WAL receiver does, but without the network. */
 export async function ingestAll(recorded: RecordedCluster): Promise<void> {
   const { timeline, startLsn, wal } = recorded;
   const reader = new WalReader(startLsn, timeline.pgVersion, { prevLsn: timeline.lastRecordStartLsn });

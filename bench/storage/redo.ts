@@ -1,6 +1,6 @@
 /**
- * How long does a page take that is made of an image and the records after it? Values as the page store keeps them: each record is decoded
- * and replayed. Chains are of real pages; where there are not enough with the length, fewer pages are asked again and again.
+ * Measures reconstructing a page from an image and later WAL records. Each record is decoded from its stored form and
+ * replayed. The chains come from real pages, and are reused if there are too few of a given length.
  */
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import { recordTypeName } from '../../src/pageserver/redo/record-type.ts';
@@ -63,7 +63,7 @@ export async function redo({ quick }: { readonly quick: boolean }): Promise<Row[
   });
 }
 
-/** Each page's changes in order, from its first one on if that one makes the page anew. */
+/** Returns each page's changes in order, starting from a record that initializes the page. */
 function changesByPage({ startLsn, version, bytes }: BenchedWal): readonly (readonly PageChange[])[] {
   const pages = new Map<string, PageChange[]>();
   const reader = new WalReader(startLsn, version);
@@ -86,7 +86,7 @@ function changesByPage({ startLsn, version, bytes }: BenchedWal): readonly (read
       }
     }
   } catch (error) {
-    if (!(error instanceof WalError)) throw error; // The end: zeroes.
+    if (!(error instanceof WalError)) throw error; // The zeroes after the last record end the WAL.
   }
   return [...pages.values()];
 }
@@ -109,7 +109,7 @@ function findChains(pages: readonly (readonly PageChange[])[], shape: Shape, ver
   return chains;
 }
 
-/** Of the processor. */
+/** Returns the CPU microseconds per reconstructed page. */
 function microsecondsEach(chains: readonly Chain[], version: PgVersion): number {
   const page = Buffer.alloc(BLOCK_SIZE);
   let made = 0;

@@ -1,8 +1,9 @@
 /**
- * Does the page store's cost grow with the work or with the data? Branch creation and cold and warm page reads at two sizes of a project, the memory that a
- * load takes, and what each of many branches costs in memory. In process, without a platform.
+ * Checks whether the cost of the pageserver's store grows with the data, in-process and without a platform. It measures
+ * branch creation and cold and warm page reads at two project sizes, peak memory during a load, and memory per branch.
  *
- * STRATA_BENCH_GB: the larger size in gigabytes (10 for the full picture; it takes that much disk and minutes). The smaller is a tenth of it.
+ * STRATA_BENCH_GB is the larger size in gigabytes, and the smaller is a tenth of it. A full run uses 10, which takes
+ * that much disk space and several minutes.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -21,13 +22,13 @@ import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 const LSN = 0x1000000;
 const FORK = { spc: 1663, db: 5, rel: 16384, fork: 0 };
 const BLOCK_BYTES = 8192;
-/** The system's cache has the files, or the disk. */
+/** Limits that nearly disable the store's caches, so that reads come from the OS cache or the disk. */
 const UNCACHED = { pageCacheBytes: 0, blockCacheBytes: 1024 * 1024 };
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
 export async function scale({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const largeGb = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.2 : 1));
-  // First, while the heap is small.
+  // Measure memory per branch first, while the heap is small.
   const branches = await manyBranches(quick ? 1000 : 10_000);
   const small = await atSize(largeGb / 10);
   const large = await atSize(largeGb);
@@ -78,7 +79,7 @@ async function withStore<T>(use: (store: Timelines, root: Timeline) => Promise<T
   }
 }
 
-/** Pages that compress to about a half, loaded as ingest loads them. */
+/** Loads `gb` gigabytes of pages as ingest would, and measures. The pages compress to about half their size. */
 async function atSize(gb: number): Promise<AtSize> {
   return withStore(async (store, root) => {
     const blocks = Math.floor((gb * 1e9) / BLOCK_BYTES);
