@@ -1,23 +1,26 @@
 /**
- * Redo of SP-GiST records, block by block (Postgres: spgxlog.c, spgdoinsert.c, spgist_private.h).
+ * Redo of SP-GiST records, one block at a time (Postgres: spgxlog.c, spgdoinsert.c, spgist_private.h).
  *
  * Special space of every page:
- *   0   u16  flags: 4 leaf, 8 of the tree of nulls
+ *   0   u16  flags: 4 leaf, 8 stores nulls
  *   2   u16  number of redirections
  *   4   u16  number of placeholders
  *   6   u16  0xff82
- * Leaf tuple: u32 state (2 bits) and size (30 bits), u16 offset number of the next in the chain (14 bits) and flags, item pointer, value.
- * Dead tuple, 16 bytes: the same, then u32 xid; its item pointer is where a redirection leads.
- * Inner tuple: u32 state (2 bits), all the same (1), number of nodes (13), size of the prefix (16), u16 size, (2 unused) prefix, nodes;
- * a node is an index tuple whose item pointer is its downlink.
- * States: 0 live, 1 redirection, 2 dead, 3 placeholder.
  *
- * Which record has which blocks (all data is main data):
- *   ADD_LEAF         0 leaf page (anew if it is a new page), 1 parent
- *   MOVE_LEAFS       0 source, 1 destination (anew if it is a new page), 2 parent
- *   ADD_NODE         0 page, 1 page of the new tuple if another (anew if it is a new page), 2 parent if on a third page
- *   SPLIT_TUPLE      0 page, 1 page of the postfix tuple if another (anew if it is a new page)
- *   PICKSPLIT        0 source (unless the root), 1 destination, 2 inner page, 3 parent (unless on the inner page); 0 to 2 may be made anew
+ * Tuple layouts, with the states 0 live, 1 redirection, 2 dead and 3 placeholder:
+ * - Leaf tuple: u32 state (2 bits) and size (30 bits), u16 offset number of the next tuple in the chain (14 bits) and
+ *   flags, item pointer, value.
+ * - Dead tuple (16 bytes): the same header, then u32 xid. Its item pointer is the target of a redirection.
+ * - Inner tuple: u32 state (2 bits), allTheSame (1), number of nodes (13) and prefix size (16), u16 size, 2 unused
+ *   bytes, prefix, nodes. A node is an index tuple whose item pointer is its downlink.
+ *
+ * Block references by record type (all data is in the main data; a new page is initialised):
+ *   ADD_LEAF         0 leaf page (may be new), 1 parent
+ *   MOVE_LEAFS       0 source, 1 destination (may be new), 2 parent
+ *   ADD_NODE         0 page, 1 page of the new tuple if different (may be new), 2 parent if on a third page
+ *   SPLIT_TUPLE      0 page, 1 page of the postfix tuple if different (may be new)
+ *   PICKSPLIT        0 source (unless the root), 1 destination, 2 inner page,
+ *                    3 parent (unless on the inner page); 0 to 2 may be new
  *   VACUUM_LEAF, VACUUM_ROOT, VACUUM_REDIRECT  0 page
  */
 
@@ -76,7 +79,10 @@ const NEXT_OFFSET_MASK = 0x3fff;
 const DEAD_TUPLE_SIZE = 16;
 const INNER_HEADER_SIZE = 8;
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoSpgist(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   if (findBlock(record, blockId) === undefined) throw strayBlock(record, blockId);
   switch (record.info & 0xf0) {
@@ -100,7 +106,7 @@ export function redoSpgist(page: Buffer, record: WalRecord, blockId: number, ver
       return true;
     case VACUUM_ROOT:
       if (blockId !== 0) throw strayBlock(record, blockId);
-      // u16 number of tuples, (2 unused) 8 bytes state, u16[] offset numbers
+      // Main data: u16 number of tuples, 2 unused bytes, 8 bytes of state, u16[] offset numbers.
       deleteItems(page, record.bytes, record.mainOffset + 12, record.bytes.readUInt16LE(record.mainOffset));
       return true;
     case VACUUM_REDIRECT:
@@ -112,7 +118,7 @@ export function redoSpgist(page: Buffer, record: WalRecord, blockId: number, ver
   }
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (spg_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (spg_mask). */
 export function maskSpgist(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -120,8 +126,9 @@ export function maskSpgist(page: Buffer, _blk: number, _version: PgVersion): voi
 }
 
 /**
- * ADD_LEAF. Main data: u8 new page, u8 of nulls, u16 offset number, u16 of the chain's head (0: none; the same: a dead tuple is
- * replaced), u16 of the parent (0: none), u16 node of the parent, leaf tuple.
+ * Replays ADD_LEAF. Main data: u8 new page, u8 stores nulls, u16 offset number, u16 offset number of the chain's head
+ * (0 for none; equal to the previous field if a dead tuple is replaced), u16 offset number of the parent (0 for none),
+ * u16 node of the parent, leaf tuple.
  */
 function addLeaf(page: Buffer, record: WalRecord, blockId: number): void {
   const { bytes, mainOffset: main } = record;
@@ -145,9 +152,10 @@ function addLeaf(page: Buffer, record: WalRecord, blockId: number): void {
 }
 
 /**
- * MOVE_LEAFS. Main data: u16 number of moved tuples, u8 new page, u8 replaces a dead tuple, u8 of nulls, (1 unused) u16 offset number of
- * the parent, u16 its node, (2 unused) state, then u16[] offset numbers of deleted tuples, u16[] of inserted ones, which are one more
- * (one only when a dead tuple is replaced), the leaf tuples.
+ * Replays MOVE_LEAFS. Main data: u16 number of moved tuples, u8 new page, u8 replaces a dead tuple, u8 stores nulls, 1
+ * unused byte, u16 offset number of the parent, u16 its node, 2 unused bytes, state, u16[] offset numbers of the
+ * deleted tuples, u16[] of the inserted tuples, the leaf tuples. One more tuple is inserted than moved, or exactly one
+ * if a dead tuple is replaced.
  */
 function moveLeaves(page: Buffer, record: WalRecord, blockId: number): void {
   const { bytes, mainOffset: main } = record;
@@ -175,8 +183,9 @@ function moveLeaves(page: Buffer, record: WalRecord, blockId: number): void {
 }
 
 /**
- * ADD_NODE. Main data: u16 offset number of the tuple, u16 of the new one on another page, u8 new page, i8 block with the parent (-1:
- * not changed), u16 offset number of the parent, u16 its node, (2 unused) state, inner tuple.
+ * Replays ADD_NODE. Main data: u16 offset number of the tuple, u16 offset number of the new tuple on another page, u8
+ * new page, i8 block reference of the parent (-1 if unchanged), u16 offset number of the parent, u16 its node, 2 unused
+ * bytes, state, inner tuple.
  */
 function addNode(page: Buffer, record: WalRecord, blockId: number): boolean {
   const { bytes, mainOffset: main } = record;
@@ -208,8 +217,8 @@ function addNode(page: Buffer, record: WalRecord, blockId: number): boolean {
 }
 
 /**
- * SPLIT_TUPLE. Main data: u16 offset number of the prefix tuple, u16 of the postfix tuple, u8 new page, u8 both on one page, prefix
- * tuple, postfix tuple.
+ * Replays SPLIT_TUPLE. Main data: u16 offset number of the prefix tuple, u16 of the postfix tuple, u8 new page, u8 both
+ * on one page, prefix tuple, postfix tuple.
  */
 function splitTuple(page: Buffer, record: WalRecord, blockId: number): void {
   const { bytes, mainOffset: main } = record;
@@ -227,9 +236,10 @@ function splitTuple(page: Buffer, record: WalRecord, blockId: number): void {
 }
 
 /**
- * PICKSPLIT. Main data: u8 root split, (1 unused) u16 deleted tuples, u16 inserted ones, u8 source anew, u8 destination anew, u16 offset
- * number of the inner tuple, u8 inner page anew, u8 of nulls, u8 inner page is the parent's, (1 unused) u16 offset number of the parent,
- * u16 its node, (2 unused) state, then u16[] offset numbers of deleted tuples, u16[] of inserted ones, u8[] where each goes (0 source, 1
+ * Replays PICKSPLIT. Main data: u8 root split, 1 unused byte, u16 deleted tuples, u16 inserted tuples, u8 initialise
+ * source, u8 initialise destination, u16 offset number of the inner tuple, u8 initialise inner page, u8 stores nulls,
+ * u8 inner page is the parent's, 1 unused byte, u16 offset number of the parent, u16 its node, 2 unused bytes, state,
+ * u16[] offset numbers of the deleted tuples, u16[] of the inserted tuples, u8[] target page of each (0 source, 1
  * destination), inner tuple, leaf tuples.
  */
 function pickSplit(page: Buffer, record: WalRecord, blockId: number): void {
@@ -281,8 +291,9 @@ function pickSplit(page: Buffer, record: WalRecord, blockId: number): void {
 }
 
 /**
- * VACUUM_LEAF. Main data: u16 number of tuples to make dead, u16 to make placeholders, u16 to move, u16 to chain anew, state, then six
- * arrays of offset numbers: dead, placeholders, moved from, moved to, chained, their next.
+ * Replays VACUUM_LEAF. Main data: u16 counts of the tuples to make dead, to make placeholders, to move and to rechain;
+ * state; then six arrays of offset numbers: dead, placeholders, move sources, move destinations, rechained tuples, and
+ * their new successors.
  */
 function vacuumLeaf(page: Buffer, record: WalRecord): void {
   const { bytes, mainOffset: main } = record;
@@ -303,7 +314,7 @@ function vacuumLeaf(page: Buffer, record: WalRecord): void {
 
   killItems(page, record, dead, DEAD, DEAD);
   killItems(page, record, placeholders, PLACEHOLDER, PLACEHOLDER);
-  // A tuple moves by exchanging line pointers with what is in its new place; what was there becomes a placeholder in its old one.
+  // Move each tuple by swapping line pointers with its destination. The displaced items then become placeholders.
   for (let i = 0; i < moves; i++) {
     itemStart(page, record, from[i]!);
     itemStart(page, record, to[i]!);
@@ -316,8 +327,9 @@ function vacuumLeaf(page: Buffer, record: WalRecord): void {
 }
 
 /**
- * VACUUM_REDIRECT. Main data: u16 number of redirections to make placeholders, u16 offset number of the first placeholder to remove (0:
- * none; all after it go too), u32 xid, from 16 u8 whether the table is a catalog, u16[] offset numbers of the redirections.
+ * Replays VACUUM_REDIRECT. Main data: u16 number of redirections to turn into placeholders, u16 offset number from
+ * which trailing placeholders are removed (0 for none), u32 xid, u8 isCatalogRel (from Postgres 16), u16[] offset
+ * numbers of the redirections.
  */
 function vacuumRedirections(page: Buffer, record: WalRecord, version: PgVersion): void {
   const { bytes, mainOffset: main } = record;
@@ -342,12 +354,15 @@ function vacuumRedirections(page: Buffer, record: WalRecord, version: PgVersion)
   );
 }
 
-/** What dead tuples need to know of the transaction: u32 xid, u8 whether the index is being built. */
+/** Reads an spgxlogState, which is needed to build dead tuples: u32 xid, u8 whether the index is being built. */
 function readState(bytes: Buffer, at: number): { xid: number; isBuild: boolean } {
   return { xid: bytes.readUInt32LE(at), isBuild: bytes[at + 4] !== 0 };
 }
 
-/** Puts dead tuples in place of items: of the first one named of state `first`, of the others `rest` (spgPageIndexMultiDelete). */
+/**
+ * Replaces items with dead tuples (spgPageIndexMultiDelete). The first listed item gets state `first`, and the others
+ * get `rest`.
+ */
 function killItems(
   page: Buffer,
   record: WalRecord,
@@ -379,7 +394,10 @@ function deadTuple(state: number, block = INVALID_BLOCK, offsetNumber = 0, xid =
   return tuple;
 }
 
-/** Adds the tuple at `start` of the record; where there is an item it must be a placeholder, which goes (addOrReplaceTuple). */
+/**
+ * Adds the tuple at record offset `start`. An existing item at `offsetNumber` must be a placeholder, and is replaced
+ * (addOrReplaceTuple).
+ */
 function addOrReplace(page: Buffer, record: WalRecord, start: number, size: number, offsetNumber: number): void {
   if (offsetNumber <= pageMaxOffset(page)) {
     const at = itemStart(page, record, offsetNumber);
@@ -402,7 +420,7 @@ function replaceItem(
   addItem(page, record, bytes, start, size, offsetNumber);
 }
 
-/** Lets node `node` of the inner tuple lead to another place (spgUpdateNodeLink). */
+/** Sets the downlink of node `node` in an inner tuple (spgUpdateNodeLink). */
 function setDownlink(
   page: Buffer,
   record: WalRecord,

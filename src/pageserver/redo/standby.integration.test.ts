@@ -1,12 +1,12 @@
 /**
- * A vanilla hot standby and Strata are given the same WAL, from the same data directory on; then every page of every fork, every SLRU
- * page, filenode map and two-phase file of the two is compared.
+ * Gives a vanilla hot standby and Strata the same base data directory and WAL. Then compares every page of every fork,
+ * and all SLRU pages, filenode maps and two-phase files.
  *
- * Both replay, so almost all pages are equal byte for byte, LSN included; masks are needed only where redo leaves bytes to chance. What
- * is not compared, and why: the free space map, of which WAL says next to nothing (a standby fills it as it sees fit), and the main forks of
- * unlogged relations, which replay does not make.
+ * Both sides replay, so almost all pages are equal byte for byte, including the LSN. Masks are needed only where redo
+ * leaves bytes undefined. The free space map is not compared, because it is not WAL-logged and a standby fills it in
+ * its own way. Neither are the main forks of unlogged relations, which replay does not create.
  *
- * The server from npm is always used. STRATA_TEST_PG_BIN_DIRS may name more bin folders, separated by colons.
+ * The Postgres from npm is always tested. STRATA_TEST_PG_BIN_DIRS may list more bin directories, separated by colons.
  */
 
 import assert from 'node:assert/strict';
@@ -107,7 +107,7 @@ function importCluster(store: Timelines, { dataDir }: Cluster): Promise<Timeline
   });
 }
 
-/** The workloads of indexes beside each other; then those that lock catalogs. */
+/** Runs the index workloads concurrently, and then the workloads that lock catalogs. */
 async function runWorkloads(primary: Cluster): Promise<void> {
   const session = async (...workloads: ((sessions: WorkloadSessions) => Promise<void>)[]): Promise<void> => {
     const client = await primary.connect();
@@ -124,8 +124,8 @@ async function runWorkloads(primary: Cluster): Promise<void> {
 }
 
 /**
- * Ends both when the standby has replayed all. The standby first: it then makes a restartpoint of the checkpoint, which writes all its
- * pages. Nobody connects to it, as readers set hint bits.
+ * Stops both servers once the standby has replayed everything. The standby stops first, with a restartpoint that writes
+ * all its pages. No client connects to it, because readers would set hint bits.
  */
 async function stopCaughtUp(primary: Cluster, standby: Cluster): Promise<void> {
   const client = await primary.connect();
@@ -149,7 +149,10 @@ async function waitUntil(client: Client, sql: string, what: string): Promise<voi
   }
 }
 
-/** Gives the resource manager of each relation whose pages were changed by more than images. */
+/**
+ * Ingests the primary's WAL. Returns the resource manager of each relation that was changed by more than full-page
+ * images.
+ */
 async function ingestAll(primary: Cluster, timeline: Timeline): Promise<Map<string, number>> {
   const managers = new Map<string, number>();
   const ingest = new Ingest(timeline);
@@ -168,7 +171,7 @@ function relationOf({ spc, db, rel }: Pick<RelationFork, 'spc' | 'db' | 'rel'>):
   return `${spc}/${db}/${rel}`;
 }
 
-/** The flag in a GiST page's last bytes that only a standby's replay sets (see gist.ts): the one thing that ours leaves out. */
+/** Masks GiST's F_TUPLES_DELETED flag, which a standby's replay sets but Strata's redo does not (see gist.ts). */
 function maskTuplesDeleted(page: Buffer): void {
   page[BLOCK_SIZE - 4]! &= ~F_TUPLES_DELETED;
 }
@@ -176,7 +179,7 @@ function maskTuplesDeleted(page: Buffer): void {
 class Comparison {
   readonly differences: string[] = [];
   equalPages = 0;
-  /** Pages that are equal only under the mask, by resource manager. */
+  /** The number of pages that are equal only after masking, by resource manager. */
   readonly #maskedPages = new Map<string, number>();
   #otherFiles = 0;
   readonly #timeline: Timeline;
@@ -212,7 +215,7 @@ class Comparison {
     }
     for (const [path, file] of files) {
       const { fork } = parseRelationPath(path)!;
-      // A standby makes the map's page to clear a bit of it; ours begin when a bit is set.
+      // A standby creates a map page in order to clear a bit, but Strata creates it only when a bit is set.
       const isEmptyMap = fork === FORK_VM && file.every((byte, at) => byte === 0 || at % BLOCK_SIZE < 24);
       if (!seen.has(path) && fork !== FORK_FSM && !isEmptyMap) this.differences.push(`${path} is the standby's only`);
     }
@@ -235,7 +238,7 @@ class Comparison {
       return;
     }
     const isMap = fork.fork === FORK_VM;
-    // Bits are cleared without an LSN, and on a page that may be as new; all else carries the LSN of its last record.
+    // Visibility map bits are cleared without setting the LSN. Every other page must have the LSN of its last record.
     if (!isMap && pageLsn(theirs) !== pageLsn(ours)) {
       this.differences.push(`${name} has LSN ${pageLsn(ours)}, the standby's ${pageLsn(theirs)}`);
       return;
@@ -253,7 +256,7 @@ class Comparison {
     } else this.differences.push(`${name} of ${rmgrName(manager ?? RM_XLOG)} differs at ${at}`);
   }
 
-  /** SLRUs, filenode maps and two-phase files: all equal, and none more on either side. */
+  /** Checks that both sides have the same SLRUs, filenode maps and two-phase files, with equal contents. */
   compareOthers(): void {
     const lsn = this.#timeline.lastRecordLsn;
     const ours = new Map<string, Buffer>();

@@ -1,10 +1,11 @@
 /**
- * Redo of the XLOG resource manager's records that have blocks: full page images (Postgres: xlog_redo in xlog.c).
+ * Redo of the XLOG records that reference blocks, which are the full-page image records (Postgres: xlog_redo in
+ * xlog.c).
  *
- *   0xa0 FPI_FOR_HINT   any blocks; one without an image to apply is left as it is
- *   0xb0 FPI            any blocks, each with an image to apply
+ *   0xa0 FPI_FOR_HINT   any number of blocks; a block without an image to apply is left unchanged
+ *   0xb0 FPI            any number of blocks, each with an image to apply
  *
- * Images to apply are restored before any resource manager is asked, so what comes here is a block without one.
+ * `applyRecord` restores images itself, so this code sees only blocks without an image.
  */
 
 import { PageError } from '../../postgres/page.ts';
@@ -14,7 +15,7 @@ import type { WalRecord } from '../../postgres/wal/record.ts';
 export const XLOG_FPI_FOR_HINT = 0xa0;
 export const XLOG_FPI = 0xb0;
 
-/** Returns false: the page and its LSN stay as they are. */
+/** Always returns false or throws, because the page and its LSN never change here. */
 export function redoXlog(record: WalRecord, blockId: number): boolean {
   const info = record.info & XLR_RMGR_INFO_MASK;
   if (info === XLOG_FPI_FOR_HINT) return false;

@@ -1,7 +1,7 @@
 /**
- * A pageserver is killed (kill -9) at each step of upload, index switch, delete, fetch and start, and between any two changes of disk and store that chance picks; the
- * next begins with its disk, with an empty one, or with one that has stood aside for a while. What was acknowledged is there, and every page that is read is what an
- * independent replay makes of it.
+ * Kills a pageserver (kill -9) at each step of upload, index switch, deletion, fetch and startup, and before randomly
+ * chosen writes to the disk or the store. The next pageserver starts with the same disk, an empty disk or a stale disk.
+ * All acknowledged data must survive, and every page must match an independent replay.
  */
 
 import assert from 'node:assert/strict';
@@ -27,21 +27,27 @@ const WRITER = join(import.meta.dirname, '../../../test/pageserver/remote-crash-
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const randomRounds = rounds(2, 4);
 const REACH_MS = 60_000;
-/** Of disk and store, in a cycle of flushes, uploads, merges, a branch and its deletion. */
+/**
+ * The approximate number of disk and store writes in one cycle of flushes, uploads, compactions, a branch and its
+ * deletion.
+ */
 const CHANGES = 1500;
-/** Of the disk alone (../crash.test.ts), but what the store has must fit. */
+/**
+ * Crash points that involve only the local disk (store/crash.integration.test.ts). The store must still be consistent
+ * after them.
+ */
 const LOCAL: readonly Step[] = [
   'index written',
   'compacted index written',
   'compacted layer removed',
   'timeline deleted',
 ];
-/** They come when a pageserver begins with an empty disk. */
+/** Crash points that are reached only when a pageserver starts with an empty disk. */
 const OF_EMPTY_DISKS: readonly Step[] = ['other layers removed', 'index taken', 'layer fetched'];
 
 describe(`a killed pageserver's store is whole, with and without its disk (seed ${seed})`, () => {
   const model = newModel();
-  /** What was acknowledged: `flushedLsn` by this disk, the rest by the store. */
+  /** The acknowledged state. `flushedLsn` is durable on the current disk, and the rest is durable in the store. */
   let flushedLsn = START_LSN;
   let confirmedLsn = START_LSN;
   const made = new Set<string>();
@@ -49,7 +55,7 @@ describe(`a killed pageserver's store is whole, with and without its disk (seed 
   let scratch: string;
   let directory: string;
   let faulty: FaultyDisk | undefined;
-  /** The last is the one in use. */
+  /** The most recent disks. The last is the current disk. */
   let disks: string[] = [];
   let diskCount = 0;
 
@@ -65,10 +71,10 @@ describe(`a killed pageserver's store is whole, with and without its disk (seed 
 
   function use(disk: string): void {
     disks = [...disks.filter((each) => each !== disk), disk].slice(-3);
-    flushedLsn = confirmedLsn; // What was on the other disk alone is written again.
+    flushedLsn = confirmedLsn; // WAL that was flushed only to the previous disk is ingested again.
   }
 
-  /** Runs a writer on the disk in use; false when it never came to the step. */
+  /** Runs a writer on the current disk until it crashes. Returns false if it never reached the step. */
   async function write(
     step: string,
     count: number,
@@ -92,7 +98,7 @@ describe(`a killed pageserver's store is whole, with and without its disk (seed 
     return wasItself;
   }
 
-  /** Opens a pageserver on a disk, which is in use from then on, and looks at everything. */
+  /** Opens a pageserver on `disk`, which becomes the current disk, and verifies all its data. */
   async function check(disk: string, what: string): Promise<void> {
     if (disk !== disks.at(-1)) use(disk);
     const state = State.open(join(directory, STATE_FILE_NAME));
@@ -124,15 +130,15 @@ describe(`a killed pageserver's store is whole, with and without its disk (seed 
     }
   }
 
-  /** With the disk in use, an empty one, or an old one. */
+  /** Picks the current disk, an empty disk or a stale disk. */
   const nextDisk = (number: number): string => {
     const choice = (seed + number) % 3;
     return choice === 0 ? disks.at(-1)! : choice === 1 ? newDisk() : disks[0]!;
   };
 
-  /** A disk on which there are timelines that were deleted after it was set aside. */
+  /** Returns a stale disk that still has timelines that were deleted later. */
   async function diskOfBefore(): Promise<string> {
-    assert(await write('timeline deleted', 1)); // There were three.
+    assert(await write('timeline deleted', 1)); // The writer had three timelines before this deletion.
     const disk = newDisk();
     cpSync(disks.at(-1)!, disk, { recursive: true });
     const there = readdirSync(join(disk, 'timelines'));
@@ -165,7 +171,7 @@ describe(`a killed pageserver's store is whole, with and without its disk (seed 
   test('much was written meanwhile', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
-/** Blocks past their fork's end are nobody's to read, and go with what is collected. */
+/** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */
 function readable(entries: readonly KeyImage[]): KeyImage[] {
   const sizes = new Map(entries.map(([key, image]) => [key.kind * 2 ** 32 + key.rel, image]));
   return entries.filter(([{ kind, rel, blk }]) => {

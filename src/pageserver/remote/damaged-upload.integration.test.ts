@@ -44,7 +44,7 @@ for (const [when, isSeenThen] of [
     const timeline = await importCluster(node.timelines);
     takeWal(timeline, 500);
     const { timelineId, lastRecordLsn } = timeline;
-    /** Without the WAL index, whose entries end where flushes did. */
+    /** Exclude the WAL index, because its chunks depend on where flushes happened. */
     const stateOf = async (of: TestNode): Promise<KeyImage[]> =>
       (await of.scan(timelineId, ALL_KEYS, lastRecordLsn)).filter(([{ kind }]) => kind !== KEY_KIND.walIndex);
     const right = await stateOf(node);
@@ -64,7 +64,7 @@ for (const [when, isSeenThen] of [
     assert.deepEqual(await stateOf(await start('second')), right, 'the store has it');
   });
 
-/** Layers that WAL can be taken again for. */
+/** Corrupts all delta layers, which can be rebuilt from WAL. */
 function damageDeltas(folder: string): void {
   let count = 0;
   for (const entry of readdirSync(folder, { recursive: true, withFileTypes: true })) {

@@ -1,7 +1,8 @@
 /**
- * Objects that nobody needs any more, and whose removal was confirmed (remote.ts): removed in batches, in the background.
+ * Deletes unreferenced objects in background batches, once their deletion has been confirmed (remote.ts).
  *
- * It is in memory and bounded: what a crash loses, or what is too much, stays in the store as orphans, which scrub finds. Never a hole.
+ * The queue is bounded and held in memory. Entries lost to a crash or an overflow leave orphans in the store, which
+ * scrub finds. They never cause missing data.
  */
 
 import type { Logger } from '../../base/log.ts';
@@ -11,7 +12,7 @@ import type { ObjectStore } from '../../object-store/object-store.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { OnStep } from '../step.ts';
 
-/** Either one object, or all whose names begin with `prefix` but `except`. */
+/** Deletes either one object, or all objects under `prefix` other than `except`. */
 export type Deletion =
   | { readonly kind: 'object'; readonly name: string }
   | { readonly kind: 'prefix'; readonly prefix: string; readonly except: string | undefined };
@@ -63,7 +64,7 @@ export class DeletionQueue {
     return this.#waiting.length > 0 && !this.#stopped.aborted;
   }
 
-  /** Resolves when nothing waits. */
+  /** Resolves when the queue is empty. */
   settled(): Promise<void> {
     return this.#runs.settled();
   }

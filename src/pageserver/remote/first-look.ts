@@ -1,15 +1,20 @@
 /**
- * What a pageserver does before it loads its timelines: it takes a generation, and makes sure that its disk is not older than the object store.
+ * Runs before a pageserver loads its timelines. It takes a generation, and ensures that the local disk is not older
+ * than the object store.
  *
- * When this directory was the last pageserver's (generation.ts), it is used as it is. Otherwise, as with an empty disk, for each timeline:
- *   - the newest index in the store of a generation up to ours replaces the local one; layers that are here with the same name, length and CRC32 stay,
- *     the others are fetched when they are read; WAL from that index's LSN on comes again from the safekeepers;
- *   - a tombstone removes the local folder;
- *   - a timeline that the store has never heard of stays: nobody else can have it. It is uploaded;
- *   - so does one of which this disk knows a newer index that was in the store: the store has lost it (Remote.restoreAll brings it there again).
- * A crash on the way leaves the old generation in the directory, and all of it is done again.
+ * If the previous pageserver used this directory (generation.ts), the disk is trusted. Otherwise, as with an empty
+ * disk, each timeline is reconciled:
+ * - The store's newest index with a generation up to ours replaces the local index. Local layers with the same name,
+ *   length and CRC32 are retained, and the others are fetched on demand. WAL after that index's LSN is ingested again
+ *   from the safekeepers.
+ * - A tombstone removes the local directory.
+ * - A timeline that the store has never had is retained and uploaded, because no other pageserver can have it.
+ * - A timeline is also retained if the disk knows of a newer uploaded index than the store has. The store has lost it,
+ *   and `Remote.restoreAll` uploads it again.
  *
- * When the disk turns out to have damaged the index of a timeline, that timeline is taken from the store as if nothing of it were here.
+ * A crash during this process leaves the old generation in the directory, so the next start repeats it.
+ *
+ * A timeline whose local index is corrupt is taken from the store as if it were not on the disk.
  */
 
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -37,7 +42,7 @@ export interface FirstLookOptions {
   readonly dataDir: string;
   readonly store: ObjectStore;
   readonly generations: Generations;
-  /** Skips the CRC32 of a layer that the last known index names too. Reads still verify each block. */
+  /** Skips the CRC32 check for layers that the last known remote index also lists. Reads still verify each block. */
   readonly trustsKnownLayers?: boolean;
   readonly log: Logger;
   readonly onStep?: OnStep;
@@ -45,9 +50,9 @@ export interface FirstLookOptions {
 
 export interface FirstLook {
   readonly generation: number;
-  /** From this generation on all pageservers had this disk (generation.ts). */
+  /** Every pageserver since this generation has used this disk (generation.ts). */
   readonly since: number;
-  /** Timelines whose newest index cannot be read, and why: they must not be served from an older one. */
+  /** The timelines whose newest index is unreadable, with the reason. They must not be served from an older index. */
   readonly broken: ReadonlyMap<string, string>;
 }
 
@@ -69,7 +74,9 @@ export async function takeGeneration(options: FirstLookOptions): Promise<FirstLo
   return { generation, since, broken };
 }
 
-/** Resolves to the generation to be used: when the store knows later ones than the control plane does, one after those. */
+/**
+ * Reconciles the disk with the store. Returns the generation to use, which is above any generation found in the store.
+ */
 async function followStore(options: FirstLookOptions, taken: number, broken: Map<string, string>): Promise<number> {
   const { dataDir, store, generations, log } = options;
   const startMs = performance.now();
@@ -79,7 +86,7 @@ async function followStore(options: FirstLookOptions, taken: number, broken: Map
   let generation = taken;
   const seen = Math.max(0, ...[...remote.values()].map((indexes) => indexes.at(-1)!.generation));
   if (seen >= generation) {
-    // The control plane's state is older than the store, as after it was restored from a copy.
+    // The control plane's metadata is older than the store, such as after a restore from a backup.
     generation = await generations.next(seen);
     log.warn({ taken, seen, generation }, 'the object store has later generations than the control plane recorded');
   }
@@ -132,7 +139,10 @@ export async function adoptIndexes(
   await syncDirectory(timelinesDir);
 }
 
-/** To be called with the timelines whose index on this disk is damaged. Those that cannot be had from the store now stay as they are; why is logged. */
+/**
+ * Replaces the corrupt local indexes of these timelines with the uploaded ones. If that fails, it logs the error and
+ * leaves the timeline unchanged.
+ */
 export async function takeDamagedFromStore(
   options: Omit<FirstLookOptions, 'generations'>,
   generation: number,
@@ -186,7 +196,8 @@ async function adoptIndex(
   }
   onStep?.('other layers removed');
   const keptPath = join(directory, KEPT_INDEX_NAME);
-  // An old one may not come back after a power cut: it names objects that others may have deleted since.
+  // Replace an existing copy durably. An old copy must not reappear after a power cut, because its objects may have
+  // been deleted since.
   if (existsSync(keptPath)) await replaceFile(keptPath, encodeRemoteIndex(index));
   else await keepRemoteIndex(directory, encodeRemoteIndex(index));
   await replaceFile(indexPath, encodeTimelineIndex(timeline));
@@ -197,7 +208,7 @@ function readLocalIndex(path: string): { readonly diskConsistentLsn: number } | 
   try {
     return decodeTimelineIndex(readFileSync(path), path);
   } catch {
-    return undefined; // Not there, or damaged: the store's is used.
+    return undefined; // The local index is missing or corrupt, so the store's index applies.
   }
 }
 

@@ -1,15 +1,18 @@
 /**
- * A pageserver's generation, and what its data directory remembers of it.
+ * A pageserver's generation, and the record of it in the data directory.
  *
- *   <data dir>/generation    `strata-generation 2 <generation> <since>\n`: of the last pageserver that had this directory and found it up to date, and from which
- *                            generation on every pageserver had it
+ *   <data dir>/generation    `strata-generation 2 <generation> <since>\n`
  *
- * When a new generation is the one after that, no other pageserver was started in between: the local disk is as new as can be, and nothing needs to be asked
- * of the object store. Otherwise the store has the say (first-look.ts).
+ * `generation` belongs to the last pageserver that used this directory and had brought it up to date. Every pageserver
+ * from generation `since` on has used this directory.
  *
- * An index of a generation before `since` was taken over from another disk, whose pageserver may be alive and write newer ones of its generation. While it is the newest
- * of its timeline, the next to take over might take one of those, in which may be missing what was promised meanwhile. So each is soon put again under a generation of
- * our own (timeline-upload.ts), and before anything is promised that depends on it.
+ * If a new generation is exactly one higher, no other pageserver has started in between. The local disk is then
+ * current, and the object store need not be consulted. Otherwise the store is authoritative (first-look.ts).
+ *
+ * An index with a generation below `since` was taken over from another disk, whose pageserver may still be running and
+ * writing newer indexes of its own generation. The next pageserver could adopt such an index, and it might lack history
+ * that this pageserver has promised to retain. Each inherited index is therefore uploaded again under our generation
+ * (timeline-upload.ts). This happens promptly, and always before any promise that depends on it.
  */
 
 import { readFileSync } from 'node:fs';
@@ -25,7 +28,7 @@ export interface KnownGeneration {
   readonly since: number;
 }
 
-/** Undefined when there is none yet. */
+/** Reads the directory's generation file. Returns undefined if there is none yet. */
 export function readGeneration(dataDir: string): KnownGeneration | undefined {
   const path = join(dataDir, FILE_NAME);
   let text: string;
@@ -35,7 +38,7 @@ export function readGeneration(dataDir: string): KnownGeneration | undefined {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;
   }
-  // Of version 1, without `since`, as good as nothing is known: the object store is asked.
+  // Version 1 lacks `since`, so treat it as unknown. The object store is then consulted.
   if (/^strata-generation 1 \d+\n$/.test(text)) return undefined;
   const match = /^strata-generation 2 (\d+) (\d+)\n$/.exec(text);
   if (match === null)
@@ -50,7 +53,10 @@ export function writeGeneration(dataDir: string, { generation, since }: KnownGen
   writeFileDurably(join(dataDir, FILE_NAME), `strata-generation 2 ${generation} ${since}\n`, 0o600);
 }
 
-/** Asks whether a generation is the latest. Those who ask while a question is on its way share the next one, which begins after all of them. */
+/**
+ * Asks the control plane whether a generation is still the latest. Callers that arrive during a request share the next
+ * request, which starts after all of them.
+ */
 export class GenerationCheck {
   readonly #generations: Pick<Generations, 'isLatest'>;
   readonly #generation: number;
@@ -62,7 +68,7 @@ export class GenerationCheck {
     this.#generation = generation;
   }
 
-  /** The answer to a question that is sent after this call. Rejects when it cannot be asked. */
+  /** Returns the response to a request that is sent after this call. Rejects if the control plane is unreachable. */
   isLatest(): Promise<boolean> {
     if (this.#current === undefined) return this.#ask();
     this.#next ??= this.#current

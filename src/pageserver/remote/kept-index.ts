@@ -1,6 +1,7 @@
 /**
- * `remote`, in a timeline's folder: the last index of it that is known to be in the store (remote-index.ts), so that a start need not ask. It is not fsynced: after a
- * power cut an older one, or none, is as good, as then a few layers are uploaded again.
+ * The file `remote` in a timeline's directory caches the last index known to be in the store (remote-index.ts), so that
+ * startup need not fetch it. It is not fsynced: if a power cut leaves an older copy or none, a few layers are merely
+ * uploaded again.
  */
 
 import { readFileSync } from 'node:fs';
@@ -11,7 +12,10 @@ import type { RemoteIndex } from './remote-index.ts';
 
 export const KEPT_INDEX_NAME = 'remote';
 
-/** Where it cannot be written, as on a full disk, or when the timeline was deleted meanwhile, there is none: a start asks the store. */
+/**
+ * Saves the local copy of an uploaded index. If the write fails, such as on a full disk or for a deleted timeline, the
+ * copy is removed and the next start asks the store.
+ */
 export async function keepRemoteIndex(directory: string, bytes: Buffer): Promise<void> {
   const path = join(directory, KEPT_INDEX_NAME);
   try {
@@ -22,7 +26,7 @@ export async function keepRemoteIndex(directory: string, bytes: Buffer): Promise
   }
 }
 
-/** Undefined when there is none that is whole. */
+/** Returns the local copy of the last uploaded index, or undefined if it is missing or corrupt. */
 export function readKeptIndex(directory: string): RemoteIndex | undefined {
   const path = join(directory, KEPT_INDEX_NAME);
   try {

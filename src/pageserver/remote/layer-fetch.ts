@@ -1,6 +1,6 @@
 /**
- * Brings layers from the object store to the local disk: whole; or, for a read of a large one, only the pieces that it wants (layers/partial-layer.ts), until it has wanted so
- * many that the rest may come as well.
+ * Downloads layers from the object store. A read of a large layer downloads only the pieces that it needs
+ * (layers/partial-layer.ts). After several such reads, the whole layer is downloaded.
  */
 
 import { LayerAbsentError } from '../layers/block.ts';
@@ -10,19 +10,22 @@ import { PartialLayer } from '../layers/partial-layer.ts';
 import type { Remote } from './remote.ts';
 import type { UploadedTimeline } from './timeline-upload.ts';
 
-/** A smaller layer comes whole. */
+/** Layers smaller than this are always downloaded whole. */
 export const PIECES_FROM_BYTES = 8 * 1024 * 1024;
-/** How many times pieces are fetched of a layer before all of it is. */
+/** The number of partial downloads after which the whole layer is downloaded. */
 const FILLS_MAX = 8;
 
-/** Makes the layer whole here; false when the store does not have it. Throws what the store throws. */
+/** Downloads the whole layer. Returns false if the store lacks it, and propagates the store's errors. */
 export async function fetchWhole(remote: Remote, timeline: UploadedTimeline, layer: LayerFile): Promise<boolean> {
   if (!(await remote.fetch(timeline, layer.description))) return false;
   layer.becomeWhole();
   return true;
 }
 
-/** Makes what a read has missed be here; false when the store does not have it. Throws what the store throws. */
+/**
+ * Downloads the part of a layer that a read needs. Returns false if the store lacks the layer, and propagates the
+ * store's errors.
+ */
 export async function fetchWanted(
   remote: Remote,
   timeline: UploadedTimeline,
@@ -43,7 +46,7 @@ export async function fetchWanted(
     return false;
   }
   const isFilled = await partial.fill(range, bytes);
-  if (layer.isLocal) partial.remove(); // Somebody wanted all of it meanwhile.
+  if (layer.isLocal) partial.remove(); // The whole layer was downloaded concurrently.
   else if (isFilled) layer.partial = partial;
   return true;
 }

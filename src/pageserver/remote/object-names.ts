@@ -1,13 +1,13 @@
 /**
- * Names of a pageserver's objects in the object store.
+ * The names of a pageserver's objects in the object store.
  *
- *   indexes/<tenant>/<timeline>-<generation>-<sequence>            what the timeline is from then on (remote-index.ts)
- *   indexes/<tenant>/<timeline>-<generation>-<sequence>-deleted    that it is deleted: a tombstone
- *   layers/<tenant>/<timeline>/<layer file name>-<generation>      a layer; the bytes of the local file
+ *   indexes/<tenant>/<timeline>-<generation>-<sequence>            a version of the index (remote-index.ts)
+ *   indexes/<tenant>/<timeline>-<generation>-<sequence>-deleted    a tombstone for a deleted timeline
+ *   layers/<tenant>/<timeline>/<layer file name>-<generation>      a layer, identical to the local file
  *
- * Tenant and timeline are 32 hex digits, generation and sequence 8 hex digits. A name has one content for ever. Indexes lie apart from layers, and their
- * names alone say which is the newest and whether the timeline is deleted: so one list of `indexes/` finds all timelines, however many layers
- * they have.
+ * Tenant and timeline have 32 hex digits; generation and sequence have 8. A name is never reused for different content.
+ * Indexes are stored apart from layers, and their names show which is newest and whether the timeline is deleted. One
+ * listing of `indexes/` therefore finds all timelines, however many layers exist.
  */
 
 export interface IndexName {
@@ -21,7 +21,7 @@ export interface IndexName {
 export interface LayerName {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** As layerFileName (layers/layer-format.ts) has it. */
+  /** The result of `layerFileName` (layers/layer-format.ts). */
   readonly fileName: string;
   readonly generation: number;
 }
@@ -40,12 +40,12 @@ export function layerObjectName(layer: LayerName): string {
   return `${layersOf(layer.tenantId, layer.timelineId)}${layer.fileName}-${hex(layer.generation)}`;
 }
 
-/** What the names of a timeline's indexes begin with. */
+/** Returns the name prefix of a timeline's index objects. */
 export function indexesOf(tenantId: string, timelineId: string): string {
   return `${INDEXES_PREFIX}${tenantId}/${timelineId}-`;
 }
 
-/** What the names of a timeline's layers begin with. */
+/** Returns the name prefix of a timeline's layer objects. */
 export function layersOf(tenantId: string, timelineId: string): string {
   return `${LAYERS_PREFIX}${tenantId}/${timelineId}/`;
 }
@@ -53,7 +53,7 @@ export function layersOf(tenantId: string, timelineId: string): string {
 const INDEX_NAME = /^indexes\/([0-9a-f]{32})\/([0-9a-f]{32})-([0-9a-f]{8})-([0-9a-f]{8})(-deleted)?$/;
 const LAYER_NAME = /^layers\/([0-9a-f]{32})\/([0-9a-f]{32})\/(.+)-([0-9a-f]{8})$/;
 
-/** Undefined for what is not the name of an index. */
+/** Returns undefined if `name` is not the name of an index object. */
 export function parseIndexName(name: string): IndexName | undefined {
   const match = INDEX_NAME.exec(name);
   if (match === null) return undefined;
@@ -67,7 +67,7 @@ export function parseIndexName(name: string): IndexName | undefined {
   };
 }
 
-/** Undefined for what is not the name of a layer. */
+/** Returns undefined if `name` is not the name of a layer object. */
 export function parseLayerName(name: string): LayerName | undefined {
   const match = LAYER_NAME.exec(name);
   if (match === null) return undefined;
@@ -75,7 +75,7 @@ export function parseLayerName(name: string): LayerName | undefined {
   return { tenantId: tenantId!, timelineId: timelineId!, fileName: fileName!, generation: parseInt(generation!, 16) };
 }
 
-/** Below 0 when `a` is older than `b`: a higher generation is newer, then a higher sequence. */
+/** Returns a negative number if index `a` is older than `b`. Compares the generation first, then the sequence. */
 export function compareIndexes(
   a: Pick<IndexName, 'generation' | 'sequence'>,
   b: Pick<IndexName, 'generation' | 'sequence'>,

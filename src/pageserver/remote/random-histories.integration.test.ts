@@ -1,11 +1,15 @@
 /**
- * Random histories of pageservers on one object store: writes, flushes, merges, garbage collection, branches made and deleted, eviction; deaths at any step, disks
- * lost or come back old, stale pageservers that go on; a store that fails, loses replies and takes puts late; a supervisor that cannot be asked.
+ * Runs random histories of several pageservers on one object store.
  *
- * The WAL of a timeline below the highest remoteConsistentLsn that any pageserver ever had is taken away at once. What must hold: a pageserver that starts
- * finds every branch that was acknowledged, at or past where its WAL begins, and every read of it is what the model says; a stale one reads right or not at all.
+ * The operations are writes, flushes, compaction, garbage collection, eviction, and creating and deleting branches. The
+ * faults are crashes at any step, lost or stale disks, stale pageservers that keep running, an unreachable supervisor,
+ * and a store that fails, loses responses and applies puts late.
  *
- * STRATA_TEST_SEED and STRATA_TEST_RUNS choose.
+ * A timeline's WAL is deleted as soon as any pageserver reports a remoteConsistentLsn beyond it. A starting pageserver
+ * must find every acknowledged branch, at or beyond the start of its remaining WAL, and every read must match the
+ * model. A stale pageserver must return correct data or fail.
+ *
+ * STRATA_TEST_SEED and STRATA_TEST_RUNS set the seed and the number of runs.
  */
 
 import assert from 'node:assert/strict';
@@ -34,7 +38,7 @@ const TENANT = 'a'.repeat(32);
 const START = 0x100000;
 const RECORD = 8;
 const BLOCKS = 12;
-/** Of one of them all blocks are now and then put in bulk; the others lie below and above it. */
+/** The test's relations. All blocks of the middle one are occasionally written in bulk. */
 const RELS = [7, 8, 9] as const;
 const COPIED_REL = 8;
 const HISTORY = 150 * RECORD;
@@ -51,13 +55,13 @@ interface Branch {
   readonly n: number;
   readonly model: ModelTimeline;
   readonly parent: Branch | undefined;
-  /** Ends of the records of which some puts are in bulk: those of COPIED_REL. */
+  /** The end LSNs of the records whose puts to `COPIED_REL` are written in bulk. */
   readonly bulkLsns: Set<number>;
-  /** WAL below it is gone. */
+  /** WAL below this LSN has been deleted. */
   walStart: number;
-  /** Its making was acknowledged. */
+  /** True once the branch's creation has been acknowledged. */
   isKnown: boolean;
-  /** Somebody has asked for its deletion. */
+  /** True once the branch's deletion has been requested. */
   isDoomed: boolean;
 }
 
@@ -93,14 +97,14 @@ class World {
     return from[this.below(from.length)]!;
   }
 
-  // ---- pageservers
+  // ---- starting and stopping pageservers
 
   async start(directory: string): Promise<void> {
     for (;;) {
       try {
         return await this.#start(directory);
       } catch (error) {
-        if (!(error instanceof NodeDeath)) throw error; // else it died on the way
+        if (!(error instanceof NodeDeath)) throw error; // A simulated crash during startup is expected.
       }
     }
   }
@@ -163,7 +167,7 @@ class World {
       await oldest.node.abandon();
       next = oldest.directory;
     }
-    // The one before goes on for a while, as one does that is only believed to be dead.
+    // The previous pageserver keeps running for a while, like one that is wrongly believed dead.
     this.stale.push(this.current!);
     if (this.stale.length > 2) await this.stale.shift()!.node.abandon();
     await this.start(next);
@@ -187,9 +191,9 @@ class World {
     }
   }
 
-  // ---- history
+  // ---- writing history
 
-  /** Gives a timeline the records that the log has after what it has. */
+  /** Ingests the model's records that the timeline does not have yet. */
   async catchUp(node: TestNode, branch: Branch): Promise<void> {
     const timeline = node.timelines.find(id(branch.n));
     if (timeline === undefined || timeline.isStopped || timeline.lastRecordLsn < branch.walStart) return;
@@ -201,14 +205,14 @@ class World {
       }
       for (const { key, value } of puts) timeline.put(key, lsn, value);
       if (this.random() < 0.02) {
-        // It cannot be taken, and comes again.
+        // Simulate a record that fails to ingest and is retried.
         timeline.discard();
         lsn -= RECORD;
         continue;
       }
       timeline.advance(lsn, lsn - RECORD);
       timeline.freezeIfFull();
-      // A dead one never has room again.
+      // Poll, because a crashed node never becomes writable again.
       for (let room = timeline.writable(); room !== undefined; room = timeline.writable()) {
         await Promise.race([room, sleep(10)]);
         if (node.isDead || timeline.isStopped) return;
@@ -216,7 +220,7 @@ class World {
     }
   }
 
-  /** False when the record cannot be taken now. */
+  /** Writes a record's bulk puts. Returns false if the record cannot be ingested now. */
   async putBulk(node: TestNode, timeline: Timeline, puts: ModelTimeline['puts'], lsn: number): Promise<boolean> {
     const bulk = puts.filter(({ key }) => key.rel === COPIED_REL).map(({ key, value }): KeyValue => [key, value]);
     const meanwhile = async (): Promise<void> => {
@@ -284,7 +288,7 @@ class World {
       await node.timelines.create({ tenantId: TENANT, timelineId: id(n), ...at });
       branch.isKnown = true;
     } catch {
-      // Perhaps it was made. Whoever asked asks again, or never mentions it again.
+      // The branch may exist despite the error. A real caller either retries or never uses the branch.
       if (node.timelines.find(id(n)) === undefined && !node.isDead) this.forget(branch);
     }
   }
@@ -301,11 +305,11 @@ class World {
       await node.timelines.delete(id(branch.n));
       this.forget(branch);
     } catch {
-      // It is asked for again.
+      // A later step retries the deletion.
     }
   }
 
-  /** As scrub does, beside all of them. */
+  /** Deletes orphaned objects as scrub does, while all pageservers keep running. */
   async deleteOrphans(): Promise<void> {
     const { generation, since } = this.current!.node.remote.status;
     for (const timelineId of (await listIndexes(this.plain)).keys()) {
@@ -313,13 +317,13 @@ class World {
       const name = newestIndex((await listIndexes(this.plain)).get(timelineId) ?? []);
       if (name === undefined) continue;
       const newest = await readIndex(this.plain, name).catch(() => undefined);
-      if (newest === undefined) continue; // It was replaced meanwhile.
+      if (newest === undefined) continue; // The index was replaced after the listing.
       const orphans = orphansOf(objects, newest, { generation, since }, Date.now());
       await this.plain.deleteMany(orphans.map((orphan) => orphan.name));
     }
   }
 
-  // ---- what must hold
+  // ---- invariant checks
 
   async check(node: TestNode, isStale: boolean): Promise<void> {
     const branches = [...this.branches.values()].filter(({ isKnown, isDoomed }) => isKnown && !isDoomed);
@@ -337,21 +341,21 @@ class World {
     }
   }
 
-  /** Undefined when it may fail, and did. */
+  /** Reads all keys of a branch. Returns undefined if the read fails when failure is permitted. */
   async scan(node: TestNode, branch: Branch, lsn: number, isStale: boolean): Promise<KeyImage[] | undefined> {
     for (let attempt = 1; ; attempt++) {
       try {
         return await node.scan(id(branch.n), ALL_KEYS, lsn);
       } catch (error) {
         if (isStale || this.isFaulty) return undefined;
-        // A fetch that failed while the store did is not tried again at once (repair.ts).
+        // A fetch that failed during a store outage is retried only after a delay (repair.ts).
         if (!isObjectError(error, 'transient') || attempt === 5) throw error;
         await sleep(500);
       }
     }
   }
 
-  /** LSNs that can be read. */
+  /** Returns a sample of the branch's readable LSNs. */
   sampled(branch: Branch, timeline: Timeline): number[] {
     const from = Math.max(branch.model.ancestorLsn, timeline.horizon?.lsn ?? 0);
     const to = timeline.lastRecordLsn;
@@ -419,7 +423,7 @@ class World {
     await this.current!.node.timelines.compaction.settled();
     assert(await this.current!.node.remote.settled());
     this.takeWalAway();
-    // Without what is nobody's, another that begins with nothing reads the same.
+    // After orphans are deleted, a pageserver with an empty disk must still read the same data.
     await this.deleteOrphans();
     await this.restart('empty');
     for (const branch of this.branches.values()) {
@@ -437,7 +441,9 @@ class World {
   }
 }
 
-/** Collections leave out what nobody can see; the fork's size stays the same here. */
+/**
+ * Omits the relation size keys. Garbage collection drops unreadable values, and fork sizes do not change in this test.
+ */
 function withoutSizes(entries: readonly (readonly [Key, Buffer])[]): (readonly [Key, Buffer])[] {
   return entries.filter(([{ kind }]) => kind !== KEY_KIND.relationSize);
 }

@@ -1,12 +1,12 @@
 /**
- * A timeline's index in the object store: what the timeline is, and every layer that it consists of.
+ * A timeline's index in the object store. It has the timeline's metadata and lists all its layers.
  *
  *   line 1   `strata-remote-index 1 <length of the rest in bytes> <CRC32C of the rest, 8 hex digits>`
- *   rest     JSON: { generation, sequence,                      as in the object's name
- *                    timeline,                                  as in the local index (timeline-index.ts), with layers: []
+ *   rest     JSON: { generation, sequence,     as in the object's name
+ *                    timeline,                 as in the local index (timeline-index.ts), with layers: []
  *                    layers: [[file name, bytes, CRC32 as 8 hex digits, generation in the object's name], …] }
  *
- * Invariant: when an index is in the store, so is every layer that it names, until a newer index is there.
+ * Invariant: every layer that an index in the store lists is also in the store, until a newer index exists.
  */
 
 import { StrataError } from '../../base/errors.ts';
@@ -25,17 +25,17 @@ import { layerObjectName } from './object-names.ts';
 export interface RemoteIndex {
   readonly generation: number;
   readonly sequence: number;
-  /** Its layers are those of `layers`. */
+  /** The timeline's index. Its layers are the descriptions in `layers`. */
   readonly timeline: TimelineIndex;
   readonly layers: readonly RemoteLayer[];
 }
 
-/** A layer as it lies in the store. */
+/** A layer object in the store. */
 export interface RemoteLayer {
   readonly description: LayerDescription;
   /** CRC32 (not CRC32C) of the whole object. */
   readonly crc32: number;
-  /** Of who uploaded it. */
+  /** The generation of the pageserver that uploaded the layer. */
   readonly generation: number;
 }
 
@@ -65,7 +65,7 @@ export function encodeRemoteIndex(index: RemoteIndex): Buffer {
   return encodeChecked(MAGIC, VERSION, json);
 }
 
-/** Throws `internal`, naming the object, when the bytes are not a whole index of a known version. */
+/** Decodes an index object. Throws `internal` with the object's name if it is corrupt or has an unknown version. */
 export function decodeRemoteIndex(bytes: Buffer, name: string): RemoteIndex {
   const damaged = (reason: string): StrataError =>
     new StrataError('internal', `index object ${name} is corrupt: ${reason}`);
@@ -85,7 +85,7 @@ function remoteIndexFromJson(json: RemoteIndexJson, damaged: (reason: string) =>
   };
 }
 
-/** The object that a layer of the timeline is. */
+/** Returns the object name of one of the timeline's layers. */
 export function objectNameOf({ tenantId, timelineId }: TimelineIndex, layer: RemoteLayer): string {
   const fileName = layerFileName(layer.description);
   return layerObjectName({ tenantId, timelineId, fileName, generation: layer.generation });

@@ -74,7 +74,7 @@ describe('a pageserver and the object store', () => {
     rmSync(root, { recursive: true, force: true, maxRetries: 5 });
   });
 
-  /** Records up to `lsn` go to the node; what is new of them, to the model too. */
+  /** Writes `count` records to the node, and adds those that are new to the model. */
   function write(to: TestNode, count: number, timelineId = id(1)): void {
     const timeline = to.timelines.get(timelineId);
     for (let i = 0; i < count; i++) {
@@ -90,7 +90,7 @@ describe('a pageserver and the object store', () => {
     }
   }
 
-  /** The node's log is brought to where the model's ends, as WAL does. */
+  /** Brings the node up to the end of the model's history, as WAL ingest would. */
   function catchUp(to: TestNode): void {
     write(to, (model.lastRecordLsn - to.timelines.get(id(1)).lastRecordLsn) / RECORD);
   }
@@ -113,7 +113,7 @@ describe('a pageserver and the object store', () => {
     return of.timelines.create({ tenantId: TENANT, timelineId: id(n), ...at });
   }
 
-  /** Every object is named by its timeline's newest index, or is that. */
+  /** Asserts that every object is either its timeline's newest index or referenced by that index. */
   async function assertNoOrphans(): Promise<void> {
     for (const [timelineId, indexes] of await listIndexes(plain)) {
       const objects = await listTimelineObjects(plain, TENANT, timelineId);
@@ -134,7 +134,7 @@ describe('a pageserver and the object store', () => {
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
     assert.equal(node.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
-    write(node, 50); // not flushed: comes again as WAL
+    write(node, 50); // These records are not flushed, and must be ingested again.
     await node.abandon();
     const empty = await start('b');
     assert.equal(empty.timelines.get(id(1)).lastRecordLsn, LSN + 500 * RECORD);
@@ -180,7 +180,7 @@ describe('a pageserver and the object store', () => {
     await other.abandon();
     for (const name of await names('indexes/')) if (/-00000002-/.test(name)) await plain.delete(name);
     generations.isReachable = true;
-    generations.latest = 1; // as if the other had never been: the first is asked again and told yes
+    generations.latest = 1; // Pretend that the second pageserver never started, so that the first is confirmed.
     assert(await nodes[0]!.remote.settled());
     assert.equal(nodes[0]!.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
     await assertNoOrphans();
@@ -216,7 +216,7 @@ describe('a pageserver and the object store', () => {
     const attempts = new Map<string, number>();
     let indexCount = 0;
     store.plan = ({ operation, name }) => {
-      // Deletions come when all else is done.
+      // Delay deletions until both indexes have been uploaded.
       if (operation === 'deleteMany' && indexCount < 2) return { kind: 'error', errorKind: 'transient' };
       if (operation === 'put') {
         indexCount++;
@@ -290,7 +290,7 @@ describe('a pageserver and the object store', () => {
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
     await assert.rejects(branch(node, 2, LSN), { code: 'conflict' });
-    await node.timelines.delete(id(1)); // nothing holds its branch point
+    await node.timelines.delete(id(1)); // The failed branch no longer pins its ancestor.
   });
 
   test('a timeline that a crash has left in the store alone can be made again, and deleted', async () => {
@@ -326,7 +326,7 @@ describe('a pageserver and the object store', () => {
       .get(id(1))
       .index.layers.filter((layer) => existsSync(layerPath(join(root, 'a/timelines', id(1)), layer)));
     assert.equal(kept.length, 2, 'the import and the first flush');
-    // Damage of the same length is no layer of the store's.
+    // A corrupt layer of the right length must not be mistaken for the store's layer.
     const path = layerPath(join(root, 'a/timelines', id(1)), kept.at(-1)!);
     const bytes = readFileSync(path);
     bytes[100]! ^= 1;
@@ -385,7 +385,8 @@ describe('a pageserver and the object store', () => {
     const newer = await start('b');
     const branchLsn = LSN + 100 * RECORD;
     await branch(newer, 2, branchLsn);
-    // The other, which does not know of that branch, collects what is below its horizon, and has its index accepted as one of its generation.
+    // The stale pageserver, unaware of the branch, collects history below its horizon and uploads an index under its
+    // own generation.
     await stale.timelines.garbage.run([stale.timelines.get(id(1))], true);
     await assert.rejects(stale.scan(id(1), ALL_KEYS, branchLsn), { code: 'history-gone' });
     await stale.remote.settled();
@@ -439,7 +440,8 @@ describe('a pageserver and the object store', () => {
     await node.remote.settled();
     await node.close();
     generations.latest = 0;
-    // The store has an index of generation 1: both are given the one after it by a control plane that forgets.
+    // The store has an index of generation 1. A control plane that lost its counter gives generation 2 to both
+    // pageservers.
     const one = await start('b');
     await one.remote.settled();
     const other = await start('c', { generations: { next: async () => 2, isLatest: async () => true } });
@@ -527,7 +529,7 @@ describe('a pageserver and the object store', () => {
   test('what the store has counts, whether the disk can note it or not', async () => {
     const timeline = node.timelines.get(id(1));
     const place = join(timeline.directory, 'remote.partial');
-    mkdirSync(place); // It is taken, as a full disk refuses it.
+    mkdirSync(place); // A directory at this path makes the write fail, like a full disk.
     write(node, 300);
     await timeline.flush();
     assert(await node.remote.settled());
@@ -595,7 +597,7 @@ describe('a pageserver and the object store', () => {
     await node.eviction.run();
     await node.eviction.run();
     assert(localBytes() <= 10_000);
-    // What is cached is served without the store; what is not, is not, until it is back.
+    // During a store outage, reads of evicted layers fail, and layers that are not uploaded stay on disk.
     store.plan = () => ({ kind: 'error', errorKind: 'transient' });
     await assert.rejects(node.scan(id(1), ALL_KEYS, model.lastRecordLsn), { code: 'unavailable' });
     write(node, 1000);
@@ -605,7 +607,7 @@ describe('a pageserver and the object store', () => {
     await node.eviction.run();
     assert(localBytes() > 5_000, 'what is not in the store stays');
     store.plan = () => undefined;
-    await sleep(1_100); // a failed fetch is not tried again at once
+    await sleep(1_100); // A failed fetch is retried only after a delay.
     await assertRight(node);
     assert(await node.remote.settled());
   });
@@ -641,7 +643,7 @@ describe('a pageserver and the object store', () => {
     for (let blk = 0; blk < 600; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
     assert.equal(store.calls.filter(({ operation }) => operation === 'getToFile').length, 1);
     assert.match(files().join(), /^[^,.]*$/);
-    // What a crash leaves of pieces is not believed.
+    // Pieces that are left after a crash are discarded.
     await start('c', { piecesFromBytes: 1_000_000 });
     assert.deepEqual(await page(5), blocks[5]);
     await node.abandon();

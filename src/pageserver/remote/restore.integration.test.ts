@@ -36,7 +36,7 @@ describe('an object store that has lost objects', () => {
     return node;
   }
 
-  /** Flushed here and in the store. */
+  /** Writes records, flushes them and waits for their upload. */
   async function write(count = 300): Promise<void> {
     const timeline = node.timelines.get(ROOT);
     for (let i = 0; i < count; i++) {
@@ -97,7 +97,7 @@ describe('an object store that has lost objects', () => {
     return restoreTimeline(restoring(), node.timelines.get(ROOT), new Set(damaged));
   }
 
-  /** Everything is read from the store alone. */
+  /** Asserts that a pageserver with an empty disk can read everything from the store. */
   async function assertWhole(): Promise<void> {
     assert(await node.remote.settled());
     await node.close();
@@ -143,7 +143,7 @@ describe('an object store that has lost objects', () => {
     await node.close();
     rmSync(storePath(), { recursive: true });
     cpSync(join(root, 'copy'), storePath(), { recursive: true });
-    generations.latest++; // Somebody was given one in between, and came to nothing.
+    generations.latest++; // Another pageserver took a generation in between, but wrote nothing.
     await start('a');
     assert.equal(node.timelines.get(ROOT).lastRecordLsn, model.lastRecordLsn, 'the disk’s state is the newer one');
     await lookAtStart();
@@ -165,7 +165,7 @@ describe('an object store that has lost objects', () => {
     assert.equal(after.indexes.length, 1);
     assert.deepEqual(await restore(), []);
     assert.deepEqual(await objects(), after, 'nothing is done when nothing is lost');
-    // Of its own generation, under the same name.
+    // A corrupt layer of the current generation is uploaded again under the same name.
     const own = after.layers.find((name) => name.endsWith('-00000002'))!;
     writeFileSync(pathOf(own), Buffer.alloc(readFileSync(pathOf(own)).length));
     assert.deepEqual(await restore([own]), []);

@@ -1,9 +1,10 @@
 /**
- * Brings to the object store again what it has lost (a disk that died, a bucket that was emptied, a copy of before): from the local disk where that has it with the
- * bytes that were uploaded, else from WAL.
+ * Restores objects that the object store has lost, such as through a failed disk, an emptied bucket or a restore from
+ * an old copy. A layer is uploaded again if the local disk has the same bytes, and is otherwise rebuilt from WAL.
  *
- * What is lost is found by comparing with the newest index that the store had acknowledged, of which the timeline's folder has a copy (kept-index.ts). It is looked for
- * after each start, by one list; when a layer is about to be evicted, as its file may be the last copy; and when scrub says so.
+ * Losses are found by comparing the store with the newest acknowledged index, of which the timeline's directory has a
+ * copy (kept-index.ts). The check runs at startup, with a single listing; before a layer is evicted, because its file
+ * may be the last copy; and when scrub requests it.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -20,14 +21,17 @@ import type { UploadedTimeline } from './timeline-upload.ts';
 
 export interface RestoreOptions {
   readonly remote: Remote;
-  /** Makes a layer anew. */
+  /** Rebuilds a layer from WAL. */
   readonly repair: Repair;
   readonly log: Logger;
 }
 
 const RETRY_MS = 1_000;
 
-/** `damaged`: names of objects of which it is known that they cannot be used. What is lost for good is told; the rest is uploaded soon. Throws what the store throws. */
+/**
+ * Queues an upload of the timeline's lost objects, and returns those that cannot be restored. `damaged` names objects
+ * that are known to be corrupt. Propagates the store's errors.
+ */
 export async function restoreTimeline(
   { remote, repair, log }: RestoreOptions,
   timeline: UploadedTimeline,
@@ -54,7 +58,7 @@ export async function restoreTimeline(
   return gone;
 }
 
-/** What fails here is of no importance: it takes space. */
+/** Removes the leftovers of old, incomplete uploads. A failure is only logged, because they merely waste space. */
 export async function removeUnfinished({ store, log }: Pick<StartLook, 'store' | 'log'>): Promise<void> {
   try {
     const count = await store.removeUnfinished(ORPHAN_AGE_MS);
@@ -72,8 +76,8 @@ export interface StartLook extends RestoreOptions {
 }
 
 /**
- * After a start: restores each timeline whose newest index the store does not have, and removes what uploads that died long ago have left there. Resolves to whether
- * that was done before the remote was closed or stale.
+ * Runs at startup. Restores every timeline whose newest index is missing from the store, and removes old incomplete
+ * uploads. Returns false if the remote was closed or became stale first.
  */
 export async function restoreAtStart(options: StartLook): Promise<boolean> {
   const { remote, store, tenantId, timelines, log } = options;

@@ -168,7 +168,7 @@ test('what the latest generation has uploaded may still be named, for a day', as
   assert.deepEqual(orphansOf(objects, newest, { generation: 3, since: 1 }, Date.now()), []);
   assert.equal(orphansOf(objects, newest, { generation: 3, since: 1 }, Date.now() + ORPHAN_AGE_MS + 60_000).length, 1);
   assert.equal(orphansOf(objects, newest, { generation: 4, since: 1 }, Date.now()).length, 1);
-  // A timeline without any index is one whose making did not end.
+  // A timeline without any index is an unfinished creation.
   assert.equal(orphansOf({ ...objects, indexes: [] }, undefined, { generation: 4, since: 1 }, Date.now()).length, 1);
 });
 

@@ -1,8 +1,8 @@
 /**
- * What the object store has of timelines: which there are, the newest index of each, and which objects nobody needs.
+ * Lists timelines in the object store, finds the newest index of each, and finds orphaned objects.
  *
- * The newest index is the one of the highest generation, then of the highest sequence. A damaged newest index is an error, never a reason to take
- * the one before: that may name what was deleted since.
+ * The newest index has the highest generation, and then the highest sequence. If it is corrupt, that is an error. An
+ * older index is never used instead, because it may reference deleted layers.
  */
 
 import { listAll } from '../../object-store/object-store.ts';
@@ -29,19 +29,24 @@ export interface LayerObject extends LayerName, ListedObject {}
 export interface TimelineObjects {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** Oldest first. */
+  /** The timeline's indexes, oldest first. */
   readonly indexes: readonly IndexObject[];
   readonly layers: readonly LayerObject[];
-  /** Names under the timeline's that are no layer's. */
+  /** Objects under the timeline's prefixes whose names cannot be parsed. */
   readonly unknown: readonly ListedObject[];
 }
 
-/** How long what may still be on its way to be named is left alone. */
+/**
+ * The age before an unreferenced layer of the latest generation counts as an orphan. Until then, an upcoming index may
+ * reference it.
+ */
 export const ORPHAN_AGE_MS = 24 * 60 * 60_000;
-/** How long a tombstone stays, against indexes that a stale pageserver may still write. */
+/** How long a tombstone is retained, to supersede any index that a stale pageserver may still write. */
 export const TOMBSTONE_AGE_MS = 7 * 24 * 60 * 60_000;
 
-/** All timelines that the store has an index of, each with all its indexes, oldest first; of one tenant, or of all. */
+/**
+ * Lists the indexes of all timelines, or of one tenant's timelines. Each timeline's indexes are sorted oldest first.
+ */
 export async function listIndexes(
   store: Pick<ObjectStore, 'list'>,
   tenantId?: string,
@@ -59,7 +64,7 @@ export async function listIndexes(
   return found;
 }
 
-/** The timeline's indexes, in no order. */
+/** Lists one timeline's indexes, in no particular order. */
 export async function indexesInStore(
   store: Pick<ObjectStore, 'list'>,
   tenantId: string,
@@ -73,7 +78,7 @@ export async function indexesInStore(
   return indexes;
 }
 
-/** Everything that the store has under the timeline's names. */
+/** Lists all objects of one timeline. */
 export async function listTimelineObjects(
   store: ObjectStore,
   tenantId: string,
@@ -96,7 +101,7 @@ export async function listTimelineObjects(
   return { tenantId, timelineId, indexes, layers, unknown };
 }
 
-/** The newest of the timeline's indexes, or, for a pageserver of a generation, the newest that is not of a later one. */
+/** Returns the newest index whose generation is at most `generationMax`. */
 export function newestIndex<Index extends IndexName>(
   indexes: readonly Index[],
   generationMax = Infinity,
@@ -109,16 +114,19 @@ export function newestIndex<Index extends IndexName>(
   return newest;
 }
 
-/** Throws `internal` when the object is damaged, or what the store throws. */
+/** Downloads and decodes an index. Throws `internal` if it is corrupt, and propagates the store's errors. */
 export async function readIndex(store: ObjectStore, name: IndexName): Promise<RemoteIndex> {
   const objectName = indexObjectName(name);
   return decodeRemoteIndex(await store.get(objectName), objectName);
 }
 
 /**
- * The objects that the newest index of their timeline does not name and that nobody can be about to name: of generations below the latest, or older
- * than a day. Listed before that index was read. `newest` is undefined when the timeline has no index at all. None when it is of a generation before `since`: the
- * latest pageserver may still go by an older one (generation.ts).
+ * Returns the objects that the timeline's newest index does not reference, and that no future index can: layers of
+ * older generations or older than a day, and older indexes. `objects` must have been listed before `newest` was read.
+ * `newest` is undefined if the timeline has no index.
+ *
+ * Returns nothing if the newest index has a generation below `since`, because the latest pageserver may still rely on
+ * an older index (generation.ts).
  */
 export function orphansOf(
   objects: TimelineObjects,
@@ -132,7 +140,7 @@ export function orphansOf(
   const named = new Set(newest?.layers.map((layer) => objectNameOf(newest.timeline, layer)));
   const orphans: ListedObject[] = objects.layers.filter((layer) => !named.has(layer.name) && isOver(layer));
   if (newest === undefined) return orphans;
-  // Older indexes go after what they name.
+  // List older indexes after the layers, so that they are deleted last.
   orphans.push(...objects.indexes.filter((index) => compareIndexes(index, newest) < 0));
   if (!newest.timeline.isDeleted || orphans.length > 0 || objects.layers.length > 0) return orphans;
   const tombstone = objects.indexes.find((index) => compareIndexes(index, newest) === 0);

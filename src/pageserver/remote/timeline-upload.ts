@@ -1,16 +1,18 @@
 /**
- * One timeline's way into the object store.
+ * Uploads one timeline to the object store.
  *
- * A pass takes the timeline's index as it is, uploads the layers that are not in the store, then an index object of the next sequence that names them
- * all. What changes meanwhile is for the next pass. The steps, between any two of which a crash may fall: 'layer uploaded', 'index uploaded'; then, when
- * the generation was confirmed (remote.ts), 'objects deleted'. A put whose reply was lost is repeated under the same name with the same bytes.
+ * A *pass* takes the timeline's current index, uploads the layers that the store lacks, and then uploads an index
+ * object with the next sequence number that lists them all. Later changes wait for the next pass. A crash can occur
+ * between any of the steps: 'layer uploaded', 'index uploaded' and, after the generation is confirmed (remote.ts),
+ * 'objects deleted'. A put whose response was lost is repeated with the same name and bytes.
  *
  * Invariants:
- * - The newest index is of our own before anything is promised that depends on it, and soon in any case.
- * - An index is put when all layers that it names are acknowledged, and one at a time. No upload of a pass outlives it, even one that fails: its layer would come
- *   between the next pass and what that one takes for named.
- * - What is deleted is told by its object's name: no object that an index still to come may name, or that the newest names, is deleted.
- * - What is known to be in the store (`stored`) is an index that was acknowledged.
+ * - An inherited index is replaced by our own promptly, and always before any promise that depends on it.
+ * - Indexes are put one at a time, and only after all their layers are acknowledged.
+ * - No layer upload outlives its pass, even if the pass fails. Otherwise the next pass could take that layer for
+ *   unreferenced.
+ * - Deletions are checked by object name. No object is deleted that the newest index or a future index may reference.
+ * - `#stored` is always an index that the store has acknowledged.
  */
 
 import { stat } from 'node:fs/promises';
@@ -34,48 +36,51 @@ import { encodeRemoteIndex, objectNameOf } from './remote-index.ts';
 import type { RemoteIndex, RemoteLayer } from './remote-index.ts';
 import { indexesInStore, listTimelineObjects, newestIndex, readIndex } from './timeline-objects.ts';
 
-/** A timeline as far as uploads are concerned with it. */
+/** The parts of a timeline that uploads need. */
 export interface UploadedTimeline {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly directory: string;
-  /** What is durable here; another object after each change. */
+  /** The timeline's durable local index. Each change replaces this object. */
   readonly index: TimelineIndex;
-  /** Told how far the object store has the timeline for good, and the oldest WAL that this state needs. */
+  /**
+   * Called with the LSN up to which the timeline is confirmed durable in the store, and the oldest WAL that this state
+   * needs.
+   */
   setRemoteLsns(consistentLsn: Lsn, oldestLsn: Lsn): void;
 }
 
 export interface UploadOptions {
   readonly store: ObjectStore;
   readonly generation: number;
-  /** Indexes of generations before it are not of our own (generation.ts). */
+  /** Indexes with a lower generation were inherited from another disk (generation.ts). */
   readonly since: number;
-  /** Runs an upload of a layer when it is its turn. */
+  /** Runs a layer upload when a slot is free. */
   readonly inTurn: (upload: () => Promise<void>) => Promise<void>;
-  /** Told of a layer that turns out to be damaged here before its upload. */
+  /** Called for a local layer that is found corrupt before its upload. */
   readonly onDamage: (damage: LayerDamagedError) => void;
   readonly onStep?: OnStep;
 }
 
-/** What a pass has brought to the store. */
+/** The result of an upload pass. */
 export interface Pass {
-  /** Up to here the store has the timeline; it counts when the generation was confirmed. */
+  /** The LSN up to which the store has the timeline. It takes effect once the generation is confirmed. */
   readonly lsn: Lsn;
-  /** The oldest WAL that the index needs; it counts when the generation was confirmed. */
+  /** The oldest WAL that the index needs. It takes effect once the generation is confirmed. */
   readonly oldestLsn: Lsn;
-  /** What is not needed any more when the generation was confirmed. */
+  /** The objects that can be deleted once the generation is confirmed. */
   readonly deleted: readonly string[];
 }
 
-/** What the store has lost of what its newest index names. */
+/** The objects that the store has lost, out of the newest index and its layers. */
 export interface Loss {
-  /** Objects that the next pass brings there again. */
+  /** The number of objects that the next pass will upload again. */
   readonly againCount: number;
-  /** Layers that are neither there nor whole here. */
+  /** The layers that have no intact copy in the store or on disk. */
   readonly lost: readonly RemoteLayer[];
 }
 
-/** Another process has our generation: nothing may be written any more. */
+/** Another process is using our generation, so this pageserver must stop writing. */
 export class GenerationTakenError extends StrataError {
   constructor(name: string) {
     super('internal', `object ${name} was written by another pageserver of the same generation`);
@@ -91,15 +96,15 @@ export class TimelineUpload {
   /** The newest index that is known to be in the store. */
   #stored: RemoteIndex | undefined;
   #storedLayers: ReadonlySet<RemoteLayer> = new Set();
-  /** The local index that it was made of. */
+  /** The local index that `#stored` was built from. */
   #storedOf: TimelineIndex | undefined;
-  /** An index whose put may have taken effect, though no reply came. */
+  /** An index whose put got no response, and may or may not have taken effect. */
   #unresolved: { readonly index: RemoteIndex; readonly of: TimelineIndex } | undefined;
-  /** Older index objects, to be deleted with the next pass. */
+  /** Older index objects, to be deleted after the next pass. */
   #olderIndexes: string[] = [];
-  /** Objects in whose place others were uploaded, to be deleted when no index names them. */
+  /** Objects that were replaced by a new upload, to be deleted once no index references them. */
   #replaced: string[] = [];
-  /** By file name; uploaded, whether an index names them or not. */
+  /** All uploaded layers by file name, including those that no index references yet. */
   readonly #layers = new Map<string, RemoteLayer>();
   #sequence = 0;
   #isLoaded = false;
@@ -110,17 +115,17 @@ export class TimelineUpload {
     this.#options = options;
   }
 
-  /** Of a timeline that was just made: nothing of it can be in the store. */
+  /** Marks the timeline as newly created, so that the store is not searched for it. */
   isNew(): void {
     this.#isLoaded = true;
   }
 
-  /** Whether the newest index in the store, if there is one, is of our own. */
+  /** True unless the store's newest index was inherited from another disk. */
   get isOwn(): boolean {
     return this.#stored === undefined || this.#stored.generation >= this.#options.since;
   }
 
-  /** Names of the objects that the newest index names, or the next one may. */
+  /** Returns the names of the objects that the newest index references, or that the next index may reference. */
   neededObjects(): ReadonlySet<string> {
     const { index } = this.timeline;
     const names = [...(this.#stored?.layers ?? []), ...this.#layers.values()].map((layer) =>
@@ -130,12 +135,12 @@ export class TimelineUpload {
     return new Set(names);
   }
 
-  /** Whether the store has the timeline as it is here. */
+  /** True if the store has the timeline's current local index. */
   get isUpToDate(): boolean {
     return this.#isLoaded && this.#storedOf === this.timeline.index;
   }
 
-  /** Bytes of layers that are not in the store. */
+  /** The total size of the layers that have not been uploaded. */
   get pendingBytes(): number {
     let bytes = 0;
     for (const layer of this.timeline.index.layers)
@@ -143,19 +148,19 @@ export class TimelineUpload {
     return bytes;
   }
 
-  /** How the layer lies in the store, when an index there names it. */
+  /** Returns the layer's object metadata if an uploaded index references the layer. */
   async storedLayer(layer: LayerDescription): Promise<RemoteLayer | undefined> {
     await this.load();
     return this.isStored(layer) ? this.#layers.get(layerFileName(layer)) : undefined;
   }
 
-  /** Whether an index in the store names the layer, as far as is known now. */
+  /** Returns true if the newest known index in the store references the layer. */
   isStored(layer: LayerDescription): boolean {
     const uploaded = this.#layers.get(layerFileName(layer));
     return uploaded !== undefined && this.#storedLayers.has(uploaded);
   }
 
-  /** Learns what the store has of the timeline: from the file beside the local index, else from the store. */
+  /** Loads the newest uploaded index, from its local copy or else from the store. */
   async load(): Promise<void> {
     if (this.#isLoaded) return;
     this.#loading ??= this.#load().finally(() => (this.#loading = undefined));
@@ -186,8 +191,8 @@ export class TimelineUpload {
   }
 
   /**
-   * Brings the timeline, as it is now, to the store. Undefined when it was there. Whatever fails may be tried again. `onStored` is called as soon as the store has it, when
-   * something is still to be noted here.
+   * Uploads the timeline's current state. Returns undefined if the store already has it. Safe to retry after any
+   * failure. `onStored` is called as soon as the store has the index, before the local copy is written.
    */
   async pass(signal: AbortSignal, onStored: () => void): Promise<Pass | undefined> {
     await this.load();
@@ -197,7 +202,7 @@ export class TimelineUpload {
     const missing = index.layers.filter((layer) => !this.#layers.has(layerFileName(layer)));
     await allDone(missing.map((layer) => this.#options.inTurn(() => this.#uploadLayer(layer, signal))));
     if (this.timeline.index !== index && missing.some((layer) => !this.#layers.has(layerFileName(layer)))) {
-      return this.pass(signal, onStored); // Some were merged away before they were read.
+      return this.pass(signal, onStored); // Compaction removed some layers before they were uploaded, so start again.
     }
     const layers = index.layers.map((layer) => this.#layers.get(layerFileName(layer))!);
     const { generation } = this.#options;
@@ -205,7 +210,7 @@ export class TimelineUpload {
     return this.#putIndex(this.#unresolved, signal, onStored);
   }
 
-  /** The newest index that is known to be in the store. */
+  /** The name of the newest index that is known to be in the store. */
   get storedIndexName(): string | undefined {
     if (this.#stored === undefined) return undefined;
     const { tenantId, timelineId } = this.timeline;
@@ -214,8 +219,9 @@ export class TimelineUpload {
   }
 
   /**
-   * Looks whether the store still has what its newest index names; of the objects in `damaged` it is known that they cannot be used. What is lost there and whole here
-   * is uploaded again with the next pass, under our generation. What is not whole here either stays named, as nothing better is known.
+   * Checks that the store still has the newest index and its layers. `damaged` names objects that are known to be
+   * corrupt. The next pass uploads, under our generation, each lost layer that is intact on disk. Other lost layers
+   * stay in the index, because there is nothing to replace them with.
    */
   async findLoss(damaged: ReadonlySet<string>): Promise<Loss> {
     await this.load();
@@ -233,7 +239,7 @@ export class TimelineUpload {
         if (sizes.get(name) === layer.description.sizeBytes && !damaged.has(name)) continue;
         ((await isWholeHere(directory, layer)) ? again : lost).push(layer);
       }
-      if (stored !== this.#stored) continue; // A pass has come between.
+      if (stored !== this.#stored) continue; // A concurrent pass has replaced the index, so check again.
       const indexName = this.storedIndexName!;
       const isIndexThere = sizes.has(indexName) && !damaged.has(indexName);
       for (const layer of again) {
@@ -245,12 +251,14 @@ export class TimelineUpload {
     }
   }
 
-  /** That this was confirmed is what the last known state says already: for a timeline that needed no pass after a start. */
+  /**
+   * The last uploaded state as a `Pass`, so that a timeline that needs no upload after startup can still be confirmed.
+   */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);
   }
 
-  /** Puts a tombstone. */
+  /** Uploads the timeline's tombstone, and returns its name. */
   async putTombstone(signal: AbortSignal): Promise<IndexName> {
     await this.load();
     const { timeline } = this;
@@ -285,7 +293,10 @@ export class TimelineUpload {
     }
   }
 
-  /** A damaged layer goes there too, as nothing better is known; whoever can makes it anew. */
+  /**
+   * Verifies a layer and returns its CRC32. A corrupt layer is still uploaded, because no better copy exists yet, and
+   * `onDamage` triggers its rebuild.
+   */
   async #checksumOf(path: string): Promise<number> {
     try {
       return await checkLayer(path);
@@ -321,7 +332,7 @@ export class TimelineUpload {
     for (const [fileName, layer] of this.#layers) {
       const objectName = objectNameOf(index.timeline, layer);
       if (namedObjects.has(objectName)) continue;
-      // Uploaded for a pass that came to nothing, or named by the index before.
+      // The layer was uploaded by a failed pass, or was referenced only by the previous index.
       this.#layers.delete(fileName);
       deleted.push(objectName);
     }
@@ -330,7 +341,7 @@ export class TimelineUpload {
     this.#olderIndexes = [];
     this.#stored = index;
     this.#storedLayers = new Set(index.layers);
-    // What was found to be lost meanwhile is for the next pass.
+    // If a layer was found lost during this pass, another pass is needed.
     const isComplete = index.layers.every((layer) => this.#layers.get(layerFileName(layer.description)) === layer);
     this.#storedOf = isComplete ? of : undefined;
     this.#unresolved = undefined;
@@ -345,13 +356,13 @@ function passOf({ timeline }: RemoteIndex, deleted: readonly string[]): Pass {
   return { lsn: timeline.diskConsistentLsn, oldestLsn: oldestWalLsnOf(timeline), deleted };
 }
 
-/** Whether the layer's file is here, with the bytes that were uploaded. */
+/** Returns true if the layer's local file has the length and CRC32 of the uploaded object. */
 async function isWholeHere(directory: string, { description, crc32 }: RemoteLayer): Promise<boolean> {
   const path = layerPath(directory, description);
   try {
     return (await stat(path)).size === description.sizeBytes && (await crc32OfFile(path)) === crc32;
   } catch {
-    return false; // Not there, or it cannot be read.
+    return false; // The file is missing or unreadable.
   }
 }
 

@@ -1,4 +1,4 @@
-/** Runs so many pieces of work at a time; the others wait, in order. */
+/** Limits the number of concurrent tasks. Further tasks wait in FIFO order. */
 export class TurnQueue {
   readonly #countMax: number;
   readonly #waiting: (() => void)[] = [];

@@ -1,11 +1,15 @@
 /**
- * The other half of the independent replay (scrub-replay.ts): what is no relation's page. From the files of a timeline at one LSN (SLRUs, filenode maps, prepared
- * transactions, progress of replication origins) and the sizes of its forks, and the WAL from there on, those at a later LSN are made without keys, layers or ingest, and compared with what the store gives.
+ * The part of scrub's independent replay (scrub-replay.ts) that covers everything except relation pages: SLRUs,
+ * filenode maps, prepared transactions, replication origins and fork sizes. It starts from their state at one LSN and
+ * replays the WAL, without keys, layers or `Ingest`. The result is compared with the stored state at the later LSN.
  *
- * Files are whole files here, as Postgres has them; ingest keeps keys of pages and of sizes, and takes most commits by a way of its own. Shared with it is what
- * a record means (implied-changes.ts) and how a page of an SLRU changes (redo/derived.ts).
+ * This code models whole files, as Postgres has them, whereas ingest stores page and size keys and has a fast path for
+ * commits. The two share only record decoding (implied-changes.ts) and SLRU page changes (redo/derived.ts).
  *
- * Not compared: forks of unlogged relations, which a basebackup makes anew; replication origins that the store does not have, as histories of before they were kept; commit timestamps when their tracking was switched meanwhile.
+ * Not compared:
+ * - Forks of unlogged relations, which a basebackup recreates.
+ * - Replication origins that the store lacks, because the history predates their tracking.
+ * - Commit timestamps, if track_commit_timestamp changed during the replayed WAL.
  */
 
 import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
@@ -29,13 +33,13 @@ import {
   truncateVisibility,
 } from '../redo/derived.ts';
 
-/** What a timeline has besides pages of relations, at an LSN. */
+/** A timeline's state at an LSN, apart from relation pages. */
 export type Files = Pick<Basebackup, 'files' | 'relations' | 'databases'>;
 
 export interface FoundDifference {
-  /** Relative to a data directory. */
+  /** The file's path, relative to the data directory. */
   readonly file: string;
-  /** First byte that differs; undefined when it is about the whole. */
+  /** The offset of the first differing byte, or undefined if the file's existence or size differs. */
   readonly offset: number | undefined;
   readonly reason: string;
 }
@@ -46,17 +50,17 @@ const COMMIT_TS = `${SLRUS[SLRU.commitTs]!.directory}/`;
 
 export class FilesReplay {
   readonly #version: PgVersion;
-  /** By SLRU, then segment: its pages. */
+  /** The pages of each segment, indexed by SLRU and then by segment number. */
   readonly #slrus: readonly Map<number, Buffer[]>[] = SLRUS.map(() => new Map<number, Buffer[]>());
-  /** By path: the filenode map of each database. */
+  /** The filenode map of each database, by path. */
   readonly #maps = new Map<string, Buffer>();
-  /** By xid. */
+  /** The state files of prepared transactions, by xid. */
   readonly #prepared = new Map<number, Buffer>();
   readonly #origins: Map<number, Lsn>;
   readonly #forks = new Map<string, BasebackupRelation>();
   readonly #tracksCommitTs: boolean;
   #isCommitTsKnown = true;
-  /** End of the last record. */
+  /** The end of the last replayed record. */
   lsn: Lsn;
 
   constructor(base: Basebackup, version: PgVersion) {
@@ -91,12 +95,12 @@ export class FilesReplay {
     this.lsn = record.endLsn;
   }
 
-  /** How many files and forks there are to compare. */
+  /** The number of files and forks to compare. */
   get count(): number {
     return this.#slrus.reduce((sum, { size }) => sum + size, this.#maps.size + this.#prepared.size + this.#forks.size);
   }
 
-  /** With what the store gives at `lsn`. */
+  /** Compares the replayed state with the stored state at `lsn`. */
   compare(stored: Files): FoundDifference[] {
     const differences: FoundDifference[] = [];
     const expected = this.#files();
@@ -220,11 +224,11 @@ export class FilesReplay {
       case 'drop-origin':
         this.#origins.delete(change.origin);
         return;
-      default: // The rest is about pages of relations, or is no file.
+      default: // The other changes affect only relation pages, or no file at all.
     }
   }
 
-  /** The page, made if need be, with all that are before it in its segment. */
+  /** Returns an SLRU page. Creates it, and all earlier pages of its segment, if necessary. */
   #page(slru: number, page: number): Buffer {
     const segment = Math.floor(page / PAGES_PER_SLRU_SEGMENT);
     const pages = this.#slrus[slru]!.get(segment) ?? [];
@@ -280,7 +284,7 @@ function forkName(relation: RelationKey, fork: number): string {
   return `${relationName(relation)}.${fork}`;
 }
 
-/** The files of `base/…/PG_VERSION` and the like say nothing. */
+/** Returns true for the files that WAL determines. Files such as `base/…/PG_VERSION` are ignored. */
 function isCompared(path: string): boolean {
   return path.endsWith('/pg_filenode.map') || path.startsWith(TWO_PHASE) || path === ORIGINS_FILE_PATH || isSlru(path);
 }
@@ -289,7 +293,10 @@ function isSlru(path: string): boolean {
   return SLRUS.some(({ directory }) => path.startsWith(`${directory}/`));
 }
 
-/** Zeroes at the end of an SLRU's segment say no more than if they were not there, and a basebackup may have more of them (serve/started-pages.ts). */
+/**
+ * Strips trailing zero pages from an SLRU segment. They are equivalent to absent pages, and a basebackup may add some
+ * (serve/started-pages.ts).
+ */
 function withoutUnusedPages(segment: Buffer | undefined): Buffer | undefined {
   let end = segment?.length ?? 0;
   while (end > 0 && segment!.subarray(end - BLOCK_SIZE, end).equals(ZERO_PAGE)) end -= BLOCK_SIZE;
@@ -300,7 +307,7 @@ function originsOf(file: Buffer | undefined): OriginProgress {
   return (file && decodeOriginsFile(file)) ?? new Map<number, Lsn>();
 }
 
-/** Names of files of prepared transactions end in the xid; from version 17 on the epoch is before it. */
+/** Returns the xid of a pg_twophase file, which is the end of its name. From Postgres 17, the epoch precedes it. */
 function xidOf(path: string): number {
   return parseInt(path.slice(-8), 16);
 }

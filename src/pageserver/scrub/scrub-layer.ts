@@ -1,8 +1,9 @@
 /**
- * Whether a layer is whole: every block's checksum, and that footer, index, keys and values fit each other and the layer's name (layers/layer-format.ts).
+ * Verifies a layer file: the checksum of every block, and that the footer, index, keys and values are consistent with
+ * each other and with the file name (layers/layer-format.ts).
  *
- * Reads each block once and keeps one of keys and one of values, so memory is bounded by the largest block. Shares nothing with the read path but
- * the decoders of the format: no cache is filled by it.
+ * It reads each block once and holds only one key block and one value block, so memory use is bounded by the largest
+ * block. It shares only the format decoders with the read path, and fills no cache.
  */
 
 import { compareKeys, formatKey } from '../key.ts';
@@ -20,21 +21,21 @@ import type { LayerDescription, LayerFooter, LayerIndex, SectionIndex } from '..
 import { VALUE_KIND } from '../value.ts';
 
 export interface Damage {
-  /** In the file. */
+  /** The byte offset of the corruption in the file. */
   readonly offset: number;
   readonly reason: string;
 }
 
 export interface LayerBytes {
   readonly sizeBytes: number;
-  /** Exactly so many; fewer are damage. */
+  /** Reads exactly `length` bytes. A short read counts as corruption. */
   read(offset: number, length: number): Promise<Buffer>;
 }
 
-/** Of one layer, after which it is not looked at any further. */
+/** The number of findings after which the check of a layer stops. */
 const DAMAGES_MAX = 20;
 
-/** Everything that is wrong with it, as far as one damage does not hide another. `name` is for messages. */
+/** Returns the corruptions found in a layer. One corruption may hide others. `name` is used in messages. */
 export async function verifyLayer(
   layer: LayerDescription,
   timelineId: string,
@@ -102,7 +103,7 @@ class LayerCheck {
     if (footer.timelineId !== this.#timelineId) this.#add(offset, `it belongs to timeline ${footer.timelineId}`);
   }
 
-  /** The blocks fill the file from header to index, without gaps. */
+  /** Checks that the blocks fill the file from the header to the index, without gaps. */
   #checkPlaces({ indexOffset }: LayerFooter, index: LayerIndex): void {
     const places: (readonly [offset: number, length: number])[] = [];
     for (const section of [index.history, index.newest]) {
@@ -133,7 +134,7 @@ class LayerCheck {
     }
   }
 
-  /** What a section has; undefined when that is not all known. */
+  /** Checks one section and returns its totals, or undefined if corruption prevents counting them. */
   async #checkSection(
     footer: LayerFooter,
     section: SectionIndex,
@@ -192,7 +193,7 @@ class LayerCheck {
         }
       }
     }
-    // What no readable entry names is looked at all the same.
+    // Also verify the value blocks that no readable entry references.
     const hasUnused = await values.rest();
     if (!isComplete) return undefined;
     if (hasUnused && this.damages.length === 0)
@@ -226,14 +227,14 @@ class LayerCheck {
   }
 }
 
-/** Value blocks of a section, taken one after the other as their values are named. */
+/** Walks a section's value blocks in order, as the entries reference them. */
 class ValueBlocks {
   readonly #index: SectionIndex;
   readonly #read: (offset: number, length: number) => Promise<Buffer | undefined>;
   #number = -1;
   #content: Buffer | undefined;
   #at = 0;
-  /** Values before this are not all known. */
+  /** True after an unreadable key block, when the position of the next value is unknown. */
   #isLost = false;
 
   constructor(index: SectionIndex, read: (offset: number, length: number) => Promise<Buffer | undefined>) {
@@ -241,12 +242,15 @@ class ValueBlocks {
     this.#read = read;
   }
 
-  /** A block of keys cannot be read: what follows need not follow. */
+  /** Records that a key block was unreadable, so the next value need not be contiguous with the previous one. */
   lost(): void {
     this.#isLost = true;
   }
 
-  /** What is wrong with a value; undefined when it is well, or its block is known to be damaged. */
+  /**
+   * Checks the next value. Returns the problem, or undefined if the value is valid or its block was already reported as
+   * corrupt.
+   */
   async take(number: number, offset: number, length: number, kind: number): Promise<string | undefined> {
     if (number >= this.#index.valueBlockOffsets.length) {
       return `an entry refers to value block ${number} of ${this.#index.valueBlockOffsets.length}`;
@@ -270,7 +274,7 @@ class ValueBlocks {
     return wrong;
   }
 
-  /** Reads the blocks that were not named; true when there are any, or any bytes. */
+  /** Verifies the remaining value blocks. Returns true if any blocks or bytes were unreferenced. */
   async rest(): Promise<boolean> {
     let hasRest = this.#content !== undefined && this.#at !== this.#content.length;
     while (this.#number + 1 < this.#index.valueBlockOffsets.length) {

@@ -1,8 +1,9 @@
 /**
- * A timeline's pages as its layers on disk give them, read beside a working pageserver and past its caches: what is compared is what is stored. Up to
- * diskConsistentLsn only; what is newer is in the pageserver's memory.
+ * Reads a timeline's pages directly from its layer files, alongside a running pageserver. It bypasses that pageserver's
+ * caches, so that scrub compares what is really stored. It can read only up to diskConsistentLsn, because newer data is
+ * in the pageserver's memory.
  *
- * Layers that are merged meanwhile are found anew in the newest index.
+ * If compaction removes a layer during a read, the index is reloaded and the read is retried.
  */
 
 import { readFile } from 'node:fs/promises';
@@ -37,13 +38,13 @@ export class StoredPages {
   #lineage: LineageStep[] = [];
   #versions: WalVersions | undefined;
 
-  /** `directory` has a folder for each timeline. */
+  /** `directory` contains one subdirectory per timeline. */
   constructor(directory: string, timelineId: string) {
     this.#directory = directory;
     this.#timelineId = timelineId;
   }
 
-  /** Throws when an index is not there or damaged. */
+  /** Loads the indexes of the timeline and its ancestors. Throws if an index is missing or corrupt. */
   async load(): Promise<TimelineIndex> {
     this.close();
     this.#cache = new LayerCache({ blockBytesMax: CACHE_BYTES, openFilesMax: OPEN_FILES_MAX });
@@ -72,7 +73,7 @@ export class StoredPages {
     return indexes[0]!;
   }
 
-  /** Undefined when a layer of it is not on this disk. Throws LayerDamagedError, or what replaying throws. */
+  /** Returns the page, or undefined if a needed layer is not on this disk. Throws LayerDamagedError or a redo error. */
   read(fork: RelationFork, blk: number, lsn: Lsn): Promise<Buffer | undefined> {
     return this.#readWhole((versions) => {
       const page = Buffer.alloc(BLOCK_SIZE);
@@ -81,7 +82,7 @@ export class StoredPages {
     });
   }
 
-  /** What is no page of a relation; undefined and throws as `read`. */
+  /** Returns the timeline's non-relation files and fork sizes. Fails in the same ways as `read`. */
   files(lsn: Lsn): Promise<Files | undefined> {
     return this.#readWhole((versions) => {
       const getImage = (key: Key, at: Lsn): Buffer | undefined => this.#reader.read(this.#lineage, key, at, versions);

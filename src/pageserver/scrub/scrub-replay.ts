@@ -1,14 +1,16 @@
 /**
- * An independent replay: a sample of a timeline's pages made from its WAL alone, record by record, to compare with what the page store gives.
+ * An independent replay, which rebuilds a sample of a timeline's pages from its WAL for comparison with the page store.
+ * It shares only redo with the store, and uses no layers, indexes, compaction or caches.
  *
- * It shares redo with the store, and nothing else: no layers, no index, no merges, no caches. The WAL of a window of the timeline's history is read once. Which
- * pages are sampled is decided by a hash of the seed and the page: those with the lowest hashes of all pages that the WAL changes. A page that belongs to the
- * sample in the end has belonged to it since its first record, so that one pass and the sample's memory are enough. Of each page two states are compared:
- * at the end of the window, and after one of its records that chance picks.
+ * The WAL of one window of history is read once. The sample consists of the changed pages with the lowest hashes of
+ * seed and page address. A page in the final sample has been in the sample since its first record, so one pass and the
+ * memory for the sample suffice. Each page is compared at two points: at the end of the window, and after one randomly
+ * chosen record.
  *
- * A page whose first record in the window makes it anew, or brings an image of it, is replayed from nothing. Others begin with the page as the store has it at the
- * beginning of the window: what came before is taken as given. Sampled are main forks: what maps say is implied by records of other pages. What is no page of a
- * relation has a replay of its own (scrub-files.ts).
+ * A page whose first record in the window initialises it or has its image is replayed from WAL alone. Any other page
+ * starts from the store's version at the beginning of the window, which is trusted. Only main forks are sampled,
+ * because changes to the maps are implied by records of other pages. scrub-files.ts replays everything that is not a
+ * relation page.
  */
 
 import { WalReader } from '../../postgres/wal/reader.ts';
@@ -26,19 +28,19 @@ import type { WalSource } from '../verify/wal-directory.ts';
 export interface ReplayedPage {
   readonly fork: RelationForkKey;
   readonly blk: number;
-  /** The state after the record that ends there. */
+  /** The end of the record after which the page had these contents. */
   readonly lsn: Lsn;
   readonly page: Buffer;
-  /** Made from nothing but WAL. */
+  /** True if the page was rebuilt from WAL alone, without a base page from the store. */
   readonly isFromWalAlone: boolean;
 }
 
 export interface ReplayOptions {
   readonly source: WalSource;
-  /** Pages. */
+  /** The number of pages to sample. */
   readonly sample: number;
   readonly seed: number;
-  /** The page as the store has it at the beginning of the window. */
+  /** Returns the store's version of a page at the beginning of the window. */
   readonly readBase: (fork: RelationForkKey, blk: number) => Promise<Buffer>;
   readonly onRecord?: (record: WalRecord) => void;
   readonly onProgress: (lsn: Lsn) => void;
@@ -46,9 +48,9 @@ export interface ReplayOptions {
 
 export interface Replayed {
   readonly pages: readonly ReplayedPage[];
-  /** Sampled pages that could not be replayed, and why. */
+  /** The sampled pages that could not be replayed, with the reason. */
   readonly refused: readonly { readonly fork: RelationForkKey; readonly blk: number; readonly reason: string }[];
-  /** Where the WAL was left. */
+  /** The end of the last replayed record. */
   readonly endLsn: Lsn;
   readonly records: number;
 }
@@ -60,10 +62,10 @@ interface Sampled {
   page: Buffer;
   isFromWalAlone: boolean;
   changes: number;
-  /** Of the page's records, after which a copy was kept. */
+  /** A copy of the page after one randomly chosen record (reservoir sampling). */
   picked: { readonly lsn: Lsn; readonly page: Buffer } | undefined;
   lastLsn: Lsn;
-  /** Gone, or no longer known; why. */
+  /** The reason why the page's contents are unknown, if they are. */
   refused: string | undefined;
   isGone: boolean;
 }
@@ -89,7 +91,7 @@ export async function replayPages(options: ReplayOptions): Promise<Replayed> {
       onProgress(endLsn);
     }
   } catch (error) {
-    // The last record may be half written.
+    // A WalError ends the replay, because the last record may be incomplete.
     if (!(error instanceof WalError)) throw error;
   }
   return { ...replay.result(endLsn), endLsn, records };
@@ -102,9 +104,12 @@ class PageReplay {
   /** The highest hash in the sample once it is full. */
   #limit = Infinity;
   readonly #random: () => number;
-  /** By relation or database, from which block on pages of the beginning are gone; everything, for a database. */
+  /**
+   * For each truncated or dropped relation, the first block whose initial contents are gone. An entry for a database
+   * covers all its pages.
+   */
   readonly #cut = new Map<string, number>();
-  /** Databases that were copied: their pages are in no record. */
+  /** The databases created by FILE_COPY, whose pages are not in the WAL. */
   readonly #copied = new Set<string>();
 
   constructor(options: ReplayOptions) {
@@ -139,7 +144,7 @@ class PageReplay {
         continue;
       }
       if (picked !== undefined && picked.lsn !== lastLsn) pages.push({ fork, blk, ...picked, isFromWalAlone });
-      // Nothing has changed it since its last record.
+      // The page is unchanged between its last record and the end of the window.
       pages.push({ fork, blk, lsn: endLsn, page: state.isGone ? Buffer.alloc(BLOCK_SIZE) : page, isFromWalAlone });
     }
     return { pages, refused };
@@ -199,7 +204,7 @@ class PageReplay {
     }
   }
 
-  /** `refused`: why what is there from now on is not known. */
+  /** Drops all sampled pages of a database. `refused` is the reason why their later contents are unknown. */
   #removeDatabase(spc: number, db: number, refused?: string): void {
     this.#cut.set(`${spc}/${db}`, 0);
     for (const sampled of this.#sampled.values()) {
@@ -209,7 +214,7 @@ class PageReplay {
     }
   }
 
-  /** The page is gone; should it come again, it begins with zeroes. */
+  /** Marks a page as dropped. If it is written again, it starts as zeros. */
   #forget(sampled: Sampled): void {
     sampled.page = Buffer.alloc(BLOCK_SIZE);
     sampled.isGone = true;
@@ -231,7 +236,7 @@ class PageReplay {
   }
 }
 
-/** In [0, 1). */
+/** Returns a hash of the arguments, in [0, 1). */
 function hashOf(seed: number, ...parts: number[]): number {
   let hash = seed | 0;
   for (const part of parts) {
@@ -242,7 +247,7 @@ function hashOf(seed: number, ...parts: number[]): number {
   return (hash >>> 0) / 2 ** 32;
 }
 
-/** The same numbers in [0, 1) for the same seed (mulberry32). */
+/** Returns a seeded pseudo-random generator of numbers in [0, 1) (mulberry32). */
 export function randomFrom(seed: number): () => number {
   let state = seed | 0;
   return () => {

@@ -99,7 +99,7 @@ for (const [kind, open] of Object.entries(PLACES))
       rmSync(directory, { recursive: true });
     });
 
-    /** Of what has nothing to do with the object store. */
+    /** Registers a test that does not use the object store, so that it runs for only one store kind. */
     const testOnce = kind === 'S3' ? (): void => {} : test;
     const layerNames = (): string[] => timeline.index.layers.map(layerFileName);
     const pathOf = (name: string): string => join(directory, 'timelines', ID, name);
@@ -294,7 +294,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.equal(deleted.orphansDeleted, 3);
       const after = await scrub({ withStore: true });
       assert.deepEqual([after.orphans, after.findings], [[], []]);
-      // What the latest generation has uploaded is about to be named, for a day.
+      // An unreferenced layer of the latest generation becomes an orphan only after a day.
       const later = await scrub({ withStore: true, now: Date.now() + ORPHAN_AGE_MS + 60_000 });
       assert.deepEqual(
         later.orphans.map(({ name }) => name),

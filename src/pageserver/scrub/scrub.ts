@@ -1,11 +1,14 @@
 /**
- * Scrub: whether everything that the indexes name is there and whole, in a pageserver's folders and in the object store, and what lies in the store that
- * nobody names. Runs beside a working pageserver: it opens files, and shares no lock and no cache with it.
+ * Scrub verifies that every layer that an index references exists and is intact, on the pageserver's disk and in the
+ * object store. It also finds orphaned objects. It runs alongside the pageserver, opens the files itself, and shares no
+ * lock or cache with it.
  *
- * Layers come and go meanwhile. So what seems wrong is looked at again under the newest index before it is said: a layer that the index no longer names is
- * nobody's concern. A layer that is not in the folder is missing only when the store does not have it either.
+ * Layers are created and deleted during a scrub. Each finding is therefore rechecked against the newest index before it
+ * is reported, and is dropped if that index no longer references the layer. A layer that is not on disk counts as
+ * missing only if the store lacks it too.
  *
- * Files in a folder that its index does not name are no orphans: a merge is about to name them, or the next start removes them.
+ * Local files that their index does not reference are not orphans: either a compaction is about to reference them, or
+ * the next start removes them.
  */
 
 import { existsSync } from 'node:fs';
@@ -40,22 +43,22 @@ import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-i
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
 export interface ScrubOptions {
-  /** Of the pageserver's timelines: a folder for each. */
+  /** The pageserver's timelines directory, with one subdirectory per timeline. */
   readonly directory: string;
   readonly store?: ObjectStore;
-  /** Of the latest pageserver; without it, the highest that is found. */
+  /** The latest pageserver's generation. Defaults to the highest generation found in the store. */
   readonly generation?: KnownGeneration;
-  /** Where an object is put while it is looked at. */
+  /** The directory into which objects are downloaded for verification. */
   readonly scratchDirectory: string;
   readonly isWanted: (timelineId: string) => boolean;
-  /** Timelines that are to be there, whatever the store says: where one has lost its index, its layers are no orphans. */
+  /** The timelines that must exist. If one of them has lost its index, its layers are not treated as orphans. */
   readonly known?: ReadonlySet<string>;
   /** Restricts the scrub to this project's objects, and to the local directories of `known`. */
   readonly tenantId?: string;
   readonly deleteOrphans: boolean;
   /** Called between reading an index and deleting its orphans. Rejects if `generation` is no longer the latest. */
   readonly confirmDeletion?: () => Promise<void>;
-  /** Milliseconds since 1970. */
+  /** Returns the current time in milliseconds since the Unix epoch. */
   readonly now: () => number;
   readonly onProgress: (progress: ScrubProgress) => void;
   readonly signal?: AbortSignal;
@@ -71,19 +74,19 @@ export interface StoreScrub {
   readonly findings: Finding[];
   readonly orphans: ListedObject[];
   orphansDeleted: number;
-  /** Remains of uploads that never ended. */
+  /** The number of incomplete uploads that were removed. */
   unfinishedRemoved: number;
   timelines: number;
   readonly local: { layers: number; bytes: number };
   readonly remote: { layers: number; bytes: number };
-  /** Layers that are in the store only. */
+  /** The number of layers that are only in the object store. */
   evictedLayers: number;
 }
 
-/** Bytes between two pauses, and how long those are: page reads share the disk. */
+/** Scrub pauses for `PACE_MS` after reading this many bytes, because it shares the disk with page reads. */
 const PACE_BYTES = 8 * 1024 * 1024;
 const PACE_MS = 5;
-/** How often a timeline is looked at anew because it changed meanwhile. */
+/** The most attempts to check a timeline that changes during the check. */
 const ATTEMPTS = 3;
 
 export async function scrubStore(options: ScrubOptions): Promise<StoreScrub> {
@@ -106,9 +109,9 @@ class Scrub {
     evictedLayers: 0,
   };
   readonly #options: ScrubOptions;
-  /** By timeline, the names of layers that are whole here. */
+  /** The names of the intact local layers, by timeline. */
   readonly #whole = new Map<string, Set<string>>();
-  /** By timeline, the layers that are not here. */
+  /** The layers that are not on the local disk, by timeline. */
   readonly #absent = new Map<string, Map<string, LayerDescription>>();
   #unpacedBytes = 0;
 
@@ -149,7 +152,7 @@ class Scrub {
     this.reportAbsent();
   }
 
-  /** Says of the layers that are not here, and were not found in the store, that they are missing. */
+  /** Reports as missing each layer that is neither on disk nor listed in the store's index. */
   reportAbsent(): void {
     for (const [timelineId, layers] of this.#absent) {
       for (const name of layers.keys()) {
@@ -177,7 +180,7 @@ class Scrub {
       }
       const now = await this.#localIndex(timelineId);
       const named = now?.layers.find((each) => layerFileName(each) === name);
-      if (named === undefined) continue; // It was merged, or the timeline is gone.
+      if (named === undefined) continue; // The layer was compacted away, or the timeline was deleted.
       if (damages === undefined) this.#addAbsent(timelineId, name, layer);
       else for (const { offset, reason } of damages) this.#find(timelineId, 'local', path, offset, reason);
     }
@@ -189,7 +192,7 @@ class Scrub {
     else absent.set(name, layer);
   }
 
-  /** Undefined when it is not there, or damaged, which is said. */
+  /** Reads a local index. Returns undefined if it is missing or corrupt, and reports corruption as a finding. */
   async #localIndex(timelineId: string): Promise<TimelineIndex | undefined> {
     const path = join(this.#options.directory, timelineId, TIMELINE_INDEX_NAME);
     try {
@@ -202,7 +205,7 @@ class Scrub {
     }
   }
 
-  /** Undefined when there is no such file. */
+  /** Verifies a local layer file. Returns undefined if the file does not exist. */
   async #verifyFile(layer: LayerDescription, timelineId: string, path: string): Promise<Damage[] | undefined> {
     let file: FileHandle;
     try {
@@ -241,7 +244,7 @@ class Scrub {
     }
   }
 
-  /** Of a timeline without an index in the store: it may be about to be uploaded. */
+  /** Reports a timeline that has no index in the store, unless it is on disk and may yet be uploaded. */
   #findLost(timelineId: string): void {
     if (existsSync(join(this.#options.directory, timelineId))) return;
     this.#find(
@@ -253,7 +256,7 @@ class Scrub {
     );
   }
 
-  /** The newest index, looked for after the layers were listed. */
+  /** Reads the newest index. Call only after listing the layers, as `orphansOf` requires. */
   async #newest(
     store: ObjectStore,
     tenantId: string,
@@ -278,7 +281,10 @@ class Scrub {
     }
   }
 
-  /** False when what the index names has changed meanwhile. */
+  /**
+   * Verifies the objects that the index references. Returns false if a newer index has appeared, so that the check must
+   * be repeated.
+   */
   async #remoteLayers(
     store: ObjectStore,
     objects: TimelineObjects,
@@ -309,7 +315,7 @@ class Scrub {
       try {
         const { crc32, sizeBytes } = await store.getToFile(name, path);
         if (crc32 !== layer.crc32) say(0, `its checksum is ${hex(crc32)}, but the index specifies ${hex(layer.crc32)}`);
-        // What is as it was uploaded, and whole here, is whole.
+        // Skip the block checks if the object has the uploaded checksum and its local copy was verified.
         if (crc32 === layer.crc32 && whole?.has(fileName) === true) this.#progress('object store', sizeBytes);
         else
           for (const { offset, reason } of await this.#verifyObject(layer.description, timelineId, path, name))
@@ -341,7 +347,7 @@ class Scrub {
     }
   }
 
-  /** Layers first: an index is not to outlive what it names, nor to go before it. */
+  /** Deletes orphaned layers first, and orphaned indexes after them. */
   async #deleteOrphans(store: ObjectStore, orphans: readonly ListedObject[]): Promise<void> {
     const isIndex = ({ name }: ListedObject): boolean => name.startsWith(INDEXES_PREFIX);
     for (const some of [orphans.filter((each) => !isIndex(each)), orphans.filter(isIndex)]) {

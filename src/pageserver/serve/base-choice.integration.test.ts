@@ -16,7 +16,7 @@ import { chooseBase } from './base-choice.ts';
 import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
-/** Further than a new base is moved back. */
+/** A distance beyond the look-back limit for placing a new base. */
 const FAR = 0x1000000;
 const BLOCKS = 20_000;
 const FORK = [1663, 5, 100, 0] as const;
@@ -45,7 +45,7 @@ describe('the choice of a base', () => {
     rmSync(directory, { recursive: true });
   });
 
-  /** One record that changes blocks `[start, end)`. Returns its end. */
+  /** Writes one record that changes blocks `[start, end)`, and returns its end LSN. */
   function write(timeline: Timeline, start: number, end: number, walBytes = 64): number {
     if (!indexes.has(timeline)) indexes.set(timeline, new WalIndexWriter(timeline));
     const index = indexes.get(timeline)!;

@@ -23,14 +23,17 @@ import { ownerOf, pathOf } from './changes.ts';
 import { countAll } from './storage-sizes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
-/** 8 MB. Without this, a small database would get a new base at almost every wake. */
+/**
+ * The number of changed blocks (8 MB) that is always tolerated. Otherwise a small database would get a new base at
+ * almost every wake.
+ */
 const CHANGED_BLOCKS_MIN = 1024;
-/** 256 MB. It bounds the time that a wake spends on the list. */
+/** The most changed blocks (256 MB) to list, which bounds the time that a wake spends on the list. */
 const CHANGED_BLOCKS_MAX = 32_768;
 /** A new base is placed at a branch point up to this far back, where the branches around the compute can use it too. */
 const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 
-/** `request.lsn` is visible. */
+/** Chooses the base for a compute that starts at `request.lsn`, which must already be visible. */
 export async function chooseBase(
   timeline: Timeline,
   { lsn, totalBlocks, candidates }: BaseRequest,
@@ -66,7 +69,10 @@ export async function chooseBase(
   return { point: pointAt(timeline, lsn), obsolete, changed: new Uint32Array() };
 }
 
-/** Every start of a compute writes a checkpoint with the time, so two histories never have the same checkpoint state. */
+/**
+ * Returns the base point at `lsn`. Its stamp identifies the history: every compute start writes a checkpoint with the
+ * time, so two histories never have the same checkpoint state.
+ */
 function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   const owner = ownerOf(timeline, lsn);
   const state = owner.getImage(CHECKPOINT_STATE_KEY, lsn);
@@ -82,7 +88,10 @@ function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   };
 }
 
-/** Leases count too: they are the points at which other computes have started. */
+/**
+ * Returns the earliest branch point within the look-back distance. Leased LSNs count too, because other computes have
+ * started there.
+ */
 function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   const floor = Math.max(lsn - LOOK_BACK_BYTES, timeline.versions.fromLsn);
   let earliest = lsn;

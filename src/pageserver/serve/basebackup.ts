@@ -1,8 +1,9 @@
 /**
- * Basebackups: what a compute starts from at an LSN, gathered from the timeline's keys.
+ * Builds a basebackup from a timeline's keys. It has everything that a compute needs to start at an LSN, except
+ * relation data.
  *
- * No relation data is in it. Unlogged relations are empty, as after a crash: their main fork is a copy of their init fork and the other
- * forks are left out. Temporary relations have no keys.
+ * Unlogged relations are empty, as after a crash: the main fork is a copy of the init fork, and the other forks are
+ * omitted. Temporary relations have no keys.
  */
 
 import type { AbsentFile, Basebackup, BasebackupFile, BasebackupRelation } from '../../api/basebackup.ts';
@@ -25,7 +26,7 @@ import { CHECKPOINT_STATE_KEY, CONTROL_FILE_KEY, KEY_KIND, STATISTICS_KEY, prefi
 import type { TimelineReader } from '../timeline/timeline-access.ts';
 import { startedSegments, withStartedPages } from './started-pages.ts';
 
-/** After the last xid comes the first normal one again. */
+/** Transaction IDs wrap around from `LAST_XID` to this value. */
 const FIRST_NORMAL_XID = 3;
 const LAST_XID = 2 ** 32 - 1;
 
@@ -34,8 +35,8 @@ export class BasebackupError extends Error {
 }
 
 /**
- * `lsn` is the end of a record (resolveLsn finds one) and visible. Throws BasebackupError when it is not, or when the timeline lacks what
- * every timeline has.
+ * Builds the basebackup at `lsn`, which must be visible and the end of a record (see `resolveLsn`). Throws
+ * BasebackupError if no record ends there, or if the control file or checkpoint state is missing.
  */
 export function takeBasebackup(
   timeline: IndexedTimeline,
@@ -71,7 +72,9 @@ export function takeBasebackup(
   };
 }
 
-/** The part of a basebackup that is in files, and the forks of all relations. Of SLRUs only the segments `wanted`, if that is given. */
+/**
+ * Returns a basebackup's files and the forks of all relations. If `wanted` is given, only those SLRU segments are read.
+ */
 export function filesAt(
   reader: Pick<TimelineReader, 'pgVersion' | 'getImage' | 'scan'>,
   lsn: Lsn,
@@ -98,7 +101,10 @@ export function filesAt(
   };
 }
 
-/** The newest xid with a timestamp is not followed commit by commit: any up to the last one will do, as those without have none set. */
+/**
+ * Sets newestCommitTsXid to the last assigned xid, because ingest does not track it per commit. This is safe: an xid
+ * without a timestamp just has an empty entry.
+ */
 function withNewestCommitTimestamp({ checkPoint, parameters }: CheckpointState): CheckPoint {
   if (!parameters.trackCommitTimestamp || checkPoint.oldestCommitTsXid === 0) return checkPoint;
   const lastXid = (checkPoint.nextXid - 1) % 2 ** 32;
@@ -117,7 +123,10 @@ function databaseFiles(spc: number, db: number, map: Buffer, version: PgVersion)
   return files;
 }
 
-/** After a crash too, where a Postgres by itself would have none: what was counted until the last clean shutdown is better than nothing. */
+/**
+ * Returns the statistics file of the last clean shutdown. Unlike Postgres, Strata also uses it after a crash, because
+ * stale statistics are better than none.
+ */
 function statisticsFile(reader: Pick<TimelineReader, 'getImage'>, lsn: Lsn): BasebackupFile[] {
   const deflated = reader.getImage(STATISTICS_KEY, lsn);
   return deflated === undefined ? [] : [{ path: STATISTICS_PATH, bytes: inflateStatistics(deflated) }];
@@ -163,7 +172,7 @@ function relationForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): Baseback
     sourceFork: fork,
     blocks: size.readUInt32LE(0),
   }));
-  // Sorted: the forks of a relation stand together, the init fork last.
+  // Keys are sorted, so a relation's forks are adjacent, with the init fork last.
   const relations: BasebackupRelation[] = [];
   for (const fork of found) {
     if (fork.fork === FORK_INIT) {

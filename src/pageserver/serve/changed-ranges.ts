@@ -13,12 +13,12 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { ChangeScan, ownerOf, pathOf, type ScanBudget, TooManyChanges } from './changes.ts';
 
-/** A key block has a few thousand entries. */
+/** The scan budget in key blocks. Each has a few thousand entries. */
 const KEY_BLOCKS_MAX = 128;
 const CACHE_BYTES_MAX = 16 * 1024 * 1024;
-/** What a cached part takes besides its ranges. */
+/** The memory overhead of a cached part, excluding its ranges. */
 const PART_BYTES = 256;
-/** Children can branch from many points of a timeline. */
+/** The limit on cached parts with the same start, because children can branch from many points of a timeline. */
 const PARTS_PER_TIMELINE = 8;
 const START = 4;
 const END = 5;
@@ -30,11 +30,14 @@ interface Part {
 }
 
 export class ChangedRanges {
-  /** By timeline and first LSN, least recently used first. The parts of each are oldest first. */
+  /** The cached parts by timeline and first LSN, least recently used first. Each entry's parts are oldest first. */
   readonly #parts = new Map<string, readonly Part[]>();
   #bytes = 0;
 
-  /** Undefined if more than `blocksMax` blocks have changed, if the scan is too long, or if history is missing. */
+  /**
+   * Returns the changed blocks, or undefined if there are more than `blocksMax`, the scan is too long, or history is
+   * missing.
+   */
   async between(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, blocksMax: number): Promise<Uint32Array | undefined> {
     const budget = { keys: blocksMax, keyBlocks: KEY_BLOCKS_MAX };
     const lists: Uint32Array[] = [];
@@ -109,7 +112,7 @@ function unionOfAll(lists: readonly Uint32Array[]): Uint32Array {
   return union(unionOfAll(lists.slice(0, half)), unionOfAll(lists.slice(half)));
 }
 
-/** Ranges that overlap or touch become one. */
+/** Merges overlapping and adjacent ranges. */
 function union(a: Uint32Array, b: Uint32Array): Uint32Array {
   const result = new Uint32Array(a.length + b.length);
   let length = 0;

@@ -14,7 +14,7 @@ import { changedRows } from './changed-rows.ts';
 const LSN = 0x1000000;
 const FORK = { spc: 1663, db: 5, rel: 100, fork: 0 };
 
-/** With a row for each of the transactions that wrote them. */
+/** Builds a heap page with one row for each of the given xmins. */
 function pageOf(xids: readonly number[]): Buffer {
   const page = Buffer.alloc(BLOCK_SIZE);
   pageInit(page, 0);

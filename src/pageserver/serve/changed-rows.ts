@@ -1,8 +1,9 @@
 /**
- * Which rows of a table are not the same version at two LSNs of a history: a row version keeps its place on its page, and the transactions that wrote and
- * deleted it, for as long as nobody changes it. So both states of a page are laid side by side, and no row is read.
+ * Finds the rows of a table whose version differs between two LSNs. An unchanged row version keeps its position on the
+ * page, its xmin and its deleting xid. Comparing the tuple headers of both page versions is therefore enough, and no
+ * row data is decoded.
  *
- * What it means: who reads, at both LSNs, the places that are named sees every row that differs. Rows that are the same may be named too.
+ * Guarantee: reading the listed positions at both LSNs finds every row that differs. Unchanged rows may be listed too.
  */
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { ChangedRows, ChangedRowsRequest } from '../../api/pageserver.ts';
@@ -21,13 +22,16 @@ import { TRANSACTION_ABORTED, TRANSACTION_COMMITTED, TRANSACTIONS_PER_CLOG_PAGE 
 import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
-/** Of a page with more changed rows all are to be read: more than a part of its rows, and than a few. A row that is read for nothing costs more than one that is named. */
+/**
+ * A page is listed as a whole if more than this fraction of its rows, and more than `FEW_PLACES`, have changed. The
+ * threshold is high because reading an unchanged row costs more than listing a changed one.
+ */
 const PLACES_PART = 3 / 4;
 const FEW_PLACES = 4;
-/** Read together; others wait for no longer. */
+/** The number of blocks to read between yields to the event loop. */
 const BLOCKS_AT_ONCE = 32;
 
-/** Of a tuple's header (htup_details.h). */
+/** Offsets and flags of the heap tuple header (htup_details.h). */
 const XMIN = 0;
 const XMAX = 4;
 const INFOMASK = 20;
@@ -41,7 +45,7 @@ export async function changedRows(timeline: Timeline, request: ChangedRowsReques
   const { fork, fromLsn, toLsn, ranges, withOpen } = request;
   const [before, after] = [fromLsn, toLsn].map((lsn) => {
     const owner = ownerOf(timeline, lsn);
-    // Beyond the end of the fork there are zeroes: a page without rows.
+    // Blocks beyond the end of the fork read as zeros, which is a page without rows.
     return (blk: number, count: number): Buffer => owner.getPages(fork, blk, count, lsn);
   }) as [PageReader, PageReader];
   const isOpen = withOpen ? openTransactions(timeline, fromLsn) : undefined;
@@ -101,13 +105,16 @@ function changedItems(before: Buffer, after: Buffer, isOpen: ((xid: number) => b
   return changed;
 }
 
-/** 0: nobody. Whoever only locks a row leaves it as it is. */
+/** Returns the xid that deleted or updated the tuple, or 0 if there is none. A row lock does not count. */
 function deleterOf(page: Buffer, tuple: number): number {
   const isNobody = (page.readUInt16LE(tuple + INFOMASK) & (XMAX_INVALID | XMAX_LOCK_ONLY)) !== 0;
   return isNobody ? 0 : page.readUInt32LE(tuple + XMAX);
 }
 
-/** Or disappear, without a change of the page. */
+/**
+ * Returns true if the tuple may become visible or invisible without a page change, because one of its transactions is
+ * open.
+ */
 function mayAppear(page: Buffer, tuple: number, isOpen: (xid: number) => boolean): boolean {
   const infomask = page.readUInt16LE(tuple + INFOMASK);
   if ((infomask & XMIN_FROZEN) !== XMIN_FROZEN && isOpen(page.readUInt32LE(tuple + XMIN))) return true;
@@ -115,7 +122,10 @@ function mayAppear(page: Buffer, tuple: number, isOpen: (xid: number) => boolean
   return deleter !== 0 && ((infomask & XMAX_IS_MULTI) !== 0 || isOpen(deleter));
 }
 
-/** Who has neither committed nor aborted at the LSN. One that a crash has ended counts as open. */
+/**
+ * Returns a test for transactions that are neither committed nor aborted at `lsn`. A transaction ended by a crash
+ * counts as open.
+ */
 function openTransactions(timeline: Timeline, lsn: number): (xid: number) => boolean {
   const owner = ownerOf(timeline, lsn);
   const pages = new Map<number, Buffer | undefined>();

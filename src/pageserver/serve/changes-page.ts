@@ -1,8 +1,8 @@
 /**
- * What changed, a page at a time, as the call `changes` gives it (api/pageserver.ts): of a scan (changes.ts) as much as fits into a reply and a
- * moment. The next call goes on behind the last block that was given.
+ * Returns one page of results for the paginated `changes` call (api/pageserver.ts). It runs a scan (changes.ts) until
+ * the response size or time limit is reached. The next call resumes after the last returned block.
  *
- * Both ends of the window are leased for as long as pages are asked for, so that they are not collected in between.
+ * Both ends of the window are leased until the last page, so that garbage collection cannot remove them in between.
  */
 
 import type { BlockPosition, ChangedFork, ChangesPage, ChangesRequest } from '../../api/pageserver.ts';

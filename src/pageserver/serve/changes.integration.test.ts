@@ -33,7 +33,7 @@ const sizeKey = ({ spc, db, rel, fork }: RelationFork): Key => relationSizeKey(s
 const blockKey = ({ spc, db, rel, fork }: RelationFork, blk: number): Key => relationBlockKey(spc, db, rel, fork, blk);
 const nameOf = ({ spc, db, rel, fork }: RelationFork): string => `${spc}/${db}/${rel}/${fork}`;
 
-/** What a scan says, with pieces put together. */
+/** A scan's result for one fork, with all its pieces combined. */
 interface Found {
   readonly blocks: Set<number>;
   size: { before: number | undefined; after: number | undefined } | undefined;
@@ -79,7 +79,10 @@ describe('what changed', () => {
     rmSync(directory, { recursive: true });
   });
 
-  /** `between` is called after each piece; with `resumes` each piece comes from a scan of its own. */
+  /**
+   * Runs a scan to its end, and calls `between` after each piece. With `resumes`, each piece comes from a new, resumed
+   * scan.
+   */
   async function scan(
     timeline: Timeline,
     options: ChangesOptions,
@@ -226,7 +229,7 @@ describe('what changed', () => {
             const size = sizeAt(model, fork, model.lastRecordLsn);
             if (what < 15) {
               const next = b % (BLOCKS_MAX + 1);
-              // As ingest does: what a fork grows over begins anew.
+              // As in ingest, each block that a fork grows over is reset with a tombstone.
               for (let blk = size ?? 0; blk < next; blk++) put(blockKey(fork, blk), encodeTombstone());
               put(sizeKey(fork), encodeCountImage(next));
             } else if (what < 18 && size !== undefined) {
@@ -340,7 +343,7 @@ describe('what changed', () => {
       assert.equal(blocks, 1);
       assert(keyBlocks <= 2, `${keyBlocks} key blocks for one change`);
     }
-    // Of a layer that straddles the window, key blocks that have nothing in it are passed over.
+    // In a layer that straddles the window, key blocks without changes in the window are skipped.
     const beforeMerge = root.lastRecordLsn - 8;
     await timelines.compaction.merge(root, (runs) => runs);
     assert.equal(root.index.layers.filter((layer) => layer.kind === 'delta').length, 1);
@@ -359,7 +362,7 @@ describe('what changed', () => {
   }
 });
 
-/** Of the model: the LSN up to which two lines of history are one. */
+/** Returns the LSN at which two histories of the model diverge. */
 function expectedCommonLsn(a: ModelTimeline, aLsn: number, b: ModelTimeline, bLsn: number): number | undefined {
   const upTo = (model: ModelTimeline, lsn: number): Map<ModelTimeline, number> => {
     const path = new Map<ModelTimeline, number>();

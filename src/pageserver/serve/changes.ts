@@ -1,23 +1,26 @@
 /**
- * What changed between two LSNs of a timeline: for each fork of a relation the blocks that have a value in the window, as ranges, in key order.
+ * Finds what changed between two LSNs of a timeline. For each relation fork, in key order, it lists the ranges of
+ * blocks that have a value in the window.
  *
- * The answer comes from the indexes of layers and from the maps of memory layers; pages are not read, and of values only the sizes of forks whose
- * size was set in the window. The layer map leaves out layers without LSNs in the window, a layer's index leaves out key blocks without (each says its newest
- * LSN), and in the others the LSN of each entry decides. So the cost is that of the key blocks with changes in the window or after it, whatever the size of the
- * database and of its history.
- * Image layers say nothing about when something changed, and are not looked at; images inside of delta layers stand at the LSN of a change.
+ * The result comes from layer indexes and the key tables of memory layers. No pages are read, and the only values read
+ * are fork sizes that were set in the window. The layer map skips layers outside the window, and a layer's index skips
+ * key blocks whose newest LSN is before it. In the remaining key blocks, each entry's LSN is checked. The cost is thus
+ * proportional to the key blocks with changes in or after the window, whatever the size of the database and its
+ * history. Image layers do not record when a page changed, and are ignored. Images within delta layers have the LSN of
+ * a change.
  *
- * What it means:
- * - Blocks that are not named are the same at both LSNs, byte for byte, for a reader of the store. (No false negatives.)
- * - Blocks that are named were written in between. They may have been written back to what they were.
- * - Only blocks that exist at the end of the window are named. What a truncation or a drop took away shows in the sizes.
+ * Guarantees:
+ * - An unlisted block is byte-identical at both LSNs. There are no false negatives.
+ * - A listed block was written in the window, but may have ended up with the same contents.
+ * - Only blocks that exist at the end of the window are listed. Truncations and drops show in the sizes.
  *
- * Garbage collection does not lose the answer: a merge keeps, for every LSN that may be read, each key's newest value at or below it, save for blocks
- * that do not exist there; so a key that changed up to a readable LSN still has a value in the window. The start of the window has to be readable for
- * its sizes, and because whoever asks wants to compare with it.
+ * Garbage collection preserves the result. For every readable LSN, compaction keeps each key's newest value at or below
+ * it, except for blocks that do not exist there. A key that changed up to a readable LSN thus still has a value in the
+ * window. The start of the window must be readable too, for its sizes and because the caller compares with it.
  *
- * Bounded: a block of keys for each layer in the window, and the ranges of one piece. Between slices of work the process does other things; layers
- * that are flushed or compacted meanwhile are taken in the place of those they replace, at the key that was reached.
+ * Memory is bounded by one key block per layer in the window, plus the ranges of one piece. The scan yields to the
+ * event loop between time slices. If layers are flushed or compacted meanwhile, it continues in their replacements from
+ * the key that it had reached.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -30,14 +33,17 @@ import type { Key, KeyRange, RelationFork } from '../key.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 
-/** Blocks `[start, end)`. */
+/** The half-open range of blocks `[start, end)`. */
 export type BlockRange = readonly [start: number, end: number];
 
 export interface ForkChanges {
   readonly fork: RelationFork;
-  /** Rising and apart from each other; of blocks that exist at the end of the window. */
+  /** Ascending, disjoint ranges of changed blocks that exist at the end of the window. */
   readonly ranges: readonly BlockRange[];
-  /** In blocks, undefined where the fork does not exist; absent when the size was not set in the window. */
+  /**
+   * The fork's size in blocks at both ends of the window, each undefined if the fork does not exist there. Omitted if
+   * the size was not set in the window.
+   */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
   /** More ranges of this fork follow in the next piece. */
   readonly isContinued: boolean;
@@ -45,22 +51,22 @@ export interface ForkChanges {
 
 export interface ChangesOptions {
   readonly fromLsn: Lsn;
-  /** Has to be visible (Timeline.waitLsn). */
+  /** The end of the window. It must already be visible (`Timeline.waitLsn`). */
   readonly toLsn: Lsn;
-  /** Goes on after this block: the end of a piece that was given before. */
+  /** Resumes the scan after this block, which is the end of an earlier piece. */
   readonly after?: BlockPosition;
-  /** Ranges in one piece. */
+  /** The most ranges in one piece. */
   readonly rangesMax?: number;
-  /** How long it works before it lets others; 0, for tests: as short as can be. */
+  /** How long the scan runs before it yields to the event loop. Tests use 0 to yield as often as possible. */
   readonly sliceMs?: number;
   readonly budget?: ScanBudget;
 }
 
-/** A scan subtracts its work, and throws TooManyChanges when a number becomes negative. */
+/** Limits on a scan's work. The scan decrements them, and throws TooManyChanges when one becomes negative. */
 export interface ScanBudget {
-  /** Blocks that have changed, including those that no longer exist. */
+  /** The remaining number of changed blocks, including blocks that no longer exist. */
   keys: number;
-  /** Blocks of the layers' indexes. */
+  /** The remaining number of layer key blocks that may be read. */
   keyBlocks: number;
 }
 
@@ -68,7 +74,7 @@ export class TooManyChanges extends Error {
   override name = 'TooManyChanges';
 }
 
-/** A part of history that changes are looked for in: LSNs `floor < LSN <= lsn`. */
+/** The part of one timeline's history to search for changes: `floor < LSN <= lsn`. */
 interface Window {
   readonly history: Timeline;
   readonly floor: Lsn;
@@ -83,7 +89,10 @@ const BLOCKS = prefixRange(KEY_KIND.relationBlock);
 const SIZES = prefixRange(KEY_KIND.relationSize);
 const SLRU_PAGES = prefixRange(KEY_KIND.slruPage);
 
-/** Throws `history-gone` when one of the LSNs is no longer kept, `bad-request` when they are no window of the timeline. */
+/**
+ * An incremental scan of the changes between two LSNs. The constructor throws `history-gone` if an LSN is no longer
+ * retained, and `bad-request` if the LSNs are not a valid window of the timeline.
+ */
 export class ChangeScan {
   readonly #timeline: Timeline;
   readonly #fromLsn: Lsn;
@@ -94,7 +103,7 @@ export class ChangeScan {
   readonly #clock: SliceClock;
   readonly #sizes: ChangedKeys;
   readonly #blocks: ChangedKeys;
-  /** The fork of the last piece, when more of it follows, and what its size does. */
+  /** The fork of the last piece and its size change, if more of its ranges follow. */
   #open: { readonly fork: RelationFork; readonly size: ForkChanges['size'] } | undefined;
 
   constructor(timeline: Timeline, options: ChangesOptions) {
@@ -115,12 +124,12 @@ export class ChangeScan {
     return new ChangedKeys(this.#windows, range, this.#clock, this.#budget);
   }
 
-  /** Blocks of layers' indexes that were read. */
+  /** The number of layer key blocks that the scan has read. */
   get keyBlocksRead(): number {
     return this.#sizes.keyBlocksRead + this.#blocks.keyBlocksRead;
   }
 
-  /** The next piece, in the order of forks; undefined at the end. */
+  /** Returns the next piece in fork order, or undefined at the end. */
   async next(): Promise<ForkChanges | undefined> {
     for (;;) {
       const open = this.#open ?? (await this.#nextFork());
@@ -134,7 +143,10 @@ export class ChangeScan {
     }
   }
 
-  /** The next size that was set in the window, in the order of forks; undefined at the end. For who wants sizes alone: not to be mixed with `next`. */
+  /**
+   * Returns the next size change in fork order, or undefined at the end. For callers that need only sizes; do not mix
+   * with `next`.
+   */
   async nextSize(): Promise<NonNullable<ForkChanges['size']> | undefined> {
     const sizes = this.#sizes;
     if (!sizes.isReady) await sizes.prepare();
@@ -144,7 +156,7 @@ export class ChangeScan {
     return { before: this.#sizeAt(key, this.#fromLsn), after: this.#sizeAt(key, this.#toLsn) };
   }
 
-  /** How many pages of transaction status and the like (SLRUs) have values in the window. */
+  /** Returns the number of SLRU pages that have values in the window. */
   async slruPageCount(): Promise<number> {
     const pages = this.#keysOf(SLRU_PAGES);
     let count = 0;
@@ -176,7 +188,9 @@ export class ChangeScan {
     return ownerOf(this.#timeline, lsn).getImage(key, lsn)?.readUInt32LE(0);
   }
 
-  /** Takes the fork's blocks below `end`; true when not all that follows fits. */
+  /**
+   * Collects the fork's changed blocks below `end` into `ranges`. Returns true if more remain than fit in this piece.
+   */
   async #collect(fork: RelationFork, end: number, ranges: BlockRange[]): Promise<boolean> {
     const blocks = this.#blocks;
     let start = NO_RANGE;
@@ -203,7 +217,10 @@ export class ChangeScan {
   }
 }
 
-/** Where the histories of two timelines, each up to its LSN, part; undefined when they have no ancestor in common. */
+/**
+ * Returns the point at which the histories of two timelines, each up to its LSN, diverge. Returns undefined if they
+ * have no common ancestor.
+ */
 export function commonPoint(
   a: Timeline,
   aLsn: Lsn,
@@ -218,7 +235,7 @@ export function commonPoint(
   return undefined;
 }
 
-/** The timeline and its ancestors, nearest first, and up to where each counts. */
+/** Returns the timeline and its ancestors, nearest first, each with the LSN up to which its history applies. */
 export function pathOf(timeline: Timeline, lsn: Lsn): { timeline: Timeline; lsn: Lsn }[] {
   const inherited = timeline.ancestry().map((step) => ({ timeline: step.timeline, lsn: Math.min(lsn, step.endLsn) }));
   return [{ timeline, lsn }, ...inherited];
@@ -233,7 +250,7 @@ function windowsOf(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Window[] {
   return windows;
 }
 
-/** Whose state a timeline's is at an LSN. At a branch point both have it, and it is the ancestor that keeps it. */
+/** Returns the timeline in the ancestry that stores the state at `lsn`. At a branch point, that is the ancestor. */
 export function ownerOf(timeline: Timeline, lsn: Lsn): Timeline {
   let owner = timeline;
   while (owner.ancestor !== undefined && lsn <= owner.branchLsn) owner = owner.ancestor;
@@ -270,7 +287,7 @@ function compareForks(a: RelationFork, b: RelationFork): number {
   return a.spc - b.spc || a.db - b.db || a.rel - b.rel || a.fork - b.fork;
 }
 
-/** Says when it is time to let others work. */
+/** Tracks the time slice after which a scan must yield to the event loop. */
 class SliceClock {
   readonly #sliceMs: number;
   #startMs = performance.now();
@@ -284,7 +301,7 @@ class SliceClock {
     return performance.now() - this.#startMs >= this.#sliceMs;
   }
 
-  /** As isOver, for those who ask for each of very many keys. */
+  /** Like `isOver`, but reads the clock only on every 256th call, for per-key use. */
   isOverNow(): boolean {
     return (this.#sliceMs === 0 || (++this.#asked & 255) === 0) && this.isOver;
   }
@@ -297,23 +314,23 @@ class SliceClock {
 
 interface Source {
   readonly keys: Iterator<Key | undefined, undefined>;
-  /** Where it stands. */
+  /** The source's current key. */
   key: Key;
 }
 
-/** The keys of a range that have values in the windows, in order, each once. */
+/** Iterates, in order and without duplicates, over the keys in a range that have values in the windows. */
 class ChangedKeys {
   readonly #windows: readonly Window[];
   readonly #range: KeyRange;
   readonly #clock: SliceClock;
   readonly #budget: ScanBudget;
-  /** The key that was taken last. */
+  /** The last consumed key. */
   #taken: Key | undefined;
-  /** Sources by their key: a heap. */
+  /** A min-heap of the sources, ordered by their current key. */
   #heap: Source[] = [];
-  /** Sources that do not know yet where they stand. */
+  /** The sources that have not found their next key yet. */
   #searching: Iterator<Key | undefined, undefined>[] = [];
-  /** What the histories consisted of when the sources were made. */
+  /** A snapshot of the timelines' layer sets when the sources were created, to detect flushes and compactions. */
   #version: readonly unknown[] = [];
   #isReady = false;
   keyBlocksRead = 0;
@@ -325,17 +342,17 @@ class ChangedKeys {
     this.#clock = clock;
   }
 
-  /** Whether `current` may be asked for; else `prepare` has to be awaited first. */
+  /** True if `current` is valid. Otherwise the caller must await `prepare` first. */
   get isReady(): boolean {
     return this.#isReady;
   }
 
-  /** The smallest key that was not taken; undefined at the end. */
+  /** The smallest unconsumed key, or undefined at the end. */
   get current(): Key | undefined {
     return this.#heap[0]?.key;
   }
 
-  /** Takes the current key. */
+  /** Consumes the current key. */
   advance(): void {
     const taken = this.current;
     if (taken === undefined) return;
@@ -371,7 +388,7 @@ class ChangedKeys {
     this.#isReady = true;
   }
 
-  /** The next key of a source; SEARCHING when the slice is over before it has come to one. */
+  /** Returns a source's next key, or `SEARCHING` if the time slice ends before one is found. */
   #nextOf(keys: Iterator<Key | undefined, undefined>): Key | typeof SEARCHING | undefined {
     for (;;) {
       const { value, done } = keys.next();
@@ -425,7 +442,7 @@ function* keysOfRun(
   return undefined;
 }
 
-/** Puts a source into the heap. */
+/** Inserts a source into the heap. */
 function rise(heap: Source[], source: Source): void {
   let at = heap.push(source) - 1;
   while (at > 0) {
@@ -437,7 +454,7 @@ function rise(heap: Source[], source: Source): void {
   heap[at] = source;
 }
 
-/** Brings the first source of the heap to its place. */
+/** Sifts the heap's root down to its position. */
 function sink(heap: Source[]): void {
   const source = heap[0];
   if (source === undefined) return;
