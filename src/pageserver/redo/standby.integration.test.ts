@@ -59,7 +59,7 @@ const F_TUPLES_DELETED = 0x04;
 const SETTINGS = 'track_commit_timestamp = on\nwal_receiver_status_interval = 1';
 
 for (const binDir of BIN_DIRS) {
-  test(`pages are those of a standby given the same WAL (${binDir ?? 'npm'})`, async (t) => {
+  test(`pages match those of a standby that replays the same WAL (${binDir ?? 'npm'})`, async (t) => {
     const storeDir = mkdtempSync(join(tmpdir(), 'strata-store-'));
     await using primary = new Cluster(binDir);
     await using standby = new Cluster(binDir);

@@ -14,7 +14,7 @@ for (const [when, isSeenThen] of [
   ['then', true],
   ['when it is read, as one that was uploaded so before', false],
 ] as const)
-  test(`a layer that is damaged before its upload is made anew from WAL, here and in the object store: ${when}`, async (context) => {
+  test(`a layer corrupted before upload is rebuilt from WAL: ${when}`, async (context) => {
     const root = mkdtempSync(join(tmpdir(), 'strata-damaged-upload-'));
     const plain = await FileSystemStore.open(join(root, 'store'));
     const generations = new TestGenerations();

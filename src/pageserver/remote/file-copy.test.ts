@@ -43,7 +43,7 @@ const WAL = encodeRecordAt({
   systemId: 1n,
 });
 
-describe('a copied database, and an object store', () => {
+describe('a FILE_COPY database with an object store', () => {
   const pages = Array.from({ length: BLOCKS }, () => randomBytes(BLOCK_SIZE));
   let root: string;
   let plain: FileSystemStore;
@@ -101,7 +101,7 @@ describe('a copied database, and an object store', () => {
     assert((await readWhole(copied, node.timelines.repair)).equals(Buffer.concat(pages)));
   }
 
-  test('of a template larger than the disk it is made once, though layers go and come meanwhile', async () => {
+  test('a template larger than the cache is copied only once, despite evictions', async () => {
     let copyCount = 0;
     const repair: Repair = async (damage) => {
       await node.timelines.repair(damage);
@@ -123,7 +123,7 @@ describe('a copied database, and an object store', () => {
     await assertCopied();
   });
 
-  test('is made anew from WAL when store and disk have lost it, and the template is fetched for that', async () => {
+  test('a copy lost from both store and disk is rebuilt from WAL and the fetched template', async () => {
     const ingest = new Ingest(timeline);
     await ingest.prepare(record);
     ingest.ingest(record);
@@ -145,7 +145,7 @@ describe('a copied database, and an object store', () => {
     assert.equal(timeline.index.layers.length, 5);
   });
 
-  test('is not begun when the timeline is gone', async () => {
+  test('a copy does not start if the timeline has been deleted', async () => {
     await node.timelines.delete(ID);
     async function* nothing(): AsyncGenerator<KeyValue[]> {
       yield assert.fail('nobody asks for it');

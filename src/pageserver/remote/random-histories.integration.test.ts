@@ -459,7 +459,7 @@ function generator(seed: number): () => number {
 }
 
 test(
-  `pageservers come, go and are wrong about it, and no page is (seeds from ${firstSeed})`,
+  `pages stay correct under random pageserver and store faults (seeds from ${firstSeed})`,
   { timeout: 60_000 + 60_000 * runs },
   async () => {
     for (let seed = firstSeed; seed < firstSeed + runs; seed++) {

@@ -36,7 +36,7 @@ function id(n: number): string {
   return n.toString(16).padStart(32, '0');
 }
 
-describe('a pageserver and the object store', () => {
+describe('a pageserver with an object store', () => {
   let root: string;
   let plain: FileSystemStore;
   let store: FaultyStore;
@@ -126,7 +126,7 @@ describe('a pageserver and the object store', () => {
     }
   }
 
-  test('what was flushed is read from the store alone, at any LSN, and its WAL goes on', async () => {
+  test('a pageserver with an empty disk serves all flushed history and resumes ingest', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await branch(node, 2, LSN + 800);
@@ -149,7 +149,7 @@ describe('a pageserver and the object store', () => {
     assert.equal(empty.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
   });
 
-  test('a start with the same disk asks nothing of the store, and moves remoteConsistentLsn to where it was', async () => {
+  test('a restart with the same disk makes no store calls and restores remoteConsistentLsn', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await node.close();
@@ -161,7 +161,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(node);
   });
 
-  test('who cannot ask for the generation uploads, but neither deletes nor moves remoteConsistentLsn', async () => {
+  test('without confirmation, uploads continue but deletions and remoteConsistentLsn wait', async () => {
     await node.remote.settled();
     generations.isReachable = false;
     for (let i = 0; i < 12; i++) {
@@ -186,7 +186,7 @@ describe('a pageserver and the object store', () => {
     await assertNoOrphans();
   });
 
-  test('a branch is made when its index is in the store, and not before', async () => {
+  test('creating a branch succeeds only once its index is in the store', async () => {
     write(node, 10);
     await branch(node, 2, LSN + 16);
     assert.equal((await names(`indexes/${TENANT}/${id(2)}`)).length, 1);
@@ -204,7 +204,7 @@ describe('a pageserver and the object store', () => {
     assert.equal(node.remote.status.failure, undefined);
   });
 
-  test('a layer that was slow to be uploaded when another one failed is not taken for one that nobody names', async () => {
+  test('a slow layer upload from a failed pass is not deleted as unreferenced', async () => {
     store.plan = ({ operation }) => (operation === 'putFile' ? { kind: 'error', errorKind: 'transient' } : undefined);
     for (let i = 0; i < 2; i++) {
       write(node, 20);
@@ -238,7 +238,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(await start('b'));
   });
 
-  test('a timeline that others continue is not made anew when it is missing, and is there when the store has it again', async () => {
+  test('a missing ancestor timeline is never recreated, and returns once the store has it', async () => {
     await branch(node, 2, LSN);
     assert(await node.remote.settled());
     await node.abandon();
@@ -264,7 +264,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(whole);
   });
 
-  test('a deleted timeline leaves a tombstone, and does not come back', async () => {
+  test('a deleted timeline leaves a tombstone and stays deleted', async () => {
     write(node, 100);
     await branch(node, 2, LSN + 80);
     write(node, 100, id(2));
@@ -285,7 +285,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(empty);
   });
 
-  test('a timeline that could not be made here is not left in the store, and its id is not used again', async () => {
+  test('a failed local creation leaves a tombstone, and its ID cannot be reused', async () => {
     writeFileSync(join(root, 'a/timelines', id(2)), 'a file where its folder should be');
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
@@ -293,7 +293,7 @@ describe('a pageserver and the object store', () => {
     await node.timelines.delete(id(1)); // The failed branch no longer pins its ancestor.
   });
 
-  test('a timeline that a crash has left in the store alone can be made again, and deleted', async () => {
+  test('a timeline that a crash left only in the store can be recreated or deleted', async () => {
     await branch(node, 2, LSN);
     await branch(node, 3, LSN);
     await node.close();
@@ -310,7 +310,7 @@ describe('a pageserver and the object store', () => {
     assert.equal(empty.timelines.find(id(3)), undefined);
   });
 
-  test('an older disk takes the store’s state, keeps what is the same, and loses what was deleted meanwhile', async () => {
+  test("a stale disk adopts the store's state, keeps matching layers and applies deletions", async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await branch(node, 2, LSN + 80);
@@ -340,7 +340,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(again);
   });
 
-  test('a stale pageserver writes beside the newer one and harms nothing', async () => {
+  test("a stale pageserver's writes do not affect the newer pageserver", async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -370,7 +370,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(third);
   });
 
-  test('what a stale pageserver collects late is not missing where the newer one has branched off, whoever comes next', async () => {
+  test('late garbage collection by a stale pageserver does not break a newer branch', async () => {
     await node.close();
     let nowMs = Date.now();
     const stale = await start('a', {
@@ -401,7 +401,7 @@ describe('a pageserver and the object store', () => {
     assert.deepEqual(await third.scan(id(2), ALL_KEYS, branchLsn), model.scan(ALL_KEYS, branchLsn));
   });
 
-  test('while the newest index may be a stale pageserver’s, nothing is called an orphan; soon there is one of our own', async () => {
+  test('no object counts as an orphan until the new pageserver has written its own index', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -436,7 +436,7 @@ describe('a pageserver and the object store', () => {
     );
   });
 
-  test('two processes of one generation notice it, and write no more', async () => {
+  test('a pageserver stops writing when it finds that another shares its generation', async () => {
     await node.remote.settled();
     await node.close();
     generations.latest = 0;
@@ -459,7 +459,7 @@ describe('a pageserver and the object store', () => {
     assert.equal(third.timelines.get(id(1)).lastRecordLsn, LSN + 100 * RECORD);
   });
 
-  test('a damaged layer is fetched again; a damaged object is not taken for it', async () => {
+  test('a corrupt local layer is downloaded again, and a corrupt object is rejected', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -482,7 +482,7 @@ describe('a pageserver and the object store', () => {
     await assert.rejects(node.scan(id(1), ALL_KEYS, model.lastRecordLsn), { name: 'LayerDamagedError' });
   });
 
-  test('of a timeline whose newest index is damaged no older one is used, and the others are served', async () => {
+  test('a corrupt newest index disables only its timeline, with no fallback to an older one', async () => {
     write(node, 100);
     await branch(node, 2, LSN + 80);
     await branch(node, 3, LSN + 80);
@@ -496,7 +496,7 @@ describe('a pageserver and the object store', () => {
   });
 
   for (const what of ['whole', 'emptied', 'away'] as const) {
-    test(`a timeline whose index is damaged here is taken from the store (which is ${what})`, async () => {
+    test(`a corrupt local index is recovered when the store is ${what}`, async () => {
       write(node, 100);
       await node.timelines.get(id(1)).flush();
       await branch(node, 2, model.lastRecordLsn);
@@ -526,7 +526,7 @@ describe('a pageserver and the object store', () => {
     });
   }
 
-  test('what the store has counts, whether the disk can note it or not', async () => {
+  test('an upload takes effect even if the local copy of its index cannot be written', async () => {
     const timeline = node.timelines.get(id(1));
     const place = join(timeline.directory, 'remote.partial');
     mkdirSync(place); // A directory at this path makes the write fail, like a full disk.
@@ -545,7 +545,7 @@ describe('a pageserver and the object store', () => {
     await assertRight(node);
   });
 
-  test('what comes to be confirmed in the moment in which a confirmation is done is confirmed too', async () => {
+  test('work that is queued just as a confirmation finishes is also confirmed', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {
@@ -574,7 +574,7 @@ describe('a pageserver and the object store', () => {
     }
   });
 
-  test('local layers stay within the limit, and are fetched when they are read again', async () => {
+  test('local layers stay within the cache limit, and evicted layers are fetched on demand', async () => {
     await node.close();
     await start('a', { cacheBytes: 10_000 });
     for (let i = 0; i < 3; i++) {
@@ -612,7 +612,7 @@ describe('a pageserver and the object store', () => {
     assert(await node.remote.settled());
   });
 
-  test('of a large layer a read fetches the pieces that it wants, and many reads all of it', async () => {
+  test('a large layer is fetched in pieces, and whole after many reads', async () => {
     const request = { tenantId: TENANT, timelineId: id(9), pgVersion: 17, lsn: LSN, recordLsn: LSN - RECORD } as const;
     const fork = { spc: 1663, db: 5, rel: 9, fork: 0 };
     const blocks = Array.from({ length: 600 }, () => randomBytes(8192));
@@ -652,7 +652,7 @@ describe('a pageserver and the object store', () => {
     assert.deepEqual(await page(5), blocks[5]);
   });
 
-  test('merges fetch what they read', async () => {
+  test('compaction fetches the layers that it needs', async () => {
     for (let i = 0; i < 3; i++) {
       write(node, 200);
       await node.timelines.get(id(1)).flush();
@@ -671,7 +671,7 @@ describe('a pageserver and the object store', () => {
     await assertNoOrphans();
   });
 
-  test('a thousand branches are there after a start with an empty disk', async () => {
+  test('1,000 branches are all found after a start with an empty disk', async () => {
     write(node, 100);
     for (let n = 2; n < 1002; n += 50) {
       await Promise.all(Array.from({ length: 50 }, (_, i) => branch(node, n + i, LSN + 80)));
@@ -682,7 +682,7 @@ describe('a pageserver and the object store', () => {
     assert.deepEqual(await empty.scan(id(777), ALL_KEYS, LSN + 80), model.scan(ALL_KEYS, LSN + 80));
   });
 
-  test('with a store on the same file system nothing is stored twice', async () => {
+  test('a store on the same file system shares layers through hard links', async () => {
     await node.close();
     rmSync(root, { recursive: true });
     plain = await FileSystemStore.open(join(root, 'store'));

@@ -115,7 +115,7 @@ describe('an object store that has lost objects', () => {
     return { indexes: indexes.map(({ name }) => name), layers: layers.map(({ name }) => name) };
   };
 
-  test('is filled again after a start when it was emptied', async () => {
+  test('an emptied store is refilled after the pageserver restarts', async () => {
     await node.close();
     for (const name of [INDEXES_PREFIX, LAYERS_PREFIX]) rmSync(pathOf(name), { recursive: true });
     await start('a');
@@ -123,7 +123,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('is filled again when the pageserver died in its first start with the emptied one', async () => {
+  test('an emptied store is refilled even if the first restart crashes', async () => {
     await node.close();
     for (const name of [INDEXES_PREFIX, LAYERS_PREFIX]) rmSync(pathOf(name), { recursive: true });
     const dying = start('a', {
@@ -137,7 +137,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('is brought on when it is a copy of before, also when the disk is not known to be the last one', async () => {
+  test('a store restored from an old copy is caught up, even after a skipped generation', async () => {
     cpSync(storePath(), join(root, 'copy'), { recursive: true });
     await write();
     await node.close();
@@ -150,7 +150,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('is given again what is missing and what is damaged, under another name where that is another generation’s', async () => {
+  test('missing and corrupt layers are uploaded again under the current generation', async () => {
     await node.close();
     await start('a');
     const before = await objects();
@@ -172,7 +172,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('is given its newest index again, and while that is damaged a disk that has a copy serves from it', async () => {
+  test('a corrupt newest index is served from the local copy and uploaded again', async () => {
     const [index] = (await objects()).indexes as [string];
     writeFileSync(pathOf(index), 'damaged');
     await node.close();
@@ -183,7 +183,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('is told of what nothing else has, and that harms nothing else', async () => {
+  test('a layer without any remaining copy is reported, and uploads continue', async () => {
     const timeline = node.timelines.get(ROOT);
     const [layer] = timeline.index.layers;
     const [name] = (await objects()).layers.filter((each) => each.includes(layerPath('', layer!).slice(0, 60)));
@@ -199,7 +199,7 @@ describe('an object store that has lost objects', () => {
     assert(await node.remote.settled(), 'uploads go on');
   });
 
-  test('does not have the last copy of a layer taken away from the disk', async () => {
+  test('eviction never removes the last copy of a layer', async () => {
     await node.close();
     await start('a', { cacheBytes: 1 });
     const { layers } = await objects();

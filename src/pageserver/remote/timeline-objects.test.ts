@@ -53,7 +53,7 @@ function index(generation: number, sequence: number, layers: readonly RemoteLaye
   return { generation, sequence, timeline, layers };
 }
 
-test('names say what they are and back', () => {
+test('index and layer object names round-trip through their parsers', () => {
   const name = { tenantId: TENANT, timelineId: TIMELINE, generation: 10, sequence: 0x1ff, isDeleted: false };
   assert.equal(indexObjectName(name), `indexes/${TENANT}/${TIMELINE}-0000000a-000001ff`);
   assert.deepEqual(parseIndexName(indexObjectName(name)), name);
@@ -68,7 +68,7 @@ test('names say what they are and back', () => {
   assert.equal(parseLayerName(indexObjectName(name)), undefined);
 });
 
-test('an index comes back as it was, and a damaged one is refused', () => {
+test('a remote index round-trips, and a corrupt one is rejected', () => {
   const written = index(3, 9, [layer(0x2000, 1), layer(0x3000, 3)]);
   const bytes = encodeRemoteIndex(written);
   assert.match(bytes.toString('latin1'), /^strata-remote-index 1 \d+ [0-9a-f]{8}\n\{"generation":3,"sequence":9,/);
@@ -97,7 +97,7 @@ async function put(written: RemoteIndex): Promise<void> {
   await store.put(indexObjectName(name), encodeRemoteIndex(written));
 }
 
-test('an index whose checksum is right and that says what cannot be is damaged too, whatever it says', () => {
+test('an index with a valid checksum but invalid contents is reported as corrupt', () => {
   const written = index(3, 9, [layer(0x2000, 1), layer(0x3000, 3)]);
   const files = [
     { bytes: encodeRemoteIndex(written), decode: (bytes: Buffer) => void decodeRemoteIndex(bytes, 'its name') },
@@ -137,7 +137,7 @@ test('an index whose checksum is right and that says what cannot be is damaged t
   }
 });
 
-test('the newest index is of the highest generation that counts, and tells what is nobody’s', async () => {
+test('the newest index has the highest eligible generation, and determines the orphans', async () => {
   const old = layer(0x1000, 1);
   const kept = layer(0x2000, 2);
   const made = layer(0x3000, 3);
@@ -159,7 +159,7 @@ test('the newest index is of the highest generation that counts, and tells what 
   assert.equal(names.length, 4);
 });
 
-test('what the latest generation has uploaded may still be named, for a day', async () => {
+test('an unreferenced layer of the latest generation becomes an orphan only after a day', async () => {
   const early = layer(0x3000, 3);
   await store.put(objectNameOf(index(1, 1, []).timeline, early), Buffer.alloc(3));
   await put(index(2, 1, []));
@@ -172,7 +172,7 @@ test('what the latest generation has uploaded may still be named, for a day', as
   assert.equal(orphansOf({ ...objects, indexes: [] }, undefined, { generation: 4, since: 1 }, Date.now()).length, 1);
 });
 
-test('a tombstone stays for a week, after everything else', async () => {
+test('a tombstone is deleted last, and only after a week', async () => {
   await store.put(objectNameOf(index(1, 1, []).timeline, layer(0x1000, 1)), Buffer.alloc(3));
   await put(index(1, 1, [layer(0x1000, 1)]));
   await put(index(1, 2, [], true));

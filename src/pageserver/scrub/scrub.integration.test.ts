@@ -148,7 +148,7 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     }
 
-    test('what is whole passes, here and in the store', async () => {
+    test('intact layers pass, on disk and in the store', async () => {
       await upload();
       const { findings, orphans, local, remote, timelines: count } = await scrub({ withStore: true });
       assert.deepEqual({ findings, orphans, count }, { findings: [], orphans: [], count: 1 });
@@ -233,7 +233,7 @@ for (const [kind, open] of Object.entries(PLACES))
       },
     );
 
-    test('objects that are damaged, cut off, missing or misnamed in the index are found, and nothing else is', async () => {
+    test('scrub reports exactly the corrupt, truncated, missing and mislisted objects', async () => {
       await upload();
       const [first, second, third] = layerNames() as [string, string, string];
       const flipped = await store.get(objectOf(second));
@@ -251,7 +251,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert(remote.layers > 0);
     });
 
-    test('a layer that only the store has is no loss; one that neither has is', async () => {
+    test('an evicted layer is not reported, but a layer missing from both places is', async () => {
       await upload();
       const [, second, third] = layerNames() as [string, string, string];
       rmSync(pathOf(second));
@@ -269,7 +269,7 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     });
 
-    test('orphans are what the newest index does not name and nobody is about to; they go when that is asked for', async () => {
+    test('scrub finds unreferenced objects as orphans, and deletes them on request', async () => {
       await upload(1);
       await upload(2);
       const older = layerNames()[0]!;
@@ -302,7 +302,7 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     });
 
-    test('a damaged newest index is said, and none of the layers is called an orphan', async () => {
+    test('a corrupt newest index is reported, and its layers are not treated as orphans', async () => {
       await upload(1);
       await upload(2);
       const name = indexObjectName({ tenantId: TENANT, timelineId: ID, generation: 1, sequence: 2, isDeleted: false });
@@ -317,7 +317,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.deepEqual(orphans, []);
     });
 
-    test('layers whose index is gone are orphans only when nobody knows their timeline', async () => {
+    test('layers without an index are orphans only if their timeline is unknown', async () => {
       const [kept, gone] = ['e'.repeat(32), 'f'.repeat(32)];
       const [fileName] = layerNames();
       const layer = layerObjectName({ tenantId: TENANT, timelineId: kept, fileName: fileName!, generation: 1 });

@@ -75,14 +75,14 @@ describe('the choice of a base', () => {
     return { ...choice, changed: [...choice.changed] };
   }
 
-  test('branches without records of their own have the point of the timeline that wrote last', async () => {
+  test('a branch without its own records has the base point of the ancestor that wrote last', async () => {
     const { point } = await choose(main);
     assert.deepEqual([point.timelineId, point.lsn], [main.timelineId, main.lastRecordLsn]);
     const grandchild = await branch(3, await branch(2, main));
     assert.deepEqual(await choose(grandchild), { point, obsolete: [], changed: [] });
   });
 
-  test('lists the changes of every timeline since the base, but none after a branch point', async () => {
+  test('the change list covers all ancestors since the base, up to their branch points', async () => {
     const { point } = await choose(main);
     write(main, 10, 12, FAR);
     const child = await branch(2, main);
@@ -96,7 +96,7 @@ describe('the choice of a base', () => {
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
   });
 
-  test('lists exactly the written blocks in random trees, whichever parts are cached', async () => {
+  test('the change list has exactly the written blocks in random trees, cached or not', async () => {
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
@@ -123,7 +123,7 @@ describe('the choice of a base', () => {
     await fc.assert(property, { numRuns: 4 });
   });
 
-  test('takes the nearest base, and never a later one or that of a sibling', async () => {
+  test("the nearest base is chosen, never a later one or a sibling's", async () => {
     const { point: oldest } = await choose(main);
     write(main, 0, 1, FAR);
     const { point: nearest } = await choose(main);
@@ -138,7 +138,7 @@ describe('the choice of a base', () => {
     assert.deepEqual((await choose(main, [oldest, ...others], nearest.lsn)).point, oldest);
   });
 
-  test('starts a new base when more than a tenth of the blocks has changed', async () => {
+  test('a new base is started when more than a tenth of the blocks have changed', async () => {
     const { point } = await choose(main);
     write(main, 0, BLOCKS / 10, FAR);
     assert.deepEqual((await choose(main, [point])).point, point);
@@ -147,7 +147,7 @@ describe('the choice of a base', () => {
     assert.deepEqual([choice.point.lsn, choice.changed, choice.obsolete], [lsn, [], []]);
   });
 
-  test('places a new base where older branches can use it too', async () => {
+  test('a new base is placed where older branches can use it too', async () => {
     const older = await branch(2, main);
     write(main, 7, 8);
     const { point, changed } = await choose(await branch(3, main));
@@ -155,7 +155,7 @@ describe('the choice of a base', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
-  test('a branch that has truncated a large table does not lay out the base of its siblings', async () => {
+  test("a branch that truncated a large table does not set the size of its siblings' base", async () => {
     const child = await branch(2, main);
     child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
     const lsn = write(child, 0, 1);
@@ -163,7 +163,7 @@ describe('the choice of a base', () => {
     assert.deepEqual([point.timelineId, point.lsn], [id(2), lsn]);
   });
 
-  test('a branch that is older than the retention period can lease and read the base at its branch point', async () => {
+  test("a branch older than the retention period can lease and read its branch point's base", async () => {
     const { point } = await choose(main);
     const child = await branch(2, main);
     const collectedLsn = write(child, 3, 4);
@@ -179,7 +179,7 @@ describe('the choice of a base', () => {
     assert.throws(() => timelines.lease(child, 'base 2', collectedLsn), { code: 'history-gone' });
   });
 
-  test('gives up bases of another history, and those below the retention period', async () => {
+  test('bases from another history or before the retention period are discarded', async () => {
     const { point: collected } = await choose(main);
     write(main, 0, 1, FAR);
     const { point } = await choose(main);

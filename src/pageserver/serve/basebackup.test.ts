@@ -80,7 +80,7 @@ function timelineWithEverything(nextXid = 2 ** 32 * 5 + 1000): MemoryTimeline {
   return timeline;
 }
 
-test('a basebackup has the files, the forks and the state of its LSN', () => {
+test('a basebackup has the files, forks and checkpoint state of its LSN', () => {
   const backup = takeBasebackup({ reader: timelineWithEverything(), startLsn: LSN }, LSN);
   assert.deepEqual(
     backup.files.map(({ path, bytes }) => [path, bytes.length]),
@@ -119,7 +119,7 @@ test('a basebackup has the files, the forks and the state of its LSN', () => {
   assert.equal(backup.checkPoint.newestCommitTsXid, 999);
 });
 
-test('a basebackup has the pages of the next ids, also when nobody has made them yet', () => {
+test('a basebackup includes the SLRU pages of the next IDs, even if they do not exist yet', () => {
   const filesFor = (nextXid: number): string[] => {
     const { files } = takeBasebackup({ reader: timelineWithEverything(nextXid), startLsn: LSN }, LSN);
     return files.filter(({ path }) => /^pg_(xact|mult)/.test(path)).map(({ path, bytes }) => `${path} ${bytes.length}`);
@@ -131,12 +131,12 @@ test('a basebackup has the pages of the next ids, also when nobody has made them
   assert.deepEqual(filesFor(2 ** 32 * 6 + 3), ['pg_xact/0001 16384', 'pg_xact/0000 8192', ...multixacts]);
 });
 
-test('timestamps of commits count up to the last transaction id, also right after a wraparound', () => {
+test('newestCommitTsXid is the last assigned xid, even right after a wraparound', () => {
   const backup = takeBasebackup({ reader: timelineWithEverything(2 ** 32 * 6 + 3), startLsn: LSN }, LSN);
   assert.equal(backup.checkPoint.newestCommitTsXid, 2 ** 32 - 1);
 });
 
-test('a basebackup survives the wire, and one whose parts do not fit is refused', () => {
+test('a basebackup round-trips through its wire format, and a truncated one is rejected', () => {
   const backup = takeBasebackup({ reader: timelineWithEverything(), startLsn: LSN }, LSN);
   const { header, attachment } = encodeBasebackup(backup);
   const sent = JSON.parse(JSON.stringify(header)) as BasebackupHeader;
@@ -144,7 +144,7 @@ test('a basebackup survives the wire, and one whose parts do not fit is refused'
   assert.throws(() => decodeBasebackup(sent, attachment.subarray(1)), RangeError);
 });
 
-test('a timeline that lacks its control file gives none', () => {
+test('a basebackup fails if the timeline has no control file', () => {
   const empty = new MemoryTimeline(17, LSN, LSN - 112);
   assert.throws(() => takeBasebackup({ reader: empty, startLsn: LSN }, LSN), BasebackupError);
 });

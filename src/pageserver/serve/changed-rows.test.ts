@@ -26,7 +26,7 @@ function pageOf(xids: readonly number[]): Buffer {
   return page;
 }
 
-test('few changed rows of a page are named one by one, many as the whole page, however few have room there', async () => {
+test('a few changed rows are listed individually, and many as their whole page', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-changed-rows-'));
   const log = createLog({ name: 'test', level: 'silent' });
   const timelines = await Timelines.open(directory, { replay: replayPoke, log });

@@ -39,7 +39,7 @@ interface Found {
   size: { before: number | undefined; after: number | undefined } | undefined;
 }
 
-describe('what changed', () => {
+describe('the change scan', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);
@@ -120,7 +120,7 @@ describe('what changed', () => {
     }
   }
 
-  test('all that differs is named, and nothing that was not written, over random histories with flushes, compactions, branches and collections', async () => {
+  test('a scan lists every changed block and no unwritten block, in random histories', async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 110 }), fc.nat(), async (steps, seed) => {
@@ -290,7 +290,7 @@ describe('what changed', () => {
     );
   });
 
-  test('an LSN below the horizon is refused with the oldest one, save for a branch point; so is a window that is none', async () => {
+  test('an invalid window or an LSN below the horizon, except a branch point, is rejected', async () => {
     const root = await importRoot();
     for (let i = 1; i <= 20; i++) write(root, FORKS[0]!, i % 2);
     await root.flush();
@@ -314,7 +314,7 @@ describe('what changed', () => {
     assert.deepEqual([...own.get('1663/5/100/0')!.blocks], [0]);
   });
 
-  test('one change in a large branch costs a few blocks of the index, many cost in proportion, and no page is read', async () => {
+  test("a scan's cost depends on the number of changes, not on the size of the branch", async () => {
     const root = await importRoot();
     const fork = FORKS[0]!;
     const many = 100_000;
