@@ -1,4 +1,4 @@
-/** The proxy: one port for every endpoint, and for each client that comes in there what clients.ts does. */
+/** The proxy: one port for all endpoints. clients.ts serves each client that connects. */
 import { createServer, type Server, type Socket } from 'node:net';
 import type { WakeService } from '../api/wake.ts';
 import { plainAddress } from '../base/net/addresses.ts';
@@ -13,27 +13,27 @@ import { measured } from './session/client-waits.ts';
 import { LocalAccess } from './session/local-access.ts';
 
 export interface ProxyOptions extends ListenOptions, PoolOptions {
-  /** Whoever comes in there gets pooled sessions; undefined: there is no such port. */
+  /** The port whose clients get pooled sessions. If undefined, there is no such port. */
   readonly pooledPort?: number | undefined;
   readonly certificateFor: CertificateFor;
-  /** A Unix socket for those whom the API's port passes on; undefined: there is none. */
+  /** The Unix socket for HTTP requests that the API's port forwards, if any. */
   readonly httpSocketPath?: string;
 }
 
 export interface Proxy {
   readonly port: number;
   metrics(): readonly Metric[];
-  /** Clients whose sockets were handed over do not count. */
+  /** Returns whether any client is connected. Clients whose sockets were handed off do not count. */
   hasClients(): boolean;
-  /** Delivers a cancel request to a pooled client. False if none has its key. */
+  /** Delivers a cancel request to a pooled client. Returns false if no client has its key. */
   cancelPooled(request: Buffer): false | Promise<void>;
   close(): Promise<void>;
 }
 
-/** The other side of a connection that is silent for this long is asked by TCP whether it is still there. */
+/** The idle time after which TCP keepalive probes begin. */
 const KEEP_ALIVE_MS = 60_000;
 
-/** The proxy for the computes of this machine. */
+/** Starts the proxy for the computes of this machine. */
 export async function startProxy(
   options: Omit<ProxyOptions, 'access'> & { readonly wakeService: WakeService },
 ): Promise<Proxy> {

@@ -17,12 +17,12 @@ import { provePassword } from './session/password.ts';
 
 export interface RelayedClient {
   readonly client: Duplex;
-  /** What has been read from the client after its startup message. */
+  /** The bytes read from the client after its startup message. */
   readonly said: Buffer;
   readonly compute: ComputeHandle;
   readonly user: string;
   readonly database: string;
-  /** Set if the client has sent its password in clear text. */
+  /** The client's password, if it was sent in clear text. */
   readonly password: Password | undefined;
 }
 
@@ -32,8 +32,8 @@ export class RelayedLogins {
   readonly #authenticator = new Authenticator();
 
   /**
-   * `postgres` has answered the startup message. Resolves when the remaining bytes can be relayed. Throws if the client
-   * leaves or violates the protocol.
+   * Runs the password exchange once `postgres` has responded to the startup message. Resolves when the remaining bytes
+   * can be relayed. Throws if the client disconnects or violates the protocol.
    */
   async logIn(postgres: Duplex, relayed: RelayedClient): Promise<void> {
     const { client, said, password } = relayed;

@@ -1,8 +1,10 @@
 /**
- * A client of the pool proves who it is to the pool, not to Postgres: by SCRAM-SHA-256 against the role's verifier, or by a password that was given with it. Either way the pool
- * comes by the role's keys, with which it logs in to Postgres itself. They are in memory only.
+ * A pooled client authenticates to the pool, not to Postgres: with SCRAM-SHA-256 against the role's verifier, or with a
+ * password supplied with its request. Either way, the pool obtains the role's SCRAM keys, and uses them to log in to
+ * Postgres. The keys are held only in memory.
  *
- * As in Postgres, nobody learns from the answers whether there is such a role: who has no verifier is led through the same exchange to the same refusal.
+ * As in Postgres, the responses do not reveal whether a role exists. A role without a verifier goes through the same
+ * exchange and gets the same error.
  */
 import { createHmac, hash, randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';
@@ -21,11 +23,11 @@ import { certificateShownTo } from '../session/hand-over.ts';
 import { MESSAGE_HEADER_BYTES, STARTUP_TIMEOUT_MS } from '../session/packets.ts';
 import { SessionError } from './session-error.ts';
 
-/** How a client shows who it is. */
+/** How a client authenticates. */
 export type Proof =
-  /** It is asked for its password over the stream. */
+  /** The client runs a SCRAM exchange over its stream. */
   | { readonly kind: 'scram' }
-  /** Of a client in this process, which was given it. */
+  /** An in-process client, such as SQL over HTTP, supplies the password directly. */
   | { readonly kind: 'password'; readonly password: Password };
 
 const AUTHENTICATION = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
@@ -34,19 +36,25 @@ const PASSWORD_MESSAGE = 0x70; // 'p'
 /** Postgres' own limit (PG_MAX_SASL_MESSAGE_LENGTH). */
 const MAX_SASL_BYTES = 1024;
 const MECHANISM = 'SCRAM-SHA-256';
-/** Binds to the TLS channel, so that nobody can stand between. */
+/** SCRAM with TLS channel binding, which prevents man-in-the-middle attacks. */
 const BINDING_MECHANISM = 'SCRAM-SHA-256-PLUS';
 const ITERATIONS = 4096;
 const KNOWN_PASSWORDS_MAX = 1000;
 
 export class Authenticator {
-  /** Makes the salts that roles without a verifier seem to have, the same each time. */
+  /** The key from which stable fake salts are derived for roles without a verifier. */
   readonly #mockKey = randomBytes(32);
   readonly #hashKey = randomBytes(32).toString('base64');
-  /** Passwords that were right, by a keyed hash of them and their verifier: to compute the keys takes milliseconds. */
+  /**
+   * Caches the SCRAM keys of correct passwords, because deriving them takes milliseconds. The cache key is a keyed hash
+   * of the password and its verifier.
+   */
   readonly #known = new Map<string, ScramKeys>();
 
-  /** Undefined when the client has left. Throws SessionError when it did not prove to know the role's password. */
+  /**
+   * Returns the role's SCRAM keys, or undefined if the client has disconnected. Throws SessionError if authentication
+   * fails.
+   */
   async authenticate(
     client: Duplex,
     user: string,
@@ -83,7 +91,10 @@ export class Authenticator {
   }
 }
 
-/** What the client can bind its SCRAM exchange to; undefined if it has no TLS, or the certificate does not allow it. */
+/**
+ * Returns the certificate hash for SCRAM channel binding. Returns undefined if the client has no TLS, or the
+ * certificate does not support binding.
+ */
 export function channelBindingOf(client: Duplex): Buffer | undefined {
   const certificate = certificateShownTo(client);
   return certificate && certificateHash(certificate);
@@ -105,8 +116,8 @@ async function exchange(client: Duplex, verifier: ScramVerifier): Promise<ScramK
   if (!mechanisms.includes(mechanism))
     throw new SessionError('08P01', 'client selected an invalid SASL authentication mechanism');
   const scram = new ScramServer(verifier, mechanism === BINDING_MECHANISM ? endPoint : undefined);
-  const first = initial.toString('utf8', nameEnd + 5); // the length, -1 for none, lies between
-  // "y": it could bind, and heard that the server cannot.
+  const first = initial.toString('utf8', nameEnd + 5); // skips the 4-byte length after the mechanism name
+  // The flag "y" means that the client supports channel binding, but believes that the server does not.
   if (endPoint !== undefined && first.startsWith('y')) {
     throw new SessionError('28000', 'SCRAM channel binding negotiation error');
   }

@@ -1,6 +1,6 @@
 /**
- * A client's prepared statements, by the names that it gave them. Its messages get the names that the server connection
- * has for them. What Postgres skips after an error did not happen here either.
+ * A client's prepared statements, by the names that the client gave them. The client's messages are rewritten to use
+ * the server connection's names. If Postgres skips a message after an error, its effect is undone here too.
  *
  * A statement on a server connection serves a client only if it has the description that the client's own Parse had,
  * and is not older than that Parse. Otherwise the pool parses it again, and waits for its description. If the result
@@ -24,18 +24,27 @@ import { encodeForShim, REPORT } from './session/channel.ts';
 import { NAME_PREFIX, Prepared, type SharedStatements, Statement } from './statements.ts';
 
 const HEADER_BYTES = 5;
-/** Fails, and so aborts the transaction. The name explains the error in the Postgres log. */
+/**
+ * A message that always fails, and so aborts the transaction. Its statement name explains the error in the Postgres
+ * log.
+ */
 const FAIL = encodeDescribe('strata: cached plan must not change result type');
 const UNDEFINED_STATEMENT = '26000';
 const IN_FAILED_TRANSACTION = '25P02';
-/** An empty statement, against which Postgres reports a duplicate name. */
+/** The name of an empty statement that is used to make Postgres report a duplicate name. */
 const DUPLICATE = `${NAME_PREFIX}duplicate`;
-/** Names on server connections. A client that has not prepared such a name must not reach another client's statement. */
+/**
+ * Matches the pool's statement names on server connections. A client that has not prepared such a name must not reach
+ * another client's statement.
+ */
 const POOL_NAME = new RegExp(`^${NAME_PREFIX}`);
 /** Postgres truncates an identifier to this length. */
 const NAME_BYTES_MAX = 63;
 
-/** What the statement without a name is. Postgres may turn out not to have done what made it so: then `instead` counts. */
+/**
+ * A version of the client's unnamed statement. If Postgres turns out to have skipped the message that created it,
+ * `instead` applies.
+ */
 interface Unnamed {
   readonly prepared: Prepared | undefined;
   isUndone: boolean;
@@ -45,12 +54,15 @@ interface Unnamed {
 export class ClientStatements {
   readonly #shared: SharedStatements;
   readonly #named = new NamedStatements();
-  /** With their names, until Postgres has reached their Close. */
+  /** Statements whose Close Postgres has not reached yet, with their names. */
   readonly #closing = new Map<Prepared, string>();
   #unnamed: Unnamed | undefined;
-  /** Names of which Postgres has not said yet what became of them, with the Sync up to which it will. */
+  /**
+   * Names with a Parse or Close whose outcome is still unknown, each with the number of the Sync by which it will be
+   * known.
+   */
   readonly #unsettled = new Map<string, number>();
-  /** A DEALLOCATE was sent, and Postgres may not have reached it yet. */
+  /** True if a DEALLOCATE was sent, and Postgres may not have reached it yet. */
   #expectsDeallocate = false;
 
   constructor(shared: SharedStatements) {
@@ -63,7 +75,7 @@ export class ClientStatements {
 
   /**
    * Prepares the server connection for a Parse, Bind, Describe or Close. Returns false if the message has to wait for
-   * responses: the caller then calls again. `settings`: as for `parse`.
+   * responses, after which the caller must call again. `settings` has the same meaning as in `parse`.
    */
   isReady(server: ServerConnection, type: number, message: Buffer, settings: string | undefined): boolean {
     const name = statementNameIn(type, message);
@@ -77,7 +89,8 @@ export class ClientStatements {
     }
     // The responses up to an earlier Sync decide what the name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
-    if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered; // They may drop it.
+    // Earlier pending messages may still drop the existing statement.
+    if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered;
     const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.get(name) : undefined;
     if (prepared === undefined || isDecided(server, prepared)) return true;
     const isDescribe = type === FROM_CLIENT.describe;
@@ -96,7 +109,7 @@ export class ClientStatements {
     return false;
   }
 
-  /** The statement that a Bind means. */
+  /** Returns the statement that a Bind message refers to. */
   bound(message: Buffer): Statement | undefined {
     return this.get(statementNameIn(FROM_CLIENT.bind, message)!)?.statement;
   }
@@ -105,12 +118,15 @@ export class ClientStatements {
     this.#expectsDeallocate = true;
   }
 
-  /** Executes a DEALLOCATE that Postgres has reached. Returns the answer for the shim. */
+  /** Executes a DEALLOCATE that Postgres has reached. Returns the response for the shim. */
   deallocate(identifier: Buffer): Buffer {
     return encodeForShim(REPORT.deallocate, Buffer.from([Number(this.#drop(identifier))]));
   }
 
-  /** Postgres has not reached the Parse of a statement without a description, or the Close of a closing one. */
+  /**
+   * Drops the statement as of Postgres' position in the pipeline. Postgres has not yet reached the Parse of a statement
+   * without a description, or the Close of a closing one.
+   */
   #drop(identifier: Buffer): boolean {
     let name = identifier.toString();
     if (identifier.length === NAME_BYTES_MAX && !this.#named.has(name)) {
@@ -122,7 +138,7 @@ export class ClientStatements {
     return this.#named.get(name)?.description !== undefined && this.#named.delete(name);
   }
 
-  /** None of these messages was, as far as the client knows. They are sent again. */
+  /** Forgets the statements that these messages prepared, because the messages will be sent again. */
   forget(messages: readonly Buffer[]): void {
     for (const message of messages) {
       if (message[0] !== FROM_CLIENT.parse) continue;
@@ -130,18 +146,24 @@ export class ClientStatements {
     }
   }
 
-  /** A simple query takes the unnamed statement away. */
+  /** Call for a simple query, which destroys the unnamed statement. */
   dropUnnamed(): void {
     this.#unnamed = undefined;
   }
 
-  /** As DEALLOCATE ALL does. A statement without a description is pipelined behind it. */
+  /**
+   * Drops all statements, as DEALLOCATE ALL does. A statement without a description stays, because its Parse comes
+   * later in the pipeline.
+   */
   dropAll(): void {
     for (const [name, { description }] of this.#named) if (description !== undefined) this.#named.delete(name);
     for (const prepared of this.#closing.keys()) if (prepared.description !== undefined) this.#closing.delete(prepared);
   }
 
-  /** `settings`: those that the text is read under; undefined when another client's same text may mean something else. */
+  /**
+   * Handles a Parse. `settings` identifies the settings under which the text is parsed. It is undefined if the same
+   * text could mean something else for another client.
+   */
   parse(server: ServerConnection, message: Buffer, settings: string | undefined): void {
     const nameEnd = message.indexOf(0, HEADER_BYTES);
     const definition = message.subarray(nameEnd + 1);
@@ -158,12 +180,14 @@ export class ClientStatements {
     server.statements.parse(prepared, prepared.encodeParse(), acknowledgement);
   }
 
-  /** The answer to the shim's question for pg_prepared_statements (compute/shim/sessions/session-statements.c). */
+  /**
+   * Encodes the response to the shim's request for pg_prepared_statements (compute/shim/sessions/session-statements.c).
+   */
   encodeList(): Buffer {
     const entries: Buffer[] = [];
     const closing = Array.from(this.#closing, ([prepared, name]) => [name, prepared] as const);
     for (const [name, { statement, description, preparedAtMs }] of [...this.#named, ...closing]) {
-      if (description === undefined) continue; // Postgres has not reached its Parse yet.
+      if (description === undefined) continue; // Postgres has not reached this statement's Parse yet.
       const { definition } = statement;
       const resultTypes = description.returnsRows ? `{${description.resultOids.join()}}` : '';
       const fields = [name, statement.name, String(preparedAtMs), `{${description.parameterOids.join()}}`, resultTypes];
@@ -192,7 +216,8 @@ export class ClientStatements {
     const parsed = server.statements.find(prepared);
     if (parsed === undefined || !serves(parsed, prepared)) {
       if (type === FROM_CLIENT.describe && description?.returnsRows === false) {
-        // Postgres describes such a statement without checking that it is still valid.
+        // The pool responds itself, because Postgres describes a statement that returns no rows without revalidating
+        // it.
         server.send(CLOSE_NOTHING, { isOwn: true, instead: Buffer.concat([description.encodeParameters(), NO_DATA]) });
       } else {
         rejectChanged(server, type, prepared);
@@ -227,7 +252,7 @@ export class ClientStatements {
     );
   }
 
-  /** By a Parse, or to none by a Close. */
+  /** Records that a Parse replaces the unnamed statement, or that a Close removes it. */
   #changeUnnamed(server: ServerConnection, prepared: Prepared | undefined): Acknowledgement {
     const before = this.#unnamed;
     const changed: Unnamed = { prepared, isUndone: false, instead: undefined };
@@ -240,7 +265,7 @@ export class ClientStatements {
     });
   }
 
-  /** Of a Parse or Close, after which the name stands for something else unless Postgres says that it was not done. */
+  /** Marks a name as pending until Postgres acknowledges or skips the Parse or Close that changes it. */
   #unsettle(
     server: ServerConnection,
     name: string,
@@ -279,7 +304,10 @@ function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boo
   return description.equals(prepared.description);
 }
 
-/** The server connection has a statement that serves the client, or a Parse in this batch has shown a change. */
+/**
+ * Returns true if the server connection has a statement that serves the client, or if a Parse in this batch has shown
+ * that the statement changed.
+ */
 function isDecided(server: ServerConnection, prepared: Prepared): boolean {
   const parsed = server.statements.find(prepared);
   if (parsed === undefined) return false;
@@ -307,7 +335,7 @@ function rejectDuplicate(server: ServerConnection, name: string, definition: Buf
   });
 }
 
-/** An error about a statement, with the client's name for it. */
+/** Rewrites an error about a statement to use the client's name for the statement. */
 function withName(error: Buffer, serverName: string, name: string): Buffer {
   const at = error.indexOf(`"${serverName}"`) + 1;
   if (at === 0) return error;
@@ -318,13 +346,13 @@ function codeOf(error: Buffer): string {
   return decodeErrorResponse(error.subarray(HEADER_BYTES)).code;
 }
 
-/** Where the statement name of a Parse, Bind, Describe or Close begins. */
+/** Returns the offset of the statement name in a Parse, Bind, Describe or Close. */
 function nameOffset(type: number, message: Buffer): number {
   if (type === FROM_CLIENT.bind) return message.indexOf(0, HEADER_BYTES) + 1;
   return type === FROM_CLIENT.parse ? HEADER_BYTES : HEADER_BYTES + 1;
 }
 
-/** Undefined if the message names a portal. */
+/** Returns the statement name in the message, or undefined if the message names a portal. */
 function statementNameIn(type: number, message: Buffer): string | undefined {
   if (type !== FROM_CLIENT.bind && type !== FROM_CLIENT.parse && message[HEADER_BYTES] !== STATEMENT) return undefined;
   const nameAt = nameOffset(type, message);

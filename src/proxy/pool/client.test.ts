@@ -11,7 +11,7 @@ import type { Borrower, ServerSource } from './server-source.ts';
 import { encodeForShim, REPORT } from './session/channel.ts';
 import { SharedStatements } from './statements.ts';
 
-/** Discards what is written. The test plays the other end with `receive`. */
+/** A fake socket that discards writes. The test plays the peer with `receive`. */
 class ScriptedSocket extends PassThrough {
   override write(): boolean {
     return true;
@@ -46,7 +46,7 @@ function startClient(isPoolFull = false) {
   return { stream, postgres, server, client, queue };
 }
 
-// The order of these events cannot be forced on a real Postgres.
+// These tests use fake sockets, because a real Postgres cannot be forced into this order of events.
 test('a write that follows COMMIT while a cancel request is pending is not sent on a released connection', async () => {
   const { stream, postgres, server, client } = startClient();
   stream.receive(encodeQuery('BEGIN'));

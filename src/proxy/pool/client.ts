@@ -1,6 +1,7 @@
 /**
- * A client's session. It has a server connection only while something is to be done: from its first message until Postgres says that the transaction is over. What it leaves in the
- * session then decides whether it keeps that one (it is *pinned*), or which settings it takes along to the next.
+ * A pooled client's session. It holds a server connection from its first message until Postgres reports that the
+ * transaction is over. The session state at that point decides whether the client keeps the connection (it is
+ * *pinned*), or carries its settings to the next one.
  */
 import { ProtocolError, type WireError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
@@ -28,43 +29,47 @@ import type { SessionState } from './session/session-state.ts';
 import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 
 /**
- * Why the client's next message cannot be sent yet. A wait begins only when the client is not waiting, or when it gets the connection that it waited
- * for, so there is never more than one. An error that is held for a retry (`Attempt.heldError`) stops the messages too, during any of these.
+ * Why the client's next message cannot be sent yet. A wait begins only when the client is not waiting, or when it gets
+ * the connection that it waited for, so there is never more than one. An error that is held for a retry
+ * (`Attempt.heldError`) also blocks messages, independently of these waits.
  */
 type Wait =
   | 'none'
-  /** Without a server connection: for the read-write endpoint to be found and woken. */
+  /** Waiting, without a server connection, for the read-write endpoint to be found and woken. */
   | 'writer'
-  /** Without a server connection: in the lender's queue. */
+  /** Waiting in the queue for a server connection. */
   | 'connection'
-  /** With or without a server connection: for the read replica to replay what the client has written. */
+  /** Waiting, with or without a server connection, for the read replica to replay the client's writes. */
   | 'replay'
-  /** For the results of the pool's own queries on the server connection. */
+  /** Waiting for the results of the pool's own queries on the server connection. */
   | 'pool-queries'
-  /** For the responses that decide how the next message is sent, or for a cancel request to arrive at Postgres. */
+  /** Waiting for the responses that decide how the next message is sent, or for a cancel request to reach Postgres. */
   | 'responses'
-  /** For all results, because the next message may have to go to another compute. */
+  /** Waiting for all results, because the next message may have to go to another compute. */
   | 'results'
-  /** For other clients to have their turn on the event loop, and for Postgres to read what it was sent. */
+  /** Waiting for other clients to have their turn on the event loop, and for Postgres to read what it was sent. */
   | 'turn'
-  /** Without a server connection: for the client to read what it was sent. */
+  /** Waiting, without a server connection, for the client to read its pending responses. */
   | 'reader';
 
-/** What a client may send ahead while it waits. */
+/** How much input is buffered for a waiting client before its socket is paused. */
 const WAITING_BYTES_MAX = 64 * 1024;
 /** How much of a client's input one turn of the event loop handles. Each message counts for a few bytes more. */
 const TURN_BYTES = 128 * 1024;
 const MESSAGE_COST_BYTES = 32;
 
 export class PooledClient implements Borrower, Served {
-  /** It was told that this is its process. */
+  /** The process ID that the client received in BackendKeyData. */
   readonly processId: number;
   readonly address: string;
   readonly #stream: Connection;
   readonly #source: ServerSource;
-  /** Whose connection it has or waits for: those of its endpoint, or of the one that writes for it. */
+  /**
+   * The source of the server connection that the client holds or awaits: its own endpoint, or the primary to which its
+   * writes are forwarded.
+   */
   #lender: ServerSource;
-  /** Undefined: what it may not write where it is, it may not write. */
+  /** Undefined unless the client's writes are forwarded from a read replica. */
   readonly #forwarding: Forwarding | undefined;
   readonly #incoming = new MessageCutter([FROM_CLIENT.copyData]);
   readonly #out = new Outgoing();
@@ -73,24 +78,29 @@ export class PooledClient implements Borrower, Served {
   readonly #sending: Sending;
   #server: ServerConnection | undefined;
   #wait: Wait = 'none';
-  /** Cancel requests that wait until it is this client's turn on the connection. */
+  /** Cancel requests that wait until the server connection has reached this client's messages. */
   #cancels: (() => void)[] = [];
   #hasEnded = false;
-  /** As the client was told. */
+  /** The parameter values last reported to the client, including reports that are still buffered. */
   #parameters: ReadonlyMap<string, string>;
-  /** And with all that it has got by now. */
+  /** The parameter values that the client has actually received. */
   #knownParameters: ReadonlyMap<string, string>;
 
   readonly #left = new LeftBehind();
   #hasGivenUp = false;
-  /** The client's socket is full. */
+  /** True while the client's socket is full. */
   #isUnread = false;
-  /** The shim waits for this answer about prepared statements. */
+  /** A pending response about prepared statements, for which the shim is waiting. */
   #owedAnswer: Buffer | undefined;
-  /** The server connection was taken only to ask for its replay position, and does not have this client's state. */
+  /**
+   * True if the server connection was taken only to query its replay position, and does not have this client's state.
+   */
   #isProbing = false;
 
-  /** `parameters`: what it was told that Postgres reports. `openWriter`: whence connections come for what it writes, when `source` is of a read-only endpoint that forwards that. */
+  /**
+   * `parameters` are the ParameterStatus values already sent to the client. `openWriter` returns the source of
+   * connections to the primary, if `source` is a read replica that forwards writes.
+   */
   constructor(
     stream: Connection,
     processId: number,
@@ -114,7 +124,7 @@ export class PooledClient implements Borrower, Served {
     return this.#left.pins;
   }
 
-  /** It asks for nothing, and has begun nothing. */
+  /** True if the client has no open transaction and no queued request. */
   get isIdle(): boolean {
     return this.#server === undefined && !this.#isQueued;
   }
@@ -135,12 +145,13 @@ export class PooledClient implements Borrower, Served {
     this.#stream.once('close', () => {
       end();
       this.#drained();
-      this.#server?.resume(); // What it did not read is on its way.
+      // Resume the server connection, which may have been paused because the client was not reading.
+      this.#server?.resume();
     });
     this.#stream.resume();
   }
 
-  /** Has been waited for. */
+  /** Gives the client the server connection that it was waiting for. */
   serve(server: ServerConnection): void {
     this.#endWait('connection');
     this.#take(server);
@@ -149,7 +160,7 @@ export class PooledClient implements Borrower, Served {
     this.flush();
   }
 
-  /** Ends the session. */
+  /** Ends the client's session with this error. */
   refuse(error: unknown): void {
     this.#lender.leave(this);
     this.#wait = 'none';
@@ -163,12 +174,12 @@ export class PooledClient implements Borrower, Served {
     this.#process();
   }
 
-  /** For whoever waits long. */
+  /** Sends a notice to a client that has been waiting for a long time. */
   tell(notice: Buffer): void {
     if (!this.#stream.destroyed) this.#stream.write(notice);
   }
 
-  /** What it has under way now, if anything. Resolves when that can hit nothing that comes later. */
+  /** Cancels the client's current request, if any. Resolves when the cancel can no longer hit a later request. */
   async cancel(): Promise<void> {
     if (this.#isQueued) return this.#refuseWaiting(CANCELLED);
     const server = this.#server;
@@ -182,9 +193,12 @@ export class PooledClient implements Borrower, Served {
       await server.cancel();
   }
 
-  /** What Postgres has not even seen: up to the first message that is answered by a ReadyForQuery, if that is here. */
+  /**
+   * Fails a queued request that Postgres has not seen. Discards messages up to the first one that gets a ReadyForQuery,
+   * if that message has arrived.
+   */
   #refuseWaiting(error: unknown): void {
-    if (this.#forwarding?.begin !== undefined) return this.refuse(error); // Its transaction has begun.
+    if (this.#forwarding?.begin !== undefined) return this.refuse(error); // The client's transaction has already begun.
     const waiting: Buffer[] = [];
     for (let bytes = this.#incoming.next(); bytes !== undefined; bytes = this.#incoming.next()) {
       if (this.#incoming.isInsideMessage) {
@@ -210,7 +224,8 @@ export class PooledClient implements Borrower, Served {
     if (type === FROM_SERVER.ready) this.#tellSettings();
     if (type === FROM_SERVER.parameterStatus) {
       const { name, value } = decodeParameterStatus(message.bytes);
-      if (this.#parameters.get(name) === value) return; // The last client had changed it.
+      // This only restores a value that the previous client had changed.
+      if (this.#parameters.get(name) === value) return;
       this.#parameters = new Map(this.#parameters).set(name, value);
     }
     if (this.#attempt.heldError !== undefined) {
@@ -275,7 +290,7 @@ export class PooledClient implements Borrower, Served {
     this.#server?.flush();
   }
 
-  /** The answer cannot be sent between the pieces of a CopyData message. */
+  /** Sends the pending response to the shim. It cannot be sent between the pieces of a CopyData message. */
   #sendOwedAnswer(): void {
     if (this.#owedAnswer === undefined || this.#incoming.isInsideMessage) return;
     this.#server?.sendData(this.#owedAnswer);
@@ -287,7 +302,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   sessionChanged(state: SessionState): void {
-    // What a read replica has rejected is executed again, from the state before it.
+    // Ignore state changes after a read replica has rejected a write, because the write is retried from the earlier
+    // state.
     if (this.#forwarding?.refused === undefined && !this.#isProbing) this.#left.update(state);
   }
 
@@ -295,7 +311,7 @@ export class PooledClient implements Borrower, Served {
     const server = this.#server;
     if (server === undefined) return;
     if (server.cancelling !== undefined) {
-      // It would hit the next one, or the pool's own.
+      // Wait for the pending cancel, which could otherwise hit the next client's query or one of the pool's own.
       void server.cancelling.then(() => {
         if (server === this.#server && server.isQuiet) this.allAnswered();
         this.responded();
@@ -313,7 +329,10 @@ export class PooledClient implements Borrower, Served {
     if (!this.#left.isPinned) this.#release(server);
   }
 
-  /** `isUntouched`: nothing that the client sent was executed. */
+  /**
+   * Handles the loss of the server connection. `isUntouched` means that Postgres executed none of the client's
+   * messages.
+   */
   serverLost(isUntouched = false, cause?: WireError): void {
     const server = this.#server;
     if (server === undefined) return;
@@ -331,7 +350,7 @@ export class PooledClient implements Borrower, Served {
     const refused = this.#forwarding?.refused;
     if (refused !== undefined && isKept) return this.#sendToWriter(this.#forwarding!, refused);
     const { isCancelled } = this.#attempt;
-    // What a transaction has done before is lost with it.
+    // Retry only outside a transaction, because a transaction's earlier work is lost with the connection.
     const canMove = isKept && (cause === undefined || this.#left.noteFailedRestore(cause.code));
     const isUnread = isUntouched || server.hasEndedUnread;
     const messages = canMove && !server.isInTransaction ? this.#attempt.takeBack(isUnread) : undefined;
@@ -353,7 +372,7 @@ export class PooledClient implements Borrower, Served {
     return this.#wait !== 'none' || this.#attempt.heldError !== undefined;
   }
 
-  /** No Postgres has received the client's request yet, so the pool can reject or cancel it. */
+  /** True if no Postgres has received the client's request yet, so the pool can reject or cancel it. */
   get #isQueued(): boolean {
     return this.#wait === 'writer' || this.#wait === 'connection' || this.#wait === 'replay';
   }
@@ -365,7 +384,7 @@ export class PooledClient implements Borrower, Served {
     return true;
   }
 
-  /** What the client has sent goes on to Postgres, as far as it can now. */
+  /** Forwards the client's buffered messages to Postgres, until the client has to wait. */
   #process(): void {
     let isTurnOver = false;
     try {
@@ -441,7 +460,7 @@ export class PooledClient implements Borrower, Served {
       if (server === undefined) return this.#incoming.putBack(bytes);
     } else if (this.#forwarding !== undefined && !server.isCopying && !COPY_MESSAGES.has(type)) {
       if (this.#hasOnlyBegun(this.#forwarding, server) && this.#sending.writes(type, bytes)) {
-        this.#forwarding.refused = []; // It would be.
+        this.#forwarding.refused = []; // The read replica would reject this write anyway.
         this.#move(this.#forwarding, [], server);
       }
       if (this.#isProbing || this.#mayGoElsewhere(this.#forwarding, server)) {
@@ -462,7 +481,7 @@ export class PooledClient implements Borrower, Served {
     if (this.#sending.send(server, type, bytes)) return;
     this.#wait = 'pool-queries';
     this.#incoming.putBack(bytes);
-    server.sendData(FLUSH); // Postgres says how far it is.
+    server.sendData(FLUSH); // Flush makes Postgres send its pending responses.
   }
 
   #awaitResponses(): void {
@@ -470,7 +489,7 @@ export class PooledClient implements Borrower, Served {
     this.#incoming.unread();
   }
 
-  /** Undefined: it waits for one. */
+  /** Takes a server connection. Returns undefined if the client has to wait. */
   #acquire(type: number, bytes: Buffer): ServerConnection | undefined {
     const forwarding = this.#forwarding;
     if (forwarding !== undefined && (forwarding.isDue || this.#sending.writes(type, bytes))) {
@@ -487,7 +506,7 @@ export class PooledClient implements Borrower, Served {
     return this.#wait === 'none' ? server : undefined;
   }
 
-  /** A transaction, at the read-only endpoint: it can as well begin at the compute that writes. */
+  /** Returns true if the transaction on the read replica has only begun, so that it can be restarted on the primary. */
   #hasOnlyBegun({ begin }: Forwarding, server: ServerConnection): boolean {
     return begin !== undefined && this.#lender === this.#source && server.isQuiet && !this.#left.isPinned;
   }
@@ -498,7 +517,7 @@ export class PooledClient implements Borrower, Served {
     return this.#attempt.unseen !== undefined && (begin !== undefined || !server.isInTransaction);
   }
 
-  /** What comes next, when the server connection has answered. */
+  /** Returns whether the next message may have to go to another compute once the server connection has responded. */
   #mayGoElsewhere({ refused, writtenLsn }: Forwarding, server: ServerConnection): boolean {
     const isBehind = writtenLsn !== undefined && this.#lender === this.#source;
     return refused !== undefined || isBehind || !server.areSyncsAnswered;
@@ -514,7 +533,10 @@ export class PooledClient implements Borrower, Served {
     if (this.#endWait('writer')) this.#process();
   }
 
-  /** Whether a message of a read-only Postgres is nothing for the client: it refuses a write that can be made elsewhere, or belongs to the answer that ends so. */
+  /**
+   * Returns true if a read replica's message must not be forwarded as is: it rejects a write, or belongs to a response
+   * that ends in such a rejection.
+   */
   #isTakenBack(forwarding: Forwarding, message: MessageCutter): boolean {
     if (forwarding.refused !== undefined) return true;
     if (message.type !== FROM_SERVER.error || !forwarding.noteError()) return false;
@@ -528,13 +550,13 @@ export class PooledClient implements Borrower, Served {
     this.#out.clear();
     this.#parameters = this.#knownParameters;
     if (server.hasOpenBatch) {
-      server.sendSync(); // The client may wait for the answer before it sends one.
+      server.sendSync(); // The client may wait for the response before it sends a Sync.
       server.flush();
     }
     return true;
   }
 
-  /** All of it is answered. */
+  /** Moves the rejected messages to the primary. The replica must have responded to all of them. */
   #move(forwarding: Forwarding, refused: readonly Buffer[], server: ServerConnection): void {
     if (server.isInTransaction) {
       server.ask(encodeQuery('ROLLBACK'));
@@ -562,13 +584,13 @@ export class PooledClient implements Borrower, Served {
     this.#process();
   };
 
-  /** In the place of Postgres. */
+  /** Responds to the client in place of Postgres. */
   #answer(bytes: Buffer): void {
     this.#out.add(bytes);
     this.#write();
   }
 
-  /** From here on the server connection is this client's, and its session what this client left. */
+  /** Assigns the server connection to this client, and restores the client's session state on it. */
   #take(server: ServerConnection): void {
     this.#server = server;
     server.served = this;
@@ -604,29 +626,32 @@ export class PooledClient implements Borrower, Served {
     lender.release(server);
   }
 
-  /** The failed messages once more, on the same connection, which forgets what it had prepared. */
+  /** Retries the failed messages on the same connection, after forgetting the prepared statements that they used. */
   #repeat(): void {
     const { bound } = this.#attempt;
     const messages = this.#attempt.takeBack(true);
     if (messages === undefined) return;
     for (const statement of bound) this.#server?.statements.forget(statement);
-    this.#endWait('results'); // What is held up comes behind them.
+    this.#endWait('results'); // Blocked messages follow the retried ones.
     this.#incoming.putBack(messages);
     this.#process();
   }
 
-  /** Nobody reads what comes, so no more is made: as Postgres does when it cannot send. */
+  /** Cancels the query of a disconnected client, as Postgres does when it cannot send results. */
   #giveUp(server: ServerConnection): void {
     if (this.#hasGivenUp) return;
     this.#hasGivenUp = true;
     void server.cancel();
   }
 
-  /** The client has gone: what it had begun is rolled back, and its server connection is free when all is answered. */
+  /**
+   * Cleans up after a disconnected client: rolls back its open transaction, and releases its server connection once all
+   * responses have arrived.
+   */
   #finish(server: ServerConnection): void {
     if (this.#server !== server) return;
     if (server.awaitsClient) {
-      // A Sync would commit what the client has not finished.
+      // Close the connection, because a Sync would commit work that the client has not finished.
       this.#server = undefined;
       server.abandon();
       return;

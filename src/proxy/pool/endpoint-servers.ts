@@ -1,6 +1,7 @@
 /**
- * The pool's connections to one endpoint's Postgres, and who waits for one. There are fewer than Postgres allows: the platform's own sessions and clients that come in
- * by the other door need some too. Whoever has waited longest is served first; where several roles or databases wait, none takes the connections of all.
+ * The pool's connections to one endpoint's Postgres, and the clients that wait for one. The pool uses fewer connections
+ * than Postgres allows, because the platform's own sessions and direct clients need some too. The longest-waiting
+ * client is served first. If several roles or databases are waiting, none of them gets all the connections.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
@@ -18,18 +19,21 @@ import { type LoggedIn, logIn } from './server-login.ts';
 import type { Borrower } from './server-source.ts';
 import { encodeNotice, SessionError } from './session-error.ts';
 
-/** Of all connections that Postgres takes. The proxies that use a compute divide it equally. */
+/** The pool's share of max_connections. The proxies that use a compute divide it equally. */
 const SHARE = 0.6;
-/** So many connections of a group are opened as soon as they are asked for. */
+/** Up to this many connections per group are opened on demand, without delay. */
 const SOON_OPEN = 8;
 const PATIENCE_MS = 50;
-/** Where a connection becomes free so often, it is not connections that are missing but processors: more of them would make each transaction slower. */
+/**
+ * If connections are released at least this often, CPU is the bottleneck, and more connections would slow down every
+ * transaction.
+ */
 const BRISK_MS = 0.5;
 const IDLE_MS = 10_000;
 const WAIT_MAX_MS = 60_000;
-/** Of the time that a client waits at most, when it is told why. */
+/** The fraction of the maximum wait after which a client gets a notice that explains the wait. */
 const NOTICE_AFTER = 1 / 12;
-/** When Postgres takes no more connections for now. */
+/** The retry interval while no further connection can be opened. */
 const RETRY_MS = 250;
 const REJECTED_FOR_MS = 1000;
 const TOO_MANY_CONNECTIONS = '53300';
@@ -45,7 +49,7 @@ export class EndpointServers implements GroupOwner {
   #maxConnections = 1;
   #serverCount = 0;
   #openingCount = 0;
-  /** Why Postgres took no connection lately. */
+  /** The error with which Postgres most recently rejected a new connection. */
   #refusal: SessionError | undefined;
   #isSendingWal = false;
   readonly #noticed = new WeakSet<Borrower>();
@@ -70,7 +74,10 @@ export class EndpointServers implements GroupOwner {
     this.#maxConnections = maxConnections;
   }
 
-  /** For clients with these startup parameters. A login trigger runs for each client, so such a client shares no connections. */
+  /**
+   * Returns the connection group for clients with these startup parameters. A login trigger must run for each client,
+   * so a client with one shares no connections.
+   */
   async group(
     request: ClientRequest,
     parameters: ReadonlyMap<string, string>,
@@ -128,7 +135,10 @@ export class EndpointServers implements GroupOwner {
     for (const server of [...group.idle]) if (this.#watch.mustClose(group, server)) this.#end(group, server);
   }
 
-  /** Once a second: connections that nobody needs are closed, so that the endpoint can suspend; who waits long hears why. */
+  /**
+   * Runs once a second. Closes unneeded connections, so that the endpoint can suspend, and notifies or times out
+   * clients that have waited long.
+   */
   tend(): void {
     const nowMs = Date.now();
     for (const [key, group] of this.#groups) {
@@ -162,7 +172,10 @@ export class EndpointServers implements GroupOwner {
     return false;
   }
 
-  /** Who still waits then asks again. */
+  /**
+   * Asks the primary to send its WAL now. Only one request runs at a time, and clients that still wait afterwards ask
+   * again.
+   */
   sendWal(): void {
     const { compute } = this.#watch;
     if (this.#isSendingWal || compute === undefined) return;
@@ -188,7 +201,7 @@ export class EndpointServers implements GroupOwner {
     return Math.max(1, Math.floor((this.#maxConnections * SHARE) / this.#watch.proxyCount));
   }
 
-  /** Another proxy has begun to use the compute. */
+  /** True if the pool exceeds its limit, which happens when another proxy starts to use the compute. */
   get #hasSurplus(): boolean {
     return this.#serverCount > this.#limit;
   }
@@ -197,7 +210,7 @@ export class EndpointServers implements GroupOwner {
     return this.#serverCount + this.#openingCount >= this.#limit;
   }
 
-  /** The first connection, whose session's start says what Postgres reports. */
+  /** Opens the group's first connection, whose startup provides the parameters that Postgres reports. */
   async #begin(group: ServerGroup, key: string): Promise<void> {
     try {
       const deadline = Date.now() + this.#waitMaxMs;
@@ -215,8 +228,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Opens connections for those who wait. Beyond the first few only one at a time, when somebody has waited for a while, or nothing became free in that time where transactions are short: more
-   * connections make those no faster, and to open one costs as much as a hundred of them.
+   * Opens connections for waiting clients. Beyond the first few, it opens one at a time, and only after a client has
+   * waited for a while. If transactions are short, it also requires that no connection was released in that time. More
+   * connections do not speed up short transactions, and opening one costs as much as a hundred of them.
    */
   #fill(group: ServerGroup): void {
     if (group.servers.size > 0 && Date.now() < group.opensAgainAtMs) return;
@@ -247,7 +261,10 @@ export class EndpointServers implements GroupOwner {
     }, delayMs).unref();
   }
 
-  /** False when all connections are in use. */
+  /**
+   * Makes room for a new connection, by closing another group's idle one if necessary. Returns false if all connections
+   * are in use.
+   */
   #makeRoom(group: ServerGroup): boolean {
     if (!this.#isFull) return true;
     let oldest: { group: ServerGroup; server: ServerConnection } | undefined;
@@ -273,7 +290,8 @@ export class EndpointServers implements GroupOwner {
       this.#serverCount++;
       group.servers.add(server);
       group.reported ??= login.parameters;
-      if (isDeepStrictEqual(login.parameters, group.reported)) server.parameters = group.reported; // told apart by identity
+      // Share one object, because parameter maps are compared by identity.
+      if (isDeepStrictEqual(login.parameters, group.reported)) server.parameters = group.reported;
       else group.reported = login.parameters;
       return server;
     } finally {
@@ -283,7 +301,7 @@ export class EndpointServers implements GroupOwner {
   }
 
   async #logIn(group: ServerGroup, mayRetry = true): Promise<LoggedIn> {
-    // In the name of who waits: the address of the client that came last may not be allowed any more.
+    // Log in with a waiting client's address, because the most recent client's address may no longer be allowed.
     const [first] = group.waiting.keys();
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
@@ -301,7 +319,10 @@ export class EndpointServers implements GroupOwner {
     }
   }
 
-  /** Closes the idle connections of other groups that count towards the same connection limit. False if there are none. */
+  /**
+   * Closes the idle connections of other groups that count towards the same connection limit. Returns false if there
+   * are none.
+   */
   async #closeRivals(group: ServerGroup): Promise<boolean> {
     const closing: Promise<void>[] = [];
     for (const other of this.#groups.values()) {
@@ -318,11 +339,11 @@ export class EndpointServers implements GroupOwner {
 
   #refused(group: ServerGroup, error: unknown): void {
     if (error instanceof SessionError && isTooMany(error)) {
-      this.#refusal = error; // The next look, or a connection that is released, serves who waits.
+      this.#refusal = error; // The next periodic check, or a released connection, serves the waiting clients.
       return;
     }
     if (error instanceof SessionError && error.response !== undefined && group.servers.size > 0) {
-      group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS; // Sessions outlive a changed password or NOLOGIN.
+      group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS; // Existing sessions outlive a changed password or NOLOGIN.
       return;
     }
     const [first] = group.waiting.keys();
@@ -346,7 +367,10 @@ export class EndpointServers implements GroupOwner {
     if (!this.#signal.aborted) this.#fill(group);
   }
 
-  /** Who has waited longest among those with fewer connections than this group would have left. */
+  /**
+   * Returns the longest-waiting group among those that have fewer connections than `group` would have after giving one
+   * up.
+   */
   #poorerThan(group: ServerGroup): ServerGroup | undefined {
     let found: ServerGroup | undefined;
     let oldestMs = Infinity;

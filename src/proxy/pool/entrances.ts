@@ -1,6 +1,6 @@
 /**
- * Where clients of the pool are let in, and as whom: the control plane and the endpoint's Postgres are asked. What they say is believed for a moment, as clients of a pool come in
- * crowds, and those of HTTP again with each request.
+ * Resolves a pooled client's endpoint and login, by asking the control plane and the endpoint's Postgres. Results are
+ * cached briefly, because pooled clients connect in bursts, and HTTP clients reconnect for each request.
  */
 import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
@@ -30,7 +30,10 @@ export class Entrances {
     this.#logins = logins;
   }
 
-  /** What is known already, if that is believed. The endpoint may be suspended meanwhile: who connects to its Postgres wakes it. */
+  /**
+   * Returns the cached result, if it is still valid. The endpoint may have been suspended since, in which case opening
+   * a server connection wakes it.
+   */
   known(request: ClientRequest): Entrance | undefined {
     const kept = this.#entrances.get(keyOf(request));
     if (kept === undefined || kept.untilMs <= Date.now()) return undefined;
@@ -38,20 +41,24 @@ export class Entrances {
     return login && { ...kept.entrance, login };
   }
 
-  /** Wakes the endpoint if need be, again when its Postgres dies before it has answered. Throws what ComputeAccess throws. */
+  /**
+   * Looks up the endpoint and the login. Wakes the endpoint if necessary, and retries if its Postgres dies before
+   * responding. Throws the errors of ComputeAccess.
+   */
   ask(request: ClientRequest, signal: AbortSignal): Promise<Entrance> {
     return enterCompute(this.#access, request, signal, async (passage) => {
       const { compute, isStandIn, defaultEndpointId } = passage;
       const { endpointId } = compute;
       const entrance = { endpointId, isStandIn, defaultEndpointId, login: await this.#logins.ask(compute, request) };
       passage.settled();
-      if (defaultEndpointId !== undefined) return entrance; // The default branch can change before the next client.
+      // Do not cache this, because the default branch can change before the next client.
+      if (defaultEndpointId !== undefined) return entrance;
       this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + KEPT_MS });
       return entrance;
     });
   }
 
-  /** Forgets what is not believed any more. */
+  /** Evicts expired entries. */
   tend(): void {
     for (const [key, { untilMs }] of this.#entrances) if (untilMs < Date.now()) this.#entrances.delete(key);
   }

@@ -1,12 +1,12 @@
 /**
- * Write forwarding (`strata.forward_writes`) for one client of a read replica. Its transactions run on the replica,
- * except for those that the replica refuses, which run on the primary. The shim in both computes reports what happened
- * (compute/shim/sessions/forward.c). Statement text only saves the attempt on the replica when a statement obviously
- * writes.
+ * Write forwarding (`strata.forward_writes`) for one client of a read replica. The client's transactions run on the
+ * replica, except for those that the replica refuses, which run on the primary. The shim in both computes reports what
+ * happened (compute/shim/sessions/forward.c). The statement text is used only to skip the attempt on the replica when a
+ * statement obviously writes.
  *
- * A refused transaction is executed again as a whole, if the client has seen nothing that it read. What a transaction
- * has read is valid only on the compute where it was read, so otherwise the client gets the refusal. It also gets the
- * refusal if the backend has contacted another server, because no rollback undoes that.
+ * A refused transaction is executed again as a whole, if the client has seen nothing that the transaction read. Reads
+ * are valid only on the compute that performed them, so otherwise the client gets the error. It also gets the error if
+ * the backend has contacted another server, because no rollback undoes that.
  *
  * After a transaction on the primary, the client's next read waits until the replica has replayed that transaction.
  */
@@ -22,35 +22,42 @@ import { SessionError } from './session-error.ts';
 /** The startup parameter that makes the shim send its reports. It also keeps these backends in their own groups. */
 export const FORWARDING_PARAMETER = 'strata.pool_forwards';
 export const REPLAY_POLL_MS = 2;
-/** A query there holds up the replay for half of that at most. */
+/** How long a read waits for replay. A conflicting query on the replica can delay replay for at most half of this. */
 const REPLAY_TIMEOUT_MS = 60_000;
 export const NOT_REPLAYED = new SessionError(
   '57P03',
   `the read replica did not replay this session's writes within ${REPLAY_TIMEOUT_MS / 1000} s`,
   { hint: 'Run "strata endpoints list" to see the replication lag.' },
 );
-/** The beginning of a response is withheld from the client up to these limits, in case a refusal follows. */
+/**
+ * The beginning of a response is withheld from the client up to these limits, in case the replica then rejects a write.
+ */
 const WITHHELD_BYTES_MAX = 64 * 1024;
 const WITHHELD_MS_MAX = 1_000;
-/** Takes no snapshot, so it works at any isolation level. The shim reports the position before its ReadyForQuery. */
+/**
+ * An empty query, which makes the shim report its WAL position before ReadyForQuery. It takes no snapshot, so it works
+ * at any isolation level.
+ */
 const ASK_POSITION = encodeQuery('');
 
 export class Forwarding {
   /** Resolves to the connections to the primary. */
   readonly open: () => Promise<ServerSource>;
   writer: ServerSource | undefined;
-  /** The messages that the replica has refused, while it still responds to them. */
+  /** The messages that the replica has rejected, held until it has finished responding to them. */
   refused: readonly Buffer[] | undefined;
-  /** The next messages go to the primary. */
+  /** True if the next messages must go to the primary. */
   isDue = false;
   /**
    * The Queries that bring a new transaction to the state of the client's transaction, while that can still move to the
    * primary. The replica reports them before each ReadyForQuery, so they never outlive their transaction.
    */
   begin: readonly Buffer[] | undefined;
-  /** What the client has written is below it. Undefined: the replica has replayed all of that. */
+  /** An LSN that covers the client's writes. Undefined once the replica has replayed them all. */
   writtenLsn: Lsn | undefined;
-  /** Of the last refusal: the backend had contacted another server, so the messages must not run again. */
+  /**
+   * True if, at the last rejected write, the backend had contacted another server, so the messages must not run again.
+   */
   hasOutsideEffects = false;
   #isRefusal = false;
   #replayDeadlineMs: number | undefined;
@@ -76,15 +83,18 @@ export class Forwarding {
     if (this.writtenLsn !== undefined && lsn >= this.writtenLsn) this.writtenLsn = this.#replayDeadlineMs = undefined;
   }
 
-  /** For each ErrorResponse: whether it is a refusal. */
+  /** Call for each ErrorResponse. Returns whether it is an error that only a standby raises. */
   noteError(): boolean {
     const isRefusal = this.#isRefusal;
     this.#isRefusal = false;
-    this.#mustDeliver = true; // The client may wait for it before it sends a Sync.
+    this.#mustDeliver = true; // The client may wait for the error before it sends a Sync.
     return isRefusal;
   }
 
-  /** Whether to keep an incomplete response of `size` bytes from the client. `deliver` is called after the time limit. */
+  /**
+   * Returns whether to withhold an incomplete response of `size` bytes from the client. `deliver` is called after the
+   * time limit.
+   */
   withholds(size: number, deliver: () => void): boolean {
     if (size === 0 || size > WITHHELD_BYTES_MAX || this.#mustDeliver) {
       clearTimeout(this.#withholding);
@@ -106,8 +116,8 @@ export class Forwarding {
   }
 
   /**
-   * Asks the replica how far it has replayed. The connection is free afterwards, because a session that waits could hold
-   * up the replay. `goOn` is called when it is time to continue, or to ask again.
+   * Asks the replica how far it has replayed. The connection is released afterwards, because a waiting session could
+   * delay the replay. `goOn` is called when it is time to continue, or to ask again.
    */
   askReplayed(server: ServerConnection, goOn: () => void): void {
     this.#replayDeadlineMs ??= Date.now() + REPLAY_TIMEOUT_MS;
@@ -119,7 +129,7 @@ export class Forwarding {
     server.flush();
   }
 
-  /** True once for each wait that has lasted too long. */
+  /** Returns true, once per wait, when the wait for replay has timed out. */
   isReplayLate(): boolean {
     if (this.#replayDeadlineMs === undefined || Date.now() <= this.#replayDeadlineMs) return false;
     this.#replayDeadlineMs = undefined;
@@ -127,7 +137,10 @@ export class Forwarding {
   }
 }
 
-/** The ErrorResponse with what to do about it. `pins`: why the session stays where it is, if it has to. */
+/**
+ * Adds a hint to the ErrorResponse of a write that cannot be forwarded. `pins` are the reasons why the session is
+ * pinned, if it is.
+ */
 export function withHint(message: Buffer, pins: readonly Pin[]): Buffer {
   const hint =
     pins.length === 0

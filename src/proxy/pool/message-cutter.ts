@@ -1,14 +1,18 @@
 /**
- * Finds the borders of typed messages (u8 type, u32 length of itself and what follows) in a stream's chunks. Messages of a *bulk* type, rows and data of a COPY, are never put
- * together: as many as lie in a chunk are one piece, and one that goes on in the next chunk comes in pieces.
+ * Splits a stream's chunks into typed messages (u8 type, then a u32 length that includes itself). Messages of a *bulk*
+ * type, such as rows and COPY data, are never reassembled. Consecutive bulk messages in one chunk form one piece, and a
+ * bulk message that spans chunks is returned in several pieces.
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import { SessionError } from './session-error.ts';
 
 const HEADER_BYTES = 5;
-/** Postgres' own limit of a large message (PQ_LARGE_MESSAGE_LIMIT), with its type. */
+/** Postgres' own limit for a large message (PQ_LARGE_MESSAGE_LIMIT), plus the type byte. */
 const MAX_MESSAGE_BYTES = 0x3fffffff + 1;
-/** Of a message that is held whole. Holding it takes several copies, in a process that all projects share. */
+/**
+ * The size limit for a message that must be buffered whole. Buffering takes several copies, in a process that all
+ * projects share.
+ */
 const HELD_BYTES_MAX = 256 * 1024 * 1024;
 const COPIED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
@@ -17,13 +21,13 @@ export class MessageCutter {
   readonly #bulkTypes: readonly [number, number?];
   #chunk: Buffer = NO_BYTES;
   #at = 0;
-  /** Chunks after that one, and their bytes. */
+  /** The chunks after the current one, and their total size. */
   #later: Buffer[] = [];
   #laterBytes = 0;
-  /** Bytes of a bulk message that are still to come. */
+  /** The remaining bytes of the current bulk message. */
   #bulkLeft = 0;
   #bulkLeftBefore = 0;
-  /** The piece that was found last: its type, and where in which chunk it lies. */
+  /** The last piece found: its message type, its chunk, and its range in that chunk. */
   type = 0;
   chunk: Buffer = NO_BYTES;
   from = 0;
@@ -37,7 +41,7 @@ export class MessageCutter {
     return this.#chunk.length - this.#at + this.#laterBytes;
   }
 
-  /** The last piece ended within a message. */
+  /** True if the last piece ended in the middle of a message. */
   get isInsideMessage(): boolean {
     return this.#bulkLeft > 0;
   }
@@ -52,7 +56,7 @@ export class MessageCutter {
     }
   }
 
-  /** Forgets what was pushed. */
+  /** Discards all buffered input. */
   clear(): void {
     this.#chunk = this.chunk = NO_BYTES;
     this.#at = 0;
@@ -61,7 +65,7 @@ export class MessageCutter {
     this.#bulkLeft = 0;
   }
 
-  /** Comes again with the next call, whole messages only. */
+  /** Puts whole messages back at the front of the input, so that the next call finds them. */
   putBack(bytes: Buffer): void {
     const rest = this.#chunk.subarray(this.#at);
     if (rest.length > COPIED_BYTES_MAX) {
@@ -73,13 +77,13 @@ export class MessageCutter {
     this.#at = 0;
   }
 
-  /** The next call finds the last piece again, even if it is only a part of a message. */
+  /** Makes the next call find the last piece again, even if it is only a part of a message. */
   unread(): void {
     this.#at = this.from;
     this.#bulkLeft = this.#bulkLeftBefore;
   }
 
-  /** What was found last. */
+  /** The bytes of the last piece found. */
   get bytes(): Buffer {
     const { chunk, from, to } = this;
     return from === 0 && to === chunk.length ? chunk : chunk.subarray(from, to);
@@ -89,7 +93,10 @@ export class MessageCutter {
     return this.find() ? this.bytes : undefined;
   }
 
-  /** Finds a message, a run of bulk messages or a piece of one; false until more is pushed. Throws ProtocolError for a length that cannot be. */
+  /**
+   * Finds a message, a run of bulk messages, or part of a bulk message. Returns false if more input is needed. Throws
+   * ProtocolError for an invalid length.
+   */
   find(): boolean {
     this.#bulkLeftBefore = this.#bulkLeft;
     if (this.#find()) return true;
@@ -98,7 +105,7 @@ export class MessageCutter {
     return false;
   }
 
-  /** A chunk may lie in one piece of memory with much else, which is not to be kept for it. */
+  /** Copies the unread rest of the chunk, so that it does not keep a large shared buffer alive. */
   #keepRest(): void {
     if (this.#at === 0 && this.#chunk.length === this.#chunk.buffer.byteLength) return;
     this.#chunk = this.#at === this.#chunk.length ? NO_BYTES : copyOf(this.#chunk.subarray(this.#at));
@@ -127,7 +134,7 @@ export class MessageCutter {
     return this.#take(Math.min(end, chunk.length));
   }
 
-  /** Whether so many bytes are here; then they are in one chunk. */
+  /** Returns whether `bytes` bytes are buffered. If so, makes them contiguous in the current chunk. */
   #has(bytes: number): boolean {
     const here = this.#chunk.length - this.#at;
     if (here >= bytes) return true;
@@ -137,7 +144,7 @@ export class MessageCutter {
     return true;
   }
 
-  /** What is left of the chunk, and as many of the later ones as make up so many bytes. */
+  /** Joins the rest of the current chunk with enough later chunks to have at least `bytes` bytes. */
   #join(bytes: number): Buffer {
     const parts = [this.#chunk.subarray(this.#at)];
     let length = parts[0]!.length;
@@ -160,7 +167,7 @@ export class MessageCutter {
   }
 }
 
-/** In memory of its own. */
+/** Copies the bytes into their own allocation, outside Node's buffer pool. */
 function copyOf(bytes: Buffer): Buffer {
   const copy = Buffer.allocUnsafeSlow(bytes.length);
   bytes.copy(copy);

@@ -1,4 +1,7 @@
-/** Types of messages, by the side that sends them, and the messages that the pool makes itself. (Formats: the chapter "Message Formats" of Postgres' documentation.) */
+/**
+ * The message type codes of clients and servers, and the messages that the pool generates itself. See "Message Formats"
+ * in the Postgres manual.
+ */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 
 export const FROM_CLIENT = {
@@ -36,22 +39,22 @@ export const FROM_SERVER = {
   parseComplete: 0x31, // 1
   portalSuspended: 0x73, // s
   ready: 0x5a, // Z
-  /** Of the shim (session/channel.ts). */
+  /** A private report from the shim (session/channel.ts). */
   report: 0x7e, // ~
   rowDescription: 0x54, // T
 } as const;
 
-/** What ReadyForQuery says of the transaction. */
+/** Transaction status codes in ReadyForQuery. */
 export const IDLE = 0x49; // I
 export const FAILED = 0x45; // E
 
-export const STATEMENT = 0x53; // 'S' in Describe and Close, which may also mean a portal
+export const STATEMENT = 0x53; // 'S': a Describe or Close that targets a statement rather than a portal
 
 export const SYNC = encodeMessage('S');
 export const FLUSH = encodeMessage('H');
 export const READY = encodeMessage('Z', 'I');
 export const NO_DATA = encodeMessage('n');
-/** No statement has this name. Postgres responds with CloseComplete in every state of a transaction. */
+/** Closes a statement that never exists. Postgres responds with CloseComplete in every transaction state. */
 export const CLOSE_NOTHING = encodeClose('strata_');
 export const COPY_MESSAGES = new Set<number>([FROM_CLIENT.copyData, FROM_CLIENT.copyDone, FROM_CLIENT.copyFail]);
 

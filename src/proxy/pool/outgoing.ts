@@ -1,14 +1,17 @@
-/** What is to be written to a stream in this turn: one write. Messages that lie side by side in a chunk that came go on as one piece of it. */
+/**
+ * Collects the output for a stream during one event loop turn, and sends it in one write. Messages that were adjacent
+ * in an incoming chunk are forwarded as one slice of it.
+ */
 import type { Connection } from '../native/connections.ts';
 
-/** Up to so many bytes are copied together: cheaper than several buffers in one call. */
+/** Output up to this size is concatenated, which is cheaper than a write with several buffers. */
 const COPIED_BYTES_MAX = 32 * 1024;
 
 export class Outgoing {
-  /** All but the last. */
+  /** All pending parts except the last. */
   #parts: Buffer[] = [];
   #bytes = 0;
-  /** The last part, which may still grow. */
+  /** The last pending part, which may still grow. */
   #chunk: Buffer | undefined;
   #from = 0;
   #to = 0;
@@ -39,7 +42,7 @@ export class Outgoing {
     this.#to = to;
   }
 
-  /** False when the stream wants to be waited for. */
+  /** Writes the pending output. Returns false if the caller should wait for 'drain'. */
   flush(stream: Connection): boolean {
     if (this.#chunk === undefined) return true;
     const last = this.#last(this.#chunk);

@@ -1,31 +1,37 @@
-/** What SQL says about things that are the pool's, and what Postgres is told instead. */
+/** Recognizes SQL commands that concern the pool, and rewrites them for Postgres. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { encodeQuery, FROM_CLIENT } from './messages.ts';
 import { CANCEL_BOUND, FIRST_PROCESS_ID, type Statement } from './statements.ts';
 
 const SHOW_POOL = /^\s*show\s+strata\.pool\s*(?:;\s*)?$/i;
 
-/** As query builders say it, with the process id that their other connection was told, which is none of Postgres'. */
+/**
+ * Matches pg_cancel_backend as query builders send it. Their argument is a process ID from the pool, which Postgres
+ * does not know.
+ */
 const CANCEL = /^\s*select\s+pg_cancel_backend\s*\(\s*(\$1|\d+)\s*\)\s*(?:;\s*)?$/i;
 
-/** Of a message: most others are longer, and not looked into. */
+/** The longest message that can be SHOW strata.pool. Longer messages are not inspected for it. */
 const LONGEST_SHOW = 32;
 
 export interface PoolView {
-  /** The same as an answer. */
+  /** Returns the pool's status as a complete response to a simple query. */
   answer(): Buffer;
-  /** The SELECT that shows who is served, and why servers are kept. */
+  /** Returns a SELECT of constants that shows the pool's connections, their clients, and why they are pinned. */
   describe(): string;
-  /** Ends what the client that was told this id does, if it is of the same role; false when there is none that does anything. */
+  /**
+   * Cancels the request of the client with this process ID, if it has the same role. Returns false if no such client is
+   * active.
+   */
   cancelClient(processId: number): boolean;
 }
 
-/** Whether a Query asks for what describe() shows. */
+/** Returns whether a Query message is `SHOW strata.pool`. */
 export function asksForPool(query: Buffer): boolean {
   return query.length <= LONGEST_SHOW && SHOW_POOL.test(query.toString('latin1', 5, query.length - 1));
 }
 
-/** The message for Postgres in place of one whose text concerns the pool: a Query or Parse with another text, or the same. */
+/** Rewrites a Query or Parse whose text is a pool command. Returns any other message unchanged. */
 export function translate(type: number, message: Buffer, text: string, view: PoolView): Buffer {
   const isQuery = type === FROM_CLIENT.query;
   const instead = (other: string): Buffer => (isQuery ? encodeQuery(other) : withText(message, other));
@@ -38,7 +44,7 @@ export function translate(type: number, message: Buffer, text: string, view: Poo
   return message;
 }
 
-/** What a Bind asks for that is the pool's to do. */
+/** If the Bind executes pg_cancel_backend with a pool process ID, cancels that client's request. */
 export function doBound(statement: Statement | undefined, bind: Buffer, view: PoolView): void {
   if (statement?.cancelsClient !== true) return;
   const formatsAt = bind.indexOf(0, bind.indexOf(0, 5) + 1) + 1;

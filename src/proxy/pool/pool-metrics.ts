@@ -1,8 +1,8 @@
-/** The pool as numbers, by endpoint. */
+/** The pool's metrics, by endpoint. */
 import type { Metric, Sample } from '../../base/metrics.ts';
 import type { EndpointServers } from './endpoint-servers.ts';
 
-/** Those that come after are left out: what a service says of itself has to stay small. */
+/** Further endpoints are omitted, so that a service's metrics stay small. */
 const ENDPOINTS_MAX = 200;
 
 export function poolMetrics(endpoints: ReadonlyMap<string, EndpointServers>): readonly Metric[] {

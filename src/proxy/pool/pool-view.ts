@@ -1,10 +1,10 @@
-/** What people get to see of a pool: `SHOW strata.pool`, and in a few words who uses it. */
+/** The pool's status for users: the result of `SHOW strata.pool`, and a short summary for notices and errors. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { READY } from './messages.ts';
 import type { ServerConnection } from './server-connection.ts';
 import type { ServerGroup } from './server-group.ts';
 
-/** With their types' ids and lengths. */
+/** Each column's type name, type OID and type length. */
 const COLUMNS = {
   state: ['text', 25, -1],
   role: ['text', 25, -1],
@@ -18,7 +18,7 @@ const NAMES = Object.keys(COLUMNS).join(', ');
 
 type Row = Readonly<Record<keyof typeof COLUMNS, string | undefined>>;
 
-/** One for each connection to Postgres, and for each client that waits for one. */
+/** Returns one row for each server connection, and one for each waiting client. */
 function rowsOf(groups: Iterable<ServerGroup>): Row[] {
   const rows: Row[] = [];
   for (const group of groups) {
@@ -41,7 +41,7 @@ function rowsOf(groups: Iterable<ServerGroup>): Row[] {
   return rows;
 }
 
-/** As a SELECT of constants, for a client whose query goes to Postgres. */
+/** Returns the pool's status as a SELECT of constants, for a client whose query goes to Postgres. */
 export function describePool(groups: Iterable<ServerGroup>): string {
   const types = Object.entries(COLUMNS).map(([name, [type]]) => `${name}::${type}`);
   const nothing = types.map(() => 'NULL').join(', ');
@@ -50,7 +50,7 @@ export function describePool(groups: Iterable<ServerGroup>): string {
   return `SELECT ${types.join(', ')} FROM ${source} AS pool (${NAMES})`;
 }
 
-/** As the answer to a simple query: there may be no connection free to ask Postgres. */
+/** Returns the pool's status as the response to a simple query. This works even if no server connection is free. */
 export function answerPool(groups: Iterable<ServerGroup>): Buffer {
   const columns = Object.entries(COLUMNS).flatMap(([name, [, id, length]]) => [
     cstring(name),
@@ -67,7 +67,7 @@ export function answerPool(groups: Iterable<ServerGroup>): Buffer {
   return Buffer.concat([encodeMessage('T', count, ...columns), ...rows, encodeMessage('C', cstring('SHOW')), READY]);
 }
 
-/** Values with their bytes. */
+/** Encodes big-endian integers, each with the given width in bytes. */
 function numbers(...fields: readonly (readonly [value: number, bytes: number])[]): Buffer {
   return Buffer.concat(
     fields.map(([value, bytes]) => {
@@ -78,7 +78,7 @@ function numbers(...fields: readonly (readonly [value: number, bytes: number])[]
   );
 }
 
-/** For whoever waits. */
+/** Summarizes how the connections are used, for clients that wait for one. */
 export function describeUse(groups: Iterable<ServerGroup>, limit: number): string {
   let pinned = 0;
   const active: string[] = [];
@@ -95,7 +95,7 @@ function stateOf({ served }: ServerConnection): string {
   return served.pins.length > 0 ? 'pinned' : 'active';
 }
 
-/** As Postgres writes it, in UTC. */
+/** Formats a time as Postgres formats a timestamptz, in UTC. */
 function textOf(ms: number): string {
   return `${new Date(ms).toISOString().replace('T', ' ').slice(0, -1)}+00`;
 }

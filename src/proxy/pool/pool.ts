@@ -1,6 +1,6 @@
 /**
- * The door to pooled sessions: a client proves who it is (authentication.ts), and from then on shares the pool's connections to its endpoint's Postgres with others, one
- * transaction at a time (client.ts).
+ * The entry point for pooled sessions. A client authenticates (authentication.ts), and then shares the pool's
+ * connections to its endpoint's Postgres with other clients, one transaction at a time (client.ts).
  */
 import { randomBytes, randomInt } from 'node:crypto';
 import type { Duplex } from 'node:stream';
@@ -30,10 +30,10 @@ import { FIRST_PROCESS_ID } from './statements.ts';
 
 export interface PoolOptions {
   readonly access: ComputeAccess;
-  /** Roles that may not come in by this door (the platform's own superuser). */
+  /** Roles that may not connect through the pool, such as the platform's superuser. */
   readonly refusedRoles: readonly string[];
   readonly log: Logger;
-  /** Undefined: Node's streams carry the messages. */
+  /** Native socket I/O. If undefined, the pool uses Node's streams. */
   readonly connections?: Connections | undefined;
   /** How long a client waits for a connection to Postgres; a minute by default. */
   readonly waitMaxMs?: number;
@@ -53,7 +53,7 @@ export interface RoutedSession {
   readonly endpointId: string;
   readonly clientAddress: string;
   readonly home: ServerGroup;
-  /** The connections to another shard. */
+  /** Returns the group of connections to another shard. */
   readonly groupOf: (endpointId: string) => Promise<ServerGroup>;
   readonly wakeHome: () => Promise<ComputeHandle>;
 }
@@ -62,9 +62,9 @@ export interface RoutedSession {
 export type ServeRouted = (connection: Connection, processId: number) => Pick<PooledClient, 'cancel'>;
 export type OpenRouted = (session: RoutedSession) => Promise<ServeRouted>;
 
-/** The startup parameter without which the shim admits nobody to a sharded database. */
+/** The startup parameter that the shim requires of every session in a sharded database. */
 const ROUTING_PARAMETER = 'strata.pool_routes';
-/** Process ids that clients are told, for cancel requests: above those that Linux gives, whose cancel requests go another way. */
+/** The interval of the pool's periodic maintenance, which expires caches and closes idle connections. */
 const TEND_INTERVAL_MS = 1000;
 const WRONG_PASSWORD = '28P01';
 
@@ -74,14 +74,17 @@ export class Pool {
   readonly #openRouted: OpenRouted;
   readonly #authenticator = new Authenticator();
   readonly #endpoints = new Map<string, EndpointServers>();
-  /** By process id and secret, in hex, as clients have them. */
+  /** Clients by their cancel key (process ID and secret), in hex. */
   readonly #clients = new Map<string, Pick<PooledClient, 'cancel'>>();
   readonly #logins = new Logins();
   readonly #entrances: Entrances;
   readonly #takeOver: TakeOver = (stream) => this.#options.connections?.take(stream) ?? stream;
   readonly #closing = new AbortController();
   readonly #tending: NodeJS.Timeout;
-  /** Begins at random, so that `pg_cancel_backend` through another proxy does not hit a client with the same ID. */
+  /**
+   * The counter for client process IDs. It starts at random, so that `pg_cancel_backend` through another proxy does not
+   * hit a client with the same ID.
+   */
   #clientCount = randomInt(FIRST_PROCESS_ID);
 
   constructor(options: PoolOptions, passwords: PasswordGuard, openRouted: OpenRouted) {
@@ -93,8 +96,9 @@ export class Pool {
   }
 
   /**
-   * Serves the client from the moment after its startup message. What it gets first is an authentication request or, when its password is given, AuthenticationOk or the
-   * error that ends the stream. Resolves to the endpoint's ID when the session has begun, and to undefined when it is refused; never rejects.
+   * Serves a client that has sent its startup message. The client first gets an authentication request or, if its
+   * password was supplied, AuthenticationOk or a fatal error. Resolves to the endpoint's ID when the session has begun,
+   * and to undefined if it is rejected. Never rejects.
    */
   async attach(client: Duplex, session: PoolSession): Promise<string | undefined> {
     const gone = new AbortController();
@@ -114,7 +118,10 @@ export class Pool {
     }
   }
 
-  /** Takes a cancel request. False when the key is none of the pool's; else resolves when the request can hit nothing that comes later. */
+  /**
+   * Handles a cancel request. Returns false if the key is not the pool's. Otherwise resolves when the cancel can no
+   * longer hit a later request.
+   */
   cancel(request: Buffer): false | Promise<void> {
     const client = this.#clients.get(request.toString('hex', 8));
     return client === undefined ? false : client.cancel();
@@ -226,7 +233,7 @@ export class Pool {
     });
   }
 
-  /** The connections to another endpoint than the client's own: to its primary, or to another shard. */
+  /** Returns the connection group for an endpoint other than the client's own: its primary, or another shard. */
   async #groupOf(asked: ClientRequest, parameters: ReadonlyMap<string, string>, keys: ScramKeys): Promise<ServerGroup> {
     const { endpointId, login } =
       this.#entrances.known(asked) ?? (await this.#entrances.ask(asked, this.#closing.signal));
@@ -244,7 +251,7 @@ export class Pool {
     return endpoint;
   }
 
-  /** Undefined when the client has left. */
+  /** Authenticates the client. Resolves to undefined if the client has disconnected. */
   async #authenticate(
     client: Duplex,
     { request, proof }: PoolSession,
@@ -265,7 +272,10 @@ export class Pool {
   }
 }
 
-/** As if the client had named that one, whose own clients share its connections. */
+/**
+ * Rewrites the request as if the client had named this endpoint, so that it shares connections with that endpoint's own
+ * clients.
+ */
 function toEndpoint(request: ClientRequest, endpointId: string): ClientRequest {
   return { ...request, endpointId, serverAddress: '' };
 }

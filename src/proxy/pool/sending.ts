@@ -1,5 +1,6 @@
 /**
- * How a client's messages go to the server connection that it has: Postgres gets what they mean there, and of each is noted what it takes to send it again.
+ * Sends a client's messages on its current server connection. It translates each message for that connection, and
+ * records what a retry would need.
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import { Attempt } from './attempt.ts';
@@ -20,13 +21,13 @@ export class Sending {
     this.#attempt = attempt;
   }
 
-  /** By its text. */
+  /** Returns whether the message's statement obviously writes, judging by its text. */
   writes(type: number, bytes: Buffer): boolean {
     if (type === FROM_CLIENT.bind) return this.#statements.bound(bytes)?.traits.writes === true;
     return (type === FROM_CLIENT.query || type === FROM_CLIENT.parse) && traitsOf(bytes, ...textIn(type, bytes)).writes;
   }
 
-  /** False when it has to wait for what the pool itself has asked. */
+  /** Returns false if the message has to wait for the responses to the pool's own queries. */
   send(server: ServerConnection, type: number, bytes: Buffer): boolean {
     switch (type) {
       case FROM_CLIENT.query:
@@ -91,21 +92,24 @@ export class Sending {
     return true;
   }
 
-  /** It is executed. */
+  /** Records the effects of a statement that is about to be executed. */
   #note(traits: StatementTraits): void {
     if (traits.deallocates) this.#statements.expectDeallocate();
   }
 }
 
-/** What could do harm, or not be sent again, when the session turns out not to be clean, waits until that is known. */
+/**
+ * Returns true if a message must wait until the session state is known to be restored. That applies to messages that
+ * could commit, or that are too large to retry.
+ */
 function isHeldUp(server: ServerConnection, traits: StatementTraits, bytes: Buffer): boolean {
   return server.isAnsweringPool && (traits.endsTransaction || !Attempt.canKeep(bytes));
 }
 
-/** SQL made it, or there is none. */
+/** The traits assumed for a statement that the pool does not know: one prepared with SQL, or a nonexistent one. */
 const SQL_PREPARED = traitsOf(Buffer.from('EXECUTE'));
 
-/** Where the text of a Query or Parse lies. */
+/** Returns the byte range of the statement text in a Query or Parse. */
 function textIn(type: number, bytes: Buffer): [from: number, to: number] {
   if (type === FROM_CLIENT.query) return [5, bytes.length - 1];
   const from = bytes.indexOf(0, 5) + 1;

@@ -1,9 +1,10 @@
 /**
- * One connection of the pool to Postgres. It knows from the headers of what goes each way where in the protocol it stands: a transaction is over when every Sync and Query has had
- * its ReadyForQuery, and the last one says so. Rows are never looked into.
+ * One of the pool's connections to Postgres. It tracks the protocol state from the message headers in both directions.
+ * A transaction is over when every Sync and Query has had its ReadyForQuery, and the last one reports idle. Rows are
+ * never inspected.
  *
- * Messages of the pool's own go between those of clients; what Postgres answers to them is taken out again. As Postgres keeps the order, and skips what follows an error up to the next
- * Sync, so do they.
+ * The pool's own messages are interleaved with those of clients, and their responses are filtered out. The bookkeeping
+ * mirrors Postgres, which responds in order and skips everything after an error up to the next Sync.
  */
 import { decodeErrorResponse, encodeCancelRequest, type WireError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
@@ -38,40 +39,43 @@ import { type Acknowledgement, type Sender, ServerStatements } from './server-st
 
 const HEADER_BYTES = 5;
 
-/** The types of messages that end the answer to something of the pool's own. */
+/** The message types that end the response to one of the pool's own messages. */
 const ENDS = {
   query: [FROM_SERVER.ready],
-  /** Whether a ReadyForQuery comes or not. */
+  /** An error ends the response, whether or not a ReadyForQuery follows. */
   queryOrError: [FROM_SERVER.ready, FROM_SERVER.error],
   restore: [FROM_SERVER.report, FROM_SERVER.error],
 } as const;
 
-/** Whom a connection serves. */
+/** The client that a server connection serves, as the connection sees it. */
 export interface Served {
   readonly address: string;
   readonly pins: readonly Pin[];
-  /** One or more messages of a type, or a piece of them: what was found last. */
+  /** Receives the cutter's current piece: one or more messages of one type, or part of a message. */
   receive(message: MessageCutter): void;
-  /** After everything of a chunk was received. */
+  /** Called after all messages of a chunk have been received. */
   flush(): void;
   /** Responses have arrived, so a message that was waiting for them may be ready. */
   responded(): void;
-  /** All that was sent is answered. */
+  /** Called when every message sent has its response. */
   allAnswered(): void;
-  /** A query of the pool's own is answered. */
+  /** Called when one of the pool's own queries has its response. */
   poolAnswered(): void;
-  /** All prepared statements are gone, by the client's own wish. */
+  /** Called when the client has deallocated all its prepared statements. */
   statementsDropped(): void;
-  /** A query waits for the list of the client's prepared statements, or for the deallocation of one. */
+  /** Called when a query waits for the list of the client's prepared statements, or for the deallocation of one. */
   statementsAsked(deallocatedName?: Buffer): void;
   sessionChanged(state: SessionState): void;
-  /** Any other report of the shim. */
+  /** Called for any other report from the shim. */
   reported(kind: number, payload: Buffer): void;
-  /** `isUntouched`: nothing that the client sent was executed, because of the error `cause`. */
+  /**
+   * Called when the connection is lost. `isUntouched` means that the error `cause` kept Postgres from executing any of
+   * the client's messages.
+   */
   serverLost(isUntouched?: boolean, cause?: WireError): void;
 }
 
-/** Between the OIDs of a shard and those that clients know. */
+/** Translates between a shard's OIDs and those that clients know. */
 export interface OidTranslation {
   /** Changes a RowDescription or ParameterDescription in place. */
   incoming(message: MessageCutter): void;
@@ -83,7 +87,10 @@ export interface OwnAnswer {
   readonly error: WireError | undefined;
 }
 
-/** What is answered by one ReadyForQuery; of the pool's own, by what `ends` it. */
+/**
+ * The messages that one ReadyForQuery completes. For the pool's own messages, `ends` lists the types that complete
+ * them.
+ */
 interface Batch {
   sent: number;
   done: number;
@@ -106,36 +113,36 @@ export class ServerConnection implements Sender {
   readonly #socket: Connection;
   readonly #incoming = new MessageCutter([FROM_SERVER.dataRow, FROM_SERVER.copyData]);
   readonly statements = new ServerStatements(this);
-  /** What waits for the end of its answer, in order. */
+  /** The batches whose responses are incomplete, oldest first. */
   readonly #expected: Batch[] = [];
-  /** Sent without a Sync until now. */
+  /** The messages sent since the last Sync. */
   #open: Batch | undefined;
   #status = IDLE;
   #copy: CopyIn | undefined;
-  /** From the response to a Describe of the pool's own, until its second message arrives. */
+  /** The parameter types from the pool's own Describe, held until the response's second message arrives. */
   #parameterTypes = '';
   #isClosed = false;
   #hasEndedIdle = false;
   #sentBytesWhenTaken: number | undefined;
-  /** Defined while the socket is full. */
+  /** The callbacks that wait for 'drain'. Defined only while the socket is full. */
   #drainWaiters: Set<() => void> | undefined;
   served: Served | undefined;
   oids: OidTranslation | undefined;
-  /** Who was served last: what is left in the session is theirs. */
+  /** The ID of the last client served, whose state is still in the session. */
   lastServedId = 0;
-  /** That client may have changed its state on another connection since. */
+  /** The session state in this backend. The last client may have changed its state on another connection since. */
   session = NEW_SESSION;
-  /** The backend keeps traces of that client, so it can serve no other. */
+  /** True if the backend keeps traces of its last client, and so can serve no other. */
   isRetired = false;
   #isParsingLocally = false;
   parameters: ReadonlyMap<string, string>;
-  /** Why it can serve nobody else: it ends with its client. */
+  /** If set, the reason why this connection can serve no other client. It is closed with its current client. */
   spoiledBy: string | undefined;
-  /** How many were sent. */
+  /** The number of Syncs and queries sent. */
   syncCount = 0;
   idleSinceMs = 0;
   servedSinceMs = 0;
-  /** Cancel requests that Postgres has not taken yet. */
+  /** Resolves when Postgres has processed the pending cancel requests. */
   cancelling: Promise<void> | undefined;
 
   constructor(login: LoggedIn, socket: Connection, closed: () => void) {
@@ -183,7 +190,7 @@ export class ServerConnection implements Sender {
     return this.#hasEndedIdle || (sentBytes !== undefined && sentBytes === this.#sentBytesWhenTaken);
   }
 
-  /** Everything that was sent is answered. */
+  /** True if every message sent has its response. */
   get isQuiet(): boolean {
     return this.#expected.length === 0 && this.#open === undefined && this.#copy === undefined;
   }
@@ -196,43 +203,55 @@ export class ServerConnection implements Sender {
     return this.#status === FAILED;
   }
 
-  /** The key of the settings that statements are parsed under. Undefined if they cannot be shared with other clients. */
+  /**
+   * The key of the settings under which statements are now parsed. Undefined if those statements cannot be shared with
+   * other clients.
+   */
   get parsedUnder(): string | undefined {
     return this.#isParsingLocally || this.session.pins.length > 0 ? undefined : this.session.settingsKey;
   }
 
-  /** The pool's own queries come first in line. */
+  /** True if the next response belongs to one of the pool's own queries. */
   get isAnsweringPool(): boolean {
     return this.#expected[0]?.own !== undefined;
   }
 
-  /** Those of clients. Without what the pool needs before them this connection serves nobody. */
+  /**
+   * True if all of the client's Syncs have their responses. The pool's own pending messages do not count, because the
+   * connection serves no client if they fail.
+   */
   get areSyncsAnswered(): boolean {
     return this.#expected.every(({ own }) => own !== undefined);
   }
 
-  /** Postgres may be through with what the pool needs first: it says so only with what it answers to the client. */
+  /**
+   * True if Postgres may already have finished the pool's restore. Its acknowledgement arrives only with the response
+   * to the client's message.
+   */
   get isPastPool(): boolean {
     const [first, second = this.#open] = this.#expected;
     return first?.own?.ends === ENDS.restore && second !== undefined && second.own === undefined;
   }
 
-  /** Postgres would do what comes next even if what the pool needs before it fails: that ends what is skipped after an error. */
+  /**
+   * True if a Sync follows the pool's pending messages. Postgres would then execute the next message even if they fail,
+   * because a Sync ends the skipping after an error.
+   */
   get hasSyncBehindPool(): boolean {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
   }
 
-  /** Nothing was sent behind what is being answered. */
+  /** True if nothing was sent after the batch that Postgres is responding to. */
   get isAtLastBatch(): boolean {
     return this.#expected.length === 1 && this.#open === undefined;
   }
 
-  /** Something was sent that waits for its Sync. */
+  /** True if messages have been sent since the last Sync. */
   get hasOpenBatch(): boolean {
     return this.#open !== undefined;
   }
 
-  /** To all messages that wait for a Sync, and to what was sent before. */
+  /** True if every message has its response, including those of the open batch. */
   get hasAnsweredAll(): boolean {
     return this.#expected.length === 0 && this.#open?.sent === this.#open?.done;
   }
@@ -241,20 +260,23 @@ export class ServerConnection implements Sender {
     return this.#copy !== undefined;
   }
 
-  /** Only another message of the client can end the COPY or the batch that is in progress. */
+  /** True if only another client message can end the COPY or the batch in progress. */
   get awaitsClient(): boolean {
     return this.#copy?.awaitsClient ?? (this.#open !== undefined && this.areSyncsAnswered);
   }
 
-  /** How many answers are to come that end something. */
+  /** The number of batches whose responses are incomplete. */
   get expectedCount(): number {
     return this.#expected.length;
   }
 
-  /** False if the client's next message has to wait, because the pool could not predict the responses to it yet. */
+  /**
+   * Returns false if the client's next message has to wait, because the pool cannot predict the responses to it yet.
+   */
   accepts(type: number): boolean {
     if (this.#copy !== undefined) return this.#copy.accepts(type);
-    if (this.cancelling !== undefined && this.isQuiet) return false; // The cancel request would hit it.
+    // The pending cancel request would hit the new message.
+    if (this.cancelling !== undefined && this.isQuiet) return false;
     const isQuery = type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall;
     // Postgres ignores COPY messages unless a COPY begins first, and skips a Query if the open batch fails.
     const dependsOnEarlier = isQuery ? this.#open !== undefined : COPY_MESSAGES.has(type);
@@ -283,16 +305,17 @@ export class ServerConnection implements Sender {
     this.out.add(FLUSH);
   }
 
-  /** A message that is answered by a ReadyForQuery of its own. */
+  /** Sends a Query or function call, which gets its own ReadyForQuery. */
   sendQuery(bytes: Buffer): void {
-    this.#open = undefined; // It is answered (`accepts`), and this ReadyForQuery ends it.
+    // `accepts` ensured that the open batch has all its responses. This query's ReadyForQuery ends it.
+    this.#open = undefined;
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true });
     this.syncCount++;
     if (bytes[0] === FROM_CLIENT.query) this.statements.noteUnnamedDropped();
     this.out.add(bytes);
   }
 
-  /** A message of the extended protocol that is answered by itself. */
+  /** Sends an extended protocol message that gets its own response. */
   send(bytes: Buffer, acknowledgement?: Acknowledgement): void {
     const batch = (this.#open ??= { sent: 0, done: 0, acknowledgements: [], isQuery: false });
     if (acknowledgement !== undefined) batch.acknowledgements.push({ index: batch.sent, acknowledgement });
@@ -311,12 +334,12 @@ export class ServerConnection implements Sender {
     this.#open = undefined;
   }
 
-  /** What has no answer of its own. */
+  /** Sends a message that gets no response of its own. */
   sendData(bytes: Buffer): void {
     this.out.add(bytes);
   }
 
-  /** A query of the pool's own, between transactions. */
+  /** Sends one of the pool's own queries, between transactions. */
   ask(query: Buffer, answered: (answer: OwnAnswer) => void = () => {}, ends: readonly number[] = ENDS.query): void {
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true, own: { answered, ends } });
     this.syncCount++;
@@ -324,14 +347,20 @@ export class ServerConnection implements Sender {
     this.out.add(query);
   }
 
-  /** Replaces the session state before a client's first message. The acknowledgement comes with the answer to that, or to a Flush. Unless `isWhole`, only the settings. */
+  /**
+   * Replaces the session state before a client's first message. The acknowledgement arrives with the response to that
+   * message, or after a Flush. Unless `isWhole`, only the settings are replaced.
+   */
   restore(state: SessionState, isWhole = true): void {
     this.prepare(encodeRestore(state, isWhole), ENDS.restore);
     this.session = state;
-    this.statements.doubtUnnamed(); // It is the last client's.
+    this.statements.doubtUnnamed(); // The unnamed statement belongs to the previous client.
   }
 
-  /** Something of the pool's own without which nobody may be served: when it fails, Postgres does nothing of what was sent behind it, and another connection gets that. */
+  /**
+   * Sends a pool message that must succeed before any client is served. If it fails, Postgres executes none of the
+   * following messages, and they are retried on another connection.
+   */
   prepare(query: Buffer, ends: readonly number[] = ENDS.queryOrError): void {
     this.ask(
       query,
@@ -344,16 +373,19 @@ export class ServerConnection implements Sender {
     );
   }
 
-  /** As its last client has left, for whoever comes next: nobody waits for that, and locks end with who had them. */
+  /**
+   * Resets the session as soon as its last client has left. The next client then does not wait for the reset, and the
+   * old client's locks are released.
+   */
   clearAhead(): void {
     this.lastServedId = 0;
     if (this.isRetired) return this.end();
     this.restore(NEW_SESSION);
-    this.ask(encodeQuery('')); // Postgres sends the acknowledgement with the answer.
+    this.ask(encodeQuery('')); // Postgres sends the restore's acknowledgement with this query's response.
     this.flush();
   }
 
-  /** False when Postgres takes no more for now. */
+  /** Writes the pending output. Returns false if the socket to Postgres is full. */
   flush(): boolean {
     if (!this.out.flush(this.#socket) && this.#drainWaiters === undefined) {
       this.#drainWaiters = new Set();
@@ -362,7 +394,7 @@ export class ServerConnection implements Sender {
     return this.#drainWaiters === undefined;
   }
 
-  /** After `flush` has returned false. Also calls `work` if the connection closes. */
+  /** Calls `work` when the socket has drained or closed. Use after `flush` has returned false. */
   whenDrained(work: () => void): void {
     this.#drainWaiters?.add(work);
   }
@@ -385,13 +417,13 @@ export class ServerConnection implements Sender {
     this.#socket.destroy();
   }
 
-  /** Says goodbye, as a client does. */
+  /** Closes the connection gracefully, with a Terminate message. */
   end(): void {
     this.#socket.write(Buffer.from([0x58, 0, 0, 0, 4]));
     this.#socket.end();
   }
 
-  /** Ends what Postgres does for this connection now. Resolves when that can hit nothing later. */
+  /** Cancels the connection's running statement. Resolves when the cancel can no longer hit a later one. */
   cancel(): Promise<void> {
     const { compute, cancelKey } = this.login;
     const cancelled = compute.cancel(encodeCancelRequest(cancelKey.readUInt32BE(0), cancelKey.subarray(4)));
@@ -402,14 +434,16 @@ export class ServerConnection implements Sender {
     return all;
   }
 
-  /** Nothing that is not answered yet will be. */
+  /** Closes the connection, and gives up on all outstanding responses. */
   abandon(): void {
     this.served = undefined;
     this.#forgetSent();
     this.close();
   }
 
-  /** The shim is discarding everything that was sent. `resume` is the private message that ends this. */
+  /**
+   * Forgets the messages sent, which the shim is discarding. `resume` is the private message that ends the discarding.
+   */
   takeBack(resume: Buffer): void {
     this.#forgetSent();
     this.statements.doubtUnnamed();
@@ -430,7 +464,7 @@ export class ServerConnection implements Sender {
         if (this.#copy === undefined || !this.#takeCopy(this.#copy, incoming)) this.#take(incoming);
       }
     } catch {
-      this.close(); // Not the protocol: whoever is served hears that the connection is lost.
+      this.close(); // On a protocol violation, close the connection. Its client is told that it was lost.
       return;
     }
     const { served } = this;
@@ -443,7 +477,8 @@ export class ServerConnection implements Sender {
   #take(message: MessageCutter): void {
     const { type } = message;
     const batch = this.#expected[0] ?? this.#open;
-    if (batch === undefined && type === FROM_SERVER.error && this.#isUnheld) return this.close(); // Its goodbye concerns nobody.
+    // An idle backend's fatal error concerns no client.
+    if (batch === undefined && type === FROM_SERVER.error && this.#isUnheld) return this.close();
     if (type === FROM_SERVER.rowDescription || type === FROM_SERVER.parameterDescription) this.oids?.incoming(message);
     if (type === FROM_SERVER.parameterStatus) this.#noteParameter(message.bytes);
     if (type === FROM_SERVER.report && message.chunk[message.from + KIND_OFFSET] !== REPORT.restored) {
@@ -459,7 +494,7 @@ export class ServerConnection implements Sender {
       case FROM_SERVER.ready:
         this.#status = message.chunk[message.from + HEADER_BYTES]!;
         this.#answered();
-        if (batch !== undefined) undoAll(batch); // sent after an error, and skipped
+        if (batch !== undefined) undoAll(batch); // undo the messages that Postgres skipped after an error
         break;
       case FROM_SERVER.parseComplete:
       case FROM_SERVER.bindComplete:
@@ -522,7 +557,7 @@ export class ServerConnection implements Sender {
     this.served?.sessionChanged(state);
   }
 
-  /** The first of what waits for its ReadyForQuery. */
+  /** Removes the oldest batch, whose response is complete. */
   #answered(): void {
     if (this.#expected.length === 1) this.#expected.pop();
     else this.#expected.shift();
@@ -543,7 +578,9 @@ export class ServerConnection implements Sender {
     }
   }
 
-  /** True when the answer is to a message of the pool's own. */
+  /**
+   * Runs the acknowledgement of the current message. Returns true if the response is to one of the pool's own messages.
+   */
   #acknowledge(batch: Batch, message: MessageCutter): boolean {
     const acknowledgement = currentOf(batch);
     batch.done++;
@@ -555,7 +592,9 @@ export class ServerConnection implements Sender {
     return acknowledgement.isOwn === true;
   }
 
-  /** True when the client has received other messages instead of the error. */
+  /**
+   * Handles an error in the batch. Returns true if the client has received replacement messages instead of the error.
+   */
   #fail(batch: Batch, error: MessageCutter): boolean {
     const instead = currentOf(batch)?.mapError?.(error.bytes);
     batch.hasFailed = true;
@@ -574,7 +613,8 @@ export class ServerConnection implements Sender {
     const [current, ...later] = this.#open === undefined ? this.#expected : [...this.#expected, this.#open];
     if (current === undefined) return this.close();
     if (current.sent > current.done + 1 || later.some(({ isQuery, sent }) => isQuery || sent > 0)) {
-      // Postgres ends the session when it reads that message. If the COPY fails first, it responds to every message.
+      // Postgres ends the session when it reads a non-COPY message during COPY. If the COPY fails first, it responds to
+      // every message.
       this.spoiledBy = 'a message that was sent during COPY';
       return;
     }
@@ -600,7 +640,7 @@ export class ServerConnection implements Sender {
   }
 }
 
-/** What is not answered was not done: the first has failed, the rest was skipped. */
+/** Undoes the batch's unacknowledged messages. The first of them has failed, and Postgres skipped the rest. */
 function undoAll(batch: Batch): void {
   if (batch.acknowledgements.length === 0) return;
   for (const { index, acknowledgement } of batch.acknowledgements.splice(0).reverse()) {

@@ -1,6 +1,6 @@
 /**
- * The server connections that can serve the same clients: of one role and database, begun with the same startup parameters. A session's reset therefore always
- * comes out at what each of its clients asked for at its start.
+ * A group of server connections that can serve the same clients: they have the same role, database and startup
+ * parameters. Resetting a session therefore always yields the settings that each of its clients requested at startup.
  */
 import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import type { ScramKeys } from '../../postgres/scram.ts';
@@ -9,9 +9,9 @@ import type { ServerConnection } from './server-connection.ts';
 import type { Borrower, ServerSource } from './server-source.ts';
 import { SharedStatements } from './statements.ts';
 
-/** Releases of connections. */
+/** The number of connection releases over which `releaseEveryMs` is averaged. */
 const AVERAGED = 64;
-/** A pause says nothing of what comes after it. */
+/** Longer intervals between releases are clamped, because an idle period does not predict the load that follows. */
 const LONGEST_COUNTED_MS = 50;
 
 /** Shares the connection limit of one endpoint among its groups (endpoint-servers.ts). */
@@ -28,30 +28,30 @@ export class ServerGroup implements ServerSource {
   readonly #endpoint: GroupOwner;
   readonly statements = new SharedStatements();
   readonly servers = new Set<ServerConnection>();
-  /** Free ones, the last used at the end. */
+  /** The idle connections, with the most recently used one last. */
   readonly idle: ServerConnection[] = [];
-  /** In the order in which they came, with the time. */
+  /** The waiting clients in arrival order, each with its arrival time. */
   readonly waiting = new Map<Borrower, number>();
   openingCount = 0;
   readonly keys: ScramKeys;
-  /** As it was when the group began. */
+  /** The role's login when the group was created. */
   readonly login: RoleLogin;
-  /** Of the defaults that its newest connection has. */
+  /** Identifies the session defaults of the group's newest connection. */
   settingsId: string;
-  /** It takes no new clients (catalog/catalog-watch.ts). */
+  /** If true, the group accepts no new clients (catalog/catalog-watch.ts). */
   isRetired = false;
-  /** Postgres has rejected a login. Until then, the connections that the group has must do. */
+  /** After Postgres has rejected a login, no connection is opened before this time. */
   opensAgainAtMs = 0;
   request: ClientRequest;
-  /** What Postgres reports at a session's start. Undefined until there was one. */
+  /** The parameters that Postgres reports at session start. Undefined until the first connection is open. */
   reported: ReadonlyMap<string, string> | undefined;
   beginning: Promise<void> | undefined;
-  /** Those that may want a connection, by the process id that each was told. */
+  /** The group's clients, by the process ID that the pool gave each. */
   readonly clients = new Map<number, Borrower>();
   filling: NodeJS.Timeout | undefined;
-  /** When a connection became free last. */
+  /** The time when a connection was last released. */
   releasedMs = 0;
-  /** How long that took each time, on average of the last ones. */
+  /** The moving average of the interval between releases. */
   releaseEveryMs = LONGEST_COUNTED_MS;
 
   constructor(
@@ -69,7 +69,7 @@ export class ServerGroup implements ServerSource {
     this.keys = keys;
   }
 
-  /** Until its own connection ends. */
+  /** Registers the client until its connection closes. */
   add(client: Borrower, connection: Connection): void {
     if (connection.destroyed) return;
     this.clients.set(client.processId, client);
@@ -129,7 +129,7 @@ export class ServerGroup implements ServerSource {
     this.releaseEveryMs += (tookMs - this.releaseEveryMs) / AVERAGED;
   }
 
-  /** The one that the client had last, or that was used last. */
+  /** Takes the idle connection that this client used last, or else the most recently used one. */
   takeIdle(client: Borrower): ServerConnection | undefined {
     const { idle } = this;
     let own = idle.length - 1;

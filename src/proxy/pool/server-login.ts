@@ -1,4 +1,7 @@
-/** A connection of the pool's own to an endpoint's Postgres, logged in as the client's role with the keys that the client's password makes. */
+/**
+ * Opens one of the pool's connections to an endpoint's Postgres. It logs in as the client's role, with the SCRAM keys
+ * derived from the client's password.
+ */
 import type { Socket } from 'node:net';
 import type { ClientRequest } from '../../api/wake.ts';
 import { ScramClient, type ScramKeys } from '../../postgres/scram.ts';
@@ -18,15 +21,15 @@ import { SessionError } from './session-error.ts';
 export interface LoggedIn {
   readonly socket: Socket;
   readonly compute: ComputeHandle;
-  /** Settings that Postgres reports, by name. */
+  /** The ParameterStatus values that Postgres reported, by name. */
   readonly parameters: ReadonlyMap<string, string>;
-  /** Process id and secret, as in BackendKeyData. */
+  /** The process ID and secret, as in BackendKeyData. */
   readonly cancelKey: Buffer;
 }
 
 const AUTHENTICATION = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
 
-/** Wakes the endpoint if need be. Throws SessionError with what Postgres answers when it does not let the role in. */
+/** Wakes the endpoint if necessary, and logs in. Throws SessionError with Postgres' error if the login is rejected. */
 export async function logIn(
   access: ComputeAccess,
   request: ClientRequest,
@@ -52,7 +55,10 @@ export async function logIn(
   }
 }
 
-/** From the first answer to the startup message on; nothing of the socket is read after ReadyForQuery, as nothing was asked. */
+/**
+ * Runs the login from the first response to the startup message until ReadyForQuery. No data follows that, because no
+ * query has been sent.
+ */
 async function readSessionStart(
   socket: Socket,
   scram: ScramClient,

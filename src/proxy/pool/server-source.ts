@@ -1,21 +1,28 @@
-/** The contract between a pooled client (client.ts) and the group that lends it server connections (server-group.ts). */
+/**
+ * The contract between a pooled client (client.ts) and the group that lends it server connections (server-group.ts).
+ */
 import type { PoolView } from './own-commands.ts';
 import type { ServerConnection } from './server-connection.ts';
 import type { SharedStatements } from './statements.ts';
 
-/** Where server connections come from. */
+/** The source of a client's server connections. */
 export interface ServerSource extends PoolView {
   readonly statements: SharedStatements;
-  /** One that is free, or undefined: then `serve` or `refuse` is called later. */
+  /**
+   * Returns an idle connection. If there is none, returns undefined, and calls the client's `serve` or `refuse` later.
+   */
   acquire(client: Borrower): ServerConnection | undefined;
   release(server: ServerConnection): void;
-  /** Waits no more. */
+  /** Removes the client from the queue. */
   leave(client: Borrower): void;
-  /** It has gone, and has no connection. */
+  /** Called when a client that holds no connection has disconnected. */
   forget(client: Borrower): void;
-  /** A connection was lost. All that are free may be to the same Postgres, which has ended, and would be lost one after the other. */
+  /**
+   * Closes all idle connections after one connection was lost. They may lead to the same dead Postgres, and would fail
+   * one after another.
+   */
   dropIdle(): void;
-  /** Somebody waits to see elsewhere what was written there. */
+  /** Asks the primary to send its WAL now, because a client is waiting for a replica to replay it. */
   sendWal(): void;
 }
 
@@ -24,7 +31,7 @@ export interface Borrower {
   /** The process ID that the pool reported to the client. */
   readonly processId: number;
   readonly address: string;
-  /** The client has no server connection and no pending request. */
+  /** True if the client has no server connection and no pending request. */
   readonly isIdle: boolean;
   /** Gives the client the server connection that it waited for. */
   serve(server: ServerConnection): void;

@@ -11,24 +11,24 @@ const STATEMENTS_MAX = 200;
 const IN_DOUBT = -1;
 const DESCRIBE_UNNAMED = encodeDescribe('');
 
-/** What becomes of a Parse, a Bind, a Close or the Describe of a statement. */
+/** How to handle the outcome of a Parse, a Bind, a Close or the Describe of a statement. */
 export interface Acknowledgement {
-  /** The client did not send it, and does not see the answer. */
+  /** True if the pool sent the message, so that the client must not see the response. */
   readonly isOwn?: boolean;
-  /** Messages that the client gets instead of the answer. */
+  /** Messages that the client gets instead of the response. */
   readonly instead?: Buffer;
   /** Returns the messages that the client gets instead of an error. */
   readonly mapError?: ((error: Buffer) => Buffer) | undefined;
-  /** Postgres did not do it: it `failed`, or was skipped after an error. */
+  /** Called if Postgres did not execute the message: it `failed`, or was skipped after an error. */
   readonly undo?: (failed: boolean) => void;
   readonly done?: () => void;
   readonly described?: (description: Description) => void;
 }
 
 export interface Sender {
-  /** Of the Syncs that were sent. */
+  /** The number of Syncs sent. */
   readonly syncCount: number;
-  /** All of them are answered. */
+  /** True if all Syncs have their responses. */
   readonly areSyncsAnswered: boolean;
   /** The key of the settings that Postgres has at this point of its responses. */
   readonly parsedUnder: string | undefined;
@@ -37,11 +37,11 @@ export interface Sender {
 
 /** One Parse on a server connection. */
 export interface Parsed {
-  /** The client's statement for which it was sent. */
+  /** The client's statement for which the Parse was sent. */
   owner: Prepared | undefined;
-  /** When it was sent (`nextMoment`). */
+  /** The logical time when the Parse was sent (`nextMoment`). */
   sentAt: number;
-  /** The count of Syncs at that time, or IN_DOUBT. */
+  /** The connection's count of Syncs when the Parse was sent, or IN_DOUBT. */
   syncCount: number;
   description: Description | undefined;
 }
@@ -56,7 +56,10 @@ export class ServerStatements {
     this.#server = server;
   }
 
-  /** After DEALLOCATE ALL. A statement without a description is pipelined behind it. */
+  /**
+   * Forgets the statements after DEALLOCATE ALL. A statement without a description stays, because its Parse comes later
+   * in the pipeline.
+   */
   clear(): void {
     for (const [statement, { description }] of this.#named)
       if (description !== undefined) this.#named.delete(statement);
@@ -112,14 +115,14 @@ export class ServerStatements {
     this.#server.send(encodeClose(statement.name), { isOwn: true, undo });
   }
 
-  /** The connection is known to have no unnamed statement. */
+  /** True if the connection is known to have no unnamed statement. */
   get lacksUnnamed(): boolean {
     const { owner, syncCount } = this.#unnamed;
     if (owner !== undefined || syncCount === IN_DOUBT) return false;
     return syncCount === this.#server.syncCount || this.#server.areSyncsAnswered;
   }
 
-  /** A message that drops the unnamed statement was just sent. */
+  /** Call after sending a message that drops the unnamed statement. */
   noteUnnamedDropped(): void {
     if (this.#unnamed.owner === undefined) this.#unnamed.syncCount = this.#server.syncCount;
     else this.#unnamed = parsedFor(undefined, this.#server.syncCount);

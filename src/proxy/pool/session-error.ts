@@ -1,9 +1,9 @@
-/** What ends a client's session, or keeps it from beginning, as the client gets to see it. */
+/** Errors that end or reject a pooled client's session, and their encoding for the client. */
 import { errorTable, StrataError } from '../../base/errors.ts';
 import { FROM_SERVER } from './messages.ts';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
 
-/** For the error of a connection that was lost while Postgres may have been executing the client's messages. */
+/** The hint for a connection that was lost while Postgres may have been executing the client's messages. */
 export const MAY_HAVE_RUN = {
   hint: 'A statement that was in progress may have committed. Check its effects before you run it again.',
 } as const;
@@ -12,7 +12,7 @@ export class SessionError extends Error {
   override readonly name = 'SessionError';
   readonly sqlState: string;
   readonly hint: string | undefined;
-  /** The whole message that Postgres sent, to be passed on as it is. */
+  /** The original ErrorResponse from Postgres, to be forwarded unchanged. */
   readonly response: Buffer | undefined;
 
   constructor(sqlState: string, message: string, more: { readonly hint?: string; readonly response?: Buffer } = {}) {
@@ -25,7 +25,7 @@ export class SessionError extends Error {
 
 export function encodeNotice(message: string): Buffer {
   const notice = encodeErrorResponse({ severity: 'NOTICE', code: '00000', message });
-  notice[0] = FROM_SERVER.notice; // the same fields
+  notice[0] = FROM_SERVER.notice; // a NoticeResponse has the same fields as an ErrorResponse
   return notice;
 }
 

@@ -1,17 +1,20 @@
-/** What a statement's text says about where and when to send it. It is a cheap scan. */
+/** A cheap scan of a statement's text, which decides where and when the pool sends it. */
 
 export interface StatementTraits {
-  /** Can end a transaction block that is there already. */
+  /** True if the text can end an open transaction block. */
   readonly endsTransaction: boolean;
-  /** Obviously needs the primary, so the attempt on a replica can be saved. Postgres decides for all other statements. */
+  /**
+   * True if the text obviously needs the primary, so that the attempt on a replica can be skipped. Postgres decides for
+   * all other statements.
+   */
   readonly writes: boolean;
-  /** Contains a DEALLOCATE, so later messages may not find their statement. */
+  /** True if the text contains a DEALLOCATE, so later messages may not find their statement. */
   readonly deallocates: boolean;
-  /** May say something about things of the pool's own (own-commands.ts). */
+  /** True if the text may be one of the pool's own commands (own-commands.ts). */
   readonly concernsPool: boolean;
 }
 
-/** Of a longer text only the beginning is looked at. */
+/** Only this many bytes at the start of a text are scanned. */
 const SCANNED_BYTES = 16 * 1024;
 const KNOWN_TEXTS_MAX = 5_000;
 const KNOWN_TEXT_BYTES_MAX = 4_096;
@@ -28,7 +31,7 @@ const LOCKING = /\bfor\s+(?:no\s+key\s+)?(?:update|share|key)\b|\binto\b/i;
 
 const ZERO = 0x30;
 const NINE = 0x39;
-/** By character: whether it can be part of a name or number. */
+/** For each byte value, whether it can be part of a name or number. */
 const IN_WORD = Array.from({ length: 256 }, (_, code) => /\w/.test(String.fromCharCode(code)));
 
 interface Known {
@@ -36,12 +39,18 @@ interface Known {
   readonly traits: StatementTraits;
 }
 
-/** By the shape's hash. */
+/** Cached traits, by the hash of the text's shape. */
 const known = new Map<number, Known>();
-/** Of the text that is looked at: numbers are 0 there. Whatever they are, they say nothing here; not so those in names, such as md5. */
+/**
+ * The shape of the current text: its bytes, with each numeric literal replaced by 0. Literals do not affect the traits,
+ * but digits in names, such as md5, are kept.
+ */
 const shape = Buffer.alloc(KNOWN_TEXT_BYTES_MAX);
 
-/** `from` and `to`: where the text lies. Most texts come again and again, so no string is made of those that are known. */
+/**
+ * Returns the traits of the text between `from` and `to`. Most texts repeat, so a cached one is recognized without
+ * creating a string.
+ */
 export function traitsOf(bytes: Buffer, from = 0, to = bytes.length): StatementTraits {
   if (to - from > KNOWN_TEXT_BYTES_MAX) return scan(bytes, from, to);
   let length = 0;
@@ -59,7 +68,7 @@ export function traitsOf(bytes: Buffer, from = 0, to = bytes.length): StatementT
     }
     isInWord = IN_WORD[code]!;
     shape[length++] = code;
-    hash = Math.imul(hash ^ code, 0x01000193); // FNV
+    hash = Math.imul(hash ^ code, 0x01000193); // FNV-1a hash
   }
   const found = known.get(hash);
   if (found !== undefined && isShape(found.shape, length)) return found.traits;

@@ -1,45 +1,51 @@
 /**
- * Prepared statements. Names are the client's own; a statement is the same for all clients who sent the same text and types under the same settings, and has one name on every
- * server connection that has it.
+ * Prepared statements. Each client has its own names. Clients that send the same text and parameter types under the
+ * same settings share one statement, which has the same name on every server connection.
  */
 import { randomBytes } from 'node:crypto';
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import type { Description } from './protocol/description.ts';
 import { type StatementTraits, traitsOf } from './statement-traits.ts';
 
-/** Clients are told ids from here on. No process has them. */
+/** The process IDs that the pool gives its clients start here, above any real PID. */
 export const FIRST_PROCESS_ID = 0x40000000;
 /** Replaces a prepared `SELECT pg_cancel_backend($1)`; the pool cancels its own clients (own-commands.ts). */
 export const CANCEL_BOUND = `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} THEN pg_catalog.pg_cancel_backend($1) ELSE true END AS pg_cancel_backend`;
 
-/** Begins the names on server connections. It is random, so that EXECUTE, DEALLOCATE and PREPARE do not meet them. */
+/**
+ * The prefix of statement names on server connections. It is random, so that a client's EXECUTE, DEALLOCATE and PREPARE
+ * do not collide with them.
+ */
 export const NAME_PREFIX = `strata_${randomBytes(6).toString('hex')}_`;
 
 const SHARED_MAX = 5_000;
 const SHARED_BYTES_MAX = 16 * 1024 * 1024;
-/** A longer statement, with its settings, is not shared. */
+/** A statement whose text and settings together exceed this size is not shared. */
 const KEY_BYTES_MAX = 256 * 1024;
-/** Their results are those of a cursor or of another statement, and Postgres lets them change. */
+/**
+ * Matches FETCH and EXECUTE. Their result columns are those of a cursor or another statement, and Postgres lets them
+ * change.
+ */
 const BORROWS_RESULT = /^(?:\s|--[^\n]*\n|\/\*(?:[^*]|\*(?!\/))*\*\/)*(?:fetch|execute)\b/i;
 const KEYWORD_WITHIN_BYTES = 1024;
 let count = 0;
 let moment = 0;
 
-/** Orders the events of statements across all connections. */
+/** A logical clock that orders the events of statements across all connections. */
 export function nextMoment(): number {
   return ++moment;
 }
 
 export class Statement {
-  /** On a server connection; clients never see it but in a message of Postgres'. */
+  /** The statement's name on server connections. Clients see it only in Postgres' error messages. */
   readonly name = `${NAME_PREFIX}${++count}`;
-  /** Of a Parse message, after the name: the text, a zero byte, the types. */
+  /** The part of a Parse message after the name: the text, a zero byte, and the parameter types. */
   readonly definition: Buffer;
-  /** The one of which own-commands.ts does a part. */
+  /** True for the rewritten pg_cancel_backend statement, which own-commands.ts handles in part. */
   readonly cancelsClient: boolean;
   readonly traits: StatementTraits;
 
-  /** Those that its text is read under when it is shared. */
+  /** The settings under which the text is parsed, if the statement is shared. */
   readonly settings: string | undefined;
 
   constructor(definition: Buffer, settings?: string) {
@@ -59,13 +65,13 @@ export class Statement {
 export class Prepared {
   statement: Statement;
   readonly isNamed: boolean;
-  /** For pg_prepared_statements, which lists only named statements. */
+  /** The time of the Parse, for pg_prepared_statements, which lists only named statements. */
   readonly preparedAtMs: number;
-  /** As of the client's Parse. Undefined until Postgres has sent it. */
+  /** The description as of the client's Parse. Undefined until Postgres has sent it. */
   description: Description | undefined;
   /** When the description arrived (`nextMoment`). A Parse that was sent earlier may have seen an older schema. */
   describedAt = Infinity;
-  /** A Describe of the pool's own is in progress. */
+  /** True while one of the pool's own Describe messages is in progress. */
   isDescribing = false;
 
   constructor(statement: Statement, isNamed: boolean) {
@@ -97,7 +103,10 @@ export class SharedStatements {
   readonly #byContent = new Map<string, Statement>();
   #keyBytes = 0;
 
-  /** `settings` tells those apart under which a text may mean something else. */
+  /**
+   * Returns the shared statement with this definition and these `settings`, which distinguish contexts in which the
+   * text may mean something else.
+   */
   find(definition: Buffer, settings: string): Statement {
     if (settings.length + definition.length > KEY_BYTES_MAX) return new Statement(Buffer.from(definition), settings);
     const key = `${settings}\0${definition.toString('latin1')}`;

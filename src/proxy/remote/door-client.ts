@@ -1,6 +1,6 @@
 /**
- * The proxy's calls to one agent's door, on a connection that is opened when needed. The loss of that connection means
- * that the agent is dead or silent. An agent runs the code of users, so its responses are checked.
+ * The proxy's RPC client for one agent's gateway. The connection is opened on demand, and its loss means that the agent
+ * is dead or unresponsive. An agent runs user code, so its responses are validated.
  */
 import type { Socket } from 'node:net';
 import { DOOR_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
@@ -15,23 +15,23 @@ import type { ComputeHandle } from '../session/compute-access.ts';
 
 const CALL_TIMEOUT_MS = 30_000;
 const ALONE: PoolSignals = { claimedDatabases: [], proxyCount: 1 };
-/** Also the delay after a failed call. */
+/** How long an endpoint's pool signals stay cached without being read. Also the delay after a failed call. */
 const SIGNALS_KEPT_MS = 1000;
 
 interface Watched {
   signals: PoolSignals;
-  /** Runs between two calls, and removes the entry unless the pool asks again. */
+  /** A timer that runs between two calls, and removes the entry unless the pool reads it again. */
   expiry: NodeJS.Timeout | undefined;
   isCalling: boolean;
 }
 
 export class DoorClient {
-  /** Replaced when its token is renewed. */
+  /** The agent's address and token. Replaced when the token is renewed. */
   contact: AgentContact;
   lastCallMs = performance.now();
   readonly #identity: Identity;
   readonly #onLost: () => void;
-  /** By endpoint. */
+  /** The watched pool signals, by endpoint ID. */
   readonly #watched = new Map<string, Watched>();
   #connection: Promise<RpcConnection> | undefined;
   #isClosed = false;
@@ -42,7 +42,7 @@ export class DoorClient {
     this.#onLost = onLost;
   }
 
-  /** Begins the TLS of a tunnel. */
+  /** Starts TLS on a tunnel's socket. */
   secure(socket: Socket): Socket {
     return startTls(socket, 'agent', this.contact.name, this.#identity);
   }
@@ -100,7 +100,7 @@ export class DoorClient {
     }
   }
 
-  /** Returns the last response, and keeps one call waiting for the next. */
+  /** Returns the endpoint's latest pool signals, and keeps one long-poll call waiting for the next change. */
   #poolSignals(endpointId: string): PoolSignals {
     const watched = this.#watched.get(endpointId) ?? { signals: ALONE, expiry: undefined, isCalling: false };
     this.#watched.set(endpointId, watched);

@@ -1,4 +1,6 @@
-/** One ticket for an agent's door, and the tunnel or spliced connection that it opens (api/door/door-protocol.ts). */
+/**
+ * One ticket for an agent's gateway, and the tunnel or spliced connection that it opens (api/door/door-protocol.ts).
+ */
 import { connect, type Socket } from 'node:net';
 import {
   DOOR_KEEP_ALIVE_MS,
@@ -86,7 +88,8 @@ export class DoorPassage implements Passage {
   settled(): void {
     if (this.#isSettled) return;
     this.#isSettled = true;
-    this.#parts.door.call('leave', { ticketId: this.#ticketId }).catch(() => {}); // A lost connection implies it.
+    // Losing the connection also releases the ticket.
+    this.#parts.door.call('leave', { ticketId: this.#ticketId }).catch(() => {});
   }
 
   async #follow({ passwordTried, tls }: Handoff): Promise<void> {
@@ -97,7 +100,7 @@ export class DoorPassage implements Passage {
     if (outcome.kind === 'returned') await serveReturned(await this.connect(), tls!.returned);
   }
 
-  /** The connection is a session from its start, so it is also cut while it is being opened. */
+  /** The connection is registered as a session at once, so that it can be cut even while it is being opened. */
   async #dial(opening: Buffer): Promise<Socket> {
     const { door, sessions } = this.#parts;
     const { name, host, port } = door.contact;

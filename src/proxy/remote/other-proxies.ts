@@ -1,6 +1,6 @@
 /**
- * A load balancer can send a cancel request to another proxy than its session. A proxy that does not know the key
- * therefore passes the request to all others:
+ * A load balancer can send a cancel request to a different proxy than the one with the session. A proxy that does not
+ * know the key therefore forwards the request to all others:
  *
  *   cancel {} → whether the proxy had the session, with the cancel request as the attachment
  */
@@ -12,7 +12,7 @@ const TIMEOUT_MS = 5000;
 
 export class OtherProxies {
   readonly #identity: Identity;
-  /** By address. */
+  /** RPC clients for the other proxies, by address. */
   #clients = new Map<string, RpcClient>();
 
   constructor(identity: Identity) {

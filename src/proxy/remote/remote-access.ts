@@ -1,4 +1,4 @@
-/** Reaches the computes of a cluster through the doors of their agents. The control plane is asked only to wake. */
+/** Reaches the computes of a cluster through their agents' gateways. The control plane is needed only for wakes. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { AgentContact, Destination, Peer, RouteUpdate } from '../../api/door/routes.ts';
 import type { EndpointRequest } from '../../api/wake.ts';
@@ -15,7 +15,7 @@ import { DoorSessions } from './sessions.ts';
 /** How long a client waits while the control plane or the compute's agent is unreachable. */
 const UNREACHABLE_FOR_MS = 30_000;
 const RETRY_DELAY_MAX_MS = 250;
-/** More than a wake may take. The control plane ends those that take too long. */
+/** Longer than any wake may take. The control plane itself ends wakes that take too long. */
 const WAKE_TIMEOUT_MS = 600_000;
 const ROUTE_CHECK_MS = 100;
 const DOOR_IDLE_MS = 60_000;
@@ -29,7 +29,7 @@ export class RemoteAccess implements ComputeAccess {
   readonly #joiner: Joiner;
   readonly #routes = new RouteTable();
   readonly #others: OtherProxies;
-  /** By name and address. */
+  /** Gateway clients, by agent name and address. */
   readonly #doors = new Map<string, DoorClient>();
   readonly #tending = setInterval(() => this.#closeIdleDoors(), DOOR_IDLE_MS).unref();
   #maySplice = false;
@@ -48,7 +48,7 @@ export class RemoteAccess implements ComputeAccess {
       const door = this.#doors.get(keyOf(contact));
       if (door !== undefined) door.contact = contact;
     }
-    // A missing route cuts nothing, because a control plane that has just started does not know all computes yet.
+    // A missing route cuts no connection, because a control plane that has just started does not know all computes yet.
     for (const { endpointId, agent } of update.routes ?? []) {
       if (agent !== undefined) this.sessions.cutOthers(endpointId, agent);
     }
@@ -96,7 +96,10 @@ export class RemoteAccess implements ComputeAccess {
     return new DoorPassage(parts, destination, { ticket, tlsClients: this.#maySplice ? tlsClients : 'none' });
   }
 
-  /** A silent host keeps a client waiting only until the control plane withdraws its route. */
+  /**
+   * Waits for `work`, unless the endpoint's route changes first. An unresponsive host thus delays a client only until
+   * the control plane withdraws its route.
+   */
   async #unlessMoved<T>({ endpointId, agent }: Destination, work: Promise<T>): Promise<T> {
     if (!this.#routes.isAt(endpointId, agent.name)) return work;
     const moved = Promise.withResolvers<never>();
@@ -127,7 +130,9 @@ export class RemoteAccess implements ComputeAccess {
   }
 }
 
-/** Undefined if the link or the compute's agent was lost meanwhile. */
+/**
+ * Asks the control plane to wake the endpoint. Returns undefined if the link or the compute's agent was lost meanwhile.
+ */
 async function wake(control: Peer, request: EndpointRequest, signal: AbortSignal): Promise<Destination | undefined> {
   try {
     const { result } = await control.call('wake', request, { signal, timeoutMs: WAKE_TIMEOUT_MS });

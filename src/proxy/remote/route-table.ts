@@ -21,8 +21,9 @@ export class RouteTable {
   }
 
   /**
-   * Undefined if only the control plane can tell. `canWake`: the control plane is reachable. Otherwise, the awake
-   * computes of a load-balanced endpoint also take the turns of the suspended ones.
+   * Finds the compute for a request. Returns undefined if only the control plane can decide. `canWake` means that the
+   * control plane is reachable. Otherwise, the awake computes of a load-balanced endpoint also take the turns of the
+   * suspended ones.
    */
   find(request: EndpointRequest, canWake: boolean): Destination | undefined {
     if (request.at !== undefined || isEndpointAddress(request.serverAddress)) return undefined;
@@ -34,7 +35,7 @@ export class RouteTable {
     return { endpointId, agent, isStandIn: false, defaultEndpointId };
   }
 
-  /** Whether the endpoint's compute runs on that agent. */
+  /** Returns whether the endpoint's compute runs on the given agent. */
   isAt(endpointId: string, agent: string): boolean {
     return this.#routes.get(endpointId)?.agent === agent;
   }

@@ -1,4 +1,4 @@
-/** The proxy's open connections to doors, so that it can cut them and find the compute of a cancel request. */
+/** The proxy's open connections to gateways, so that it can cut them and find the compute for a cancel request. */
 import type { ComputeHandle } from '../session/compute-access.ts';
 import type { DoorClient } from './door-client.ts';
 
@@ -9,9 +9,9 @@ export interface DoorSession {
 }
 
 export class DoorSessions {
-  /** By endpoint, each with its cancel key. */
+  /** The sessions of each endpoint, each with its cancel key. */
   readonly #sessions = new Map<string, Map<DoorSession, string | undefined>>();
-  /** By process ID and secret, in hex. The process ID alone repeats among hosts. */
+  /** Sessions by process ID and secret, in hex. The process ID alone is not unique across hosts. */
   readonly #byKey = new Map<string, DoorSession>();
 
   add(session: DoorSession): void {
@@ -35,7 +35,7 @@ export class DoorSessions {
     if (sessions?.size === 0) this.#sessions.delete(endpointId);
   }
 
-  /** False if no session has the request's key. */
+  /** Forwards a cancel request to its session. Returns false if no session has the request's key. */
   cancel(request: Buffer): false | Promise<void> {
     return this.#byKey.get(request.toString('hex', 8))?.compute.cancel(request) ?? false;
   }
@@ -44,7 +44,10 @@ export class DoorSessions {
     for (const sessions of this.#sessions.values()) yield* sessions.keys();
   }
 
-  /** The endpoint now runs on that agent. A compute elsewhere is fenced, even if it does not know yet. */
+  /**
+   * Cuts the endpoint's sessions on all agents except this one. A compute elsewhere is fenced, even if it does not know
+   * that yet.
+   */
   cutOthers(endpointId: string, agent: string): void {
     for (const { door, cut } of this.#sessions.get(endpointId)?.keys() ?? []) if (door.contact.name !== agent) cut();
   }

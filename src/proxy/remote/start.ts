@@ -12,15 +12,15 @@ import { serveClients } from '../proxy.ts';
 import { RemoteAccess } from './remote-access.ts';
 
 export interface ClusterProxyOptions {
-  /** Where clients connect. */
+  /** The address on which clients connect. */
   readonly host: string;
   readonly port: number;
   readonly pooledPort?: number | undefined;
-  /** Where other proxies call. */
+  /** The address on which other proxies call this one. */
   readonly rpcHost: string;
   readonly rpcPort: number;
   readonly identity: Identity;
-  /** Where the proxy's native library may be built. */
+  /** The directories in which the proxy's native library may be built. */
   readonly libraryDirs: readonly string[];
   readonly refusedRoles: readonly string[];
   readonly log: Logger;
@@ -29,14 +29,16 @@ export interface ClusterProxyOptions {
 export interface ClusterProxy {
   readonly port: number;
   readonly rpcPort: number;
-  /** They answer the control plane on the link. */
+  /** The RPC methods that the control plane calls over the link. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   /** Resolves when the proxy has the routes. Clients that connect earlier wait. */
   readonly ready: Promise<void>;
-  /** Call it for each new link to the control plane. */
+  /** Must be called for each new link to the control plane. */
   linked(control: Peer): void;
   metrics(): readonly Metric[];
-  /** The pool's idle connections to computes count too, until they time out. */
+  /**
+   * Returns whether any client is connected. The pool's idle connections to computes count too, until they time out.
+   */
   hasClients(): boolean;
   close(): Promise<void>;
 }

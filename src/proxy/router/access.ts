@@ -18,7 +18,7 @@ export function accessOf(verdict: Verdict, key: string | undefined): Buffer | un
   return route === 'reference' || route === 'all' ? verdict.access && encodeAccess(verdict.access) : undefined;
 }
 
-/** A key that is NULL has no bucket. */
+/** Returns the access message for one shard key. A NULL key has no bucket. */
 export function accessOfKey(key: string | undefined): Buffer {
   return encodeAccess('oneKey', key === undefined ? BUCKET_COUNT : bucketOf(key));
 }

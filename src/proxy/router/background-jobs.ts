@@ -1,4 +1,7 @@
-/** What the router computes in its thread if the input is large (background.ts). Inputs and results are plain data. */
+/**
+ * The jobs that the router runs in its background thread if the input is large (background.ts). Inputs and results are
+ * plain data.
+ */
 import { type Question, routeText, type Verdict } from '../../sharding/route.ts';
 import { combineQuery, type ScatterPlan } from '../../sharding/scatter/scatter.ts';
 import type { ShardedSchema } from '../../sharding/schema/declaration.ts';
@@ -9,19 +12,19 @@ export type Jobs = typeof JOBS;
 let last: { readonly json: string; readonly schema: ShardedSchema } | undefined;
 
 export const JOBS = {
-  /** `json` is a SchemaContent. */
+  /** Plans a statement. `json` is a serialized SchemaContent. */
   verdict({ json, question }: { json: string; question: Question }): Verdict {
     if (last?.json !== json) last = { json, schema: schemaOf(JSON.parse(json) as SchemaContent) };
     return routeText(last.schema, question);
   },
 
-  /** The text of the query that combines the DataRow messages of all shards. */
+  /** Returns the text of the query that combines the DataRow messages of all shards. */
   combine({ plan, typeNames, rows }: { plan: ScatterPlan; typeNames: string[]; rows: Uint8Array[] }): Uint8Array {
     return new TextEncoder().encode(combineQuery(plan, typeNames, decodeRows(Buffer.concat(rows))));
   },
 };
 
-/** Of DataRow messages in text format. */
+/** Decodes DataRow messages in text format. */
 export function decodeRows(bytes: Buffer): (string | null)[][] {
   const rows: (string | null)[][] = [];
   for (let at = 0; at < bytes.length;) {

@@ -1,4 +1,7 @@
-/** The script of the router's thread (background.ts). An unexpected error ends it, because the parser may be damaged. */
+/**
+ * The script of the router's background thread (background.ts). An unexpected error ends the thread, because the
+ * parser's state may be corrupt.
+ */
 import { parentPort } from 'node:worker_threads';
 import { loadParser } from '../../sharding/parse.ts';
 import { Rejection } from '../../sharding/rejection.ts';

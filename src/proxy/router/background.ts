@@ -12,17 +12,20 @@ export interface Request {
   readonly input: unknown;
 }
 
-/** In the order of the requests. */
+/** The thread's reply to a job. Replies arrive in the order of the requests. */
 export type Reply = { readonly result: unknown } | { readonly code: RejectionCode; readonly message: string };
 
-/** Smaller inputs take about as long as a round trip to a shard. */
+/** Inputs up to this size are processed on the main thread, which takes about as long as a round trip to a shard. */
 export const FOREGROUND_BYTES_MAX = 16 * 1024;
 const IDLE_MS = 60_000;
 const HEAP_MB_MAX = 2048;
 
 let thread: Thread | undefined;
 
-/** Throws Rejection. `moved` are the buffers of `input` that the caller gives up. */
+/**
+ * Runs a job in the background thread. Throws Rejection. `moved` are the buffers of `input` that are transferred to the
+ * thread.
+ */
 export function inBackground<Name extends keyof Jobs>(
   name: Name,
   input: Parameters<Jobs[Name]>[0],

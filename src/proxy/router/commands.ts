@@ -1,4 +1,7 @@
-/** Finds the route and the key of a client's statement. It asks the client's session only what a verdict depends on. */
+/**
+ * Finds the route and the shard key of a client's statement. It queries the client's session only for what the routing
+ * verdict depends on.
+ */
 import { isAscii } from 'node:buffer';
 import { isDeepStrictEqual } from 'node:util';
 import { resolveKey } from '../../sharding/keys.ts';
@@ -20,21 +23,21 @@ import { nameAt, type Step } from './steps.ts';
 
 export type Route = Exclude<Verdict, { route: 'ambiguous' | 'rejected' }>;
 
-/** A Query or a portal. */
+/** One statement to execute: a simple Query or a portal. */
 export interface Command {
   readonly text: Buffer;
-  /** For a portal: its statement as in a Parse message after the name, and its Bind message. */
+  /** For a portal: its statement, as in a Parse message after the name, and its Bind message. */
   readonly bound:
     | { readonly definition: Buffer; readonly bind: Buffer; readonly statement: Statement | undefined }
     | undefined;
   verdict: Route;
   schema: RoutingSchema;
-  /** Canonical. Undefined if the key is NULL, which matches no row. */
+  /** The shard key in canonical form. Undefined if the key is NULL, which matches no row. */
   key: string | undefined;
-  /** What the verdict has depended on. */
+  /** The search path, if the routing verdict depended on it. */
   searchPath: readonly string[] | undefined;
   types: readonly number[] | undefined;
-  /** Where its portal is. */
+  /** The link to the shard that has the command's portal. */
   link: Link | undefined;
   hasRun: boolean;
   /** The rows of a scatter read that the client has not fetched. */
@@ -45,7 +48,7 @@ export interface Settings {
   readonly searchPath: readonly string[];
   readonly scatter: boolean;
   readonly multiShard: boolean;
-  /** Values keep their meaning when they are written as text and read again. */
+  /** True if values keep their meaning when they are written as text and read again. */
   readonly hasExactText: boolean;
 }
 
@@ -54,7 +57,7 @@ export interface Session {
   readonly schema: RoutingSchema;
   /** Whether the session's settings may differ from those after its last transaction. */
   readonly hasLocalSettings: boolean;
-  /** Runs `work` on some shard, in the client's transaction if it has one. */
+  /** Runs `work` on any one shard, in the client's transaction if it has one. */
   ask<Result>(work: (link: Link) => Promise<Result>): Promise<Result>;
 }
 
@@ -76,7 +79,7 @@ const READ_EXEMPT = {
 };
 const MAY_BE_OF_POLICY = new Set(['ST-S001', 'ST-S002', 'ST-S006', 'ST-S008', 'ST-S009', 'ST-S014', 'ST-S017']);
 
-/** The verdicts on prepared statements, which spares the lookup by text. */
+/** Caches the routing verdicts of prepared statements, which avoids a lookup by text. */
 const prepared = new WeakMap<Statement, Judged>();
 
 export class Commands {
@@ -91,7 +94,10 @@ export class Commands {
     this.#session = session;
   }
 
-  /** The step's Query or Bind, still without a verdict. Undefined if the Bind names no statement. */
+  /**
+   * Returns the step's Query or Bind as a command, still without a routing verdict. Returns undefined if the Bind names
+   * no statement.
+   */
   of({ query, bind, messages }: Step): Command | undefined {
     if (query !== undefined) return this.#command(query.subarray(5, -1), undefined);
     const name = nameAt(bind!, bind!.indexOf(0, 5) + 1);
@@ -103,7 +109,7 @@ export class Commands {
     );
   }
 
-  /** The common case, without waiting. False if `decide` is needed. */
+  /** Routes the command synchronously in the common case. Returns false if `decide` is needed. */
   decideQuickly(command: Command): boolean {
     const { schema, bound, text } = command;
     if (!this.#isPlain) return false;
@@ -126,7 +132,7 @@ export class Commands {
     }
   }
 
-  /** Throws Rejection, but only under the current schema. */
+  /** Routes the command. Throws Rejection only if the command is unsupported under the current schema. */
   async decide(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
     for (let isCurrent = false; ; isCurrent = true) {
@@ -142,8 +148,8 @@ export class Commands {
   }
 
   /**
-   * In a failed transaction, Postgres executes nothing but its end, so other statements need no route. It must not get
-   * a text that could end the transaction unnoticed.
+   * In a failed transaction, Postgres executes nothing but its end, so other statements need no route. Postgres must
+   * not get a text that could end the transaction unnoticed.
    */
   async decideInFailure(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
@@ -187,7 +193,7 @@ export class Commands {
     return encoding === 'UTF8' || encoding === 'SQL_ASCII';
   }
 
-  /** Postgres reads the client's text as the router's parser does. */
+  /** True if Postgres parses the client's text as the router's parser does. */
   get #isPlain(): boolean {
     return this.isUtf8 && this.#shards.parameters.get('standard_conforming_strings') === 'on';
   }
@@ -241,17 +247,20 @@ export class Commands {
     }
   }
 
-  /** Throws `error` unless the command may be a scatter read. */
+  /** Plans the command as a scatter read. Throws `error` if it cannot be one. */
   async #asScatter(command: Command, error: unknown, exempt?: readonly string[]): Promise<Route> {
     const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
     if (!mayScatter || !(await this.settings()).scatter) throw error;
     return this.#verdict(command, true, exempt).catch((other: unknown) => {
-      // The first rejection explains a write better.
+      // For a write, the original rejection is the better explanation.
       throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
     });
   }
 
-  /** For dumps and reports, which read without a key: leaves out the policies that Postgres would not apply. */
+  /**
+   * Plans the command without the row security policies that Postgres would not apply. This serves dumps and reports,
+   * which read without a shard key.
+   */
   async #withoutPolicies(command: Command, error: unknown): Promise<Route> {
     const mayHelp =
       error instanceof Rejection &&

@@ -15,9 +15,9 @@ const COPY_FAIL = encodeMessage('f', cstring('the COPY has failed in the router 
 export interface CopyIn {
   readonly text: Buffer;
   readonly links: readonly Link[];
-  /** Undefined for one link that gets all data. */
+  /** Splits the data among shards. Undefined if one link gets all data. */
   readonly splitter: CopySplitter | undefined;
-  /** The client has been asked for its data. */
+  /** Called when the client has been asked for its data. */
   readonly onStarted: () => void;
 }
 

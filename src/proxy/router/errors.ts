@@ -6,7 +6,7 @@ import { Rejection } from '../../sharding/rejection.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import { countRejection } from './router-metrics.ts';
 
-/** An ErrorResponse of a shard. */
+/** An ErrorResponse from a shard. */
 export class ShardError extends Error {
   readonly response: Buffer;
 
@@ -16,10 +16,10 @@ export class ShardError extends Error {
   }
 }
 
-/** A server connection was lost. `isUntouched`: it had executed nothing of the exchange. */
+/** A server connection was lost. `isUntouched` means that it had executed nothing of the exchange. */
 export class LinkLost extends SessionError {
   isUntouched = false;
-  /** The session has lost state that another connection would not have. */
+  /** True if the session has lost state that another connection would not have. */
   readonly isFinal: boolean;
 
   constructor(shard: string, isFinal: boolean, response: Buffer | undefined) {
@@ -28,7 +28,7 @@ export class LinkLost extends SessionError {
   }
 }
 
-/** For the error of an exchange that can be repeated on another connection. */
+/** Rethrows the error of an exchange that is safe to retry on another connection. */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;
   throw error;
@@ -37,8 +37,9 @@ export function asUntouched(error: unknown): never {
 export const CANCELED = new SessionError('57014', 'canceling statement due to user request');
 
 /**
- * Undefined for an error that ends the session. `text` is the statement, and `offset` the number of characters that
- * precede it in the client's message. `serverMajor` is the Postgres version of the shards.
+ * Encodes an error for the client, or returns undefined for an error that ends the session. `text` is the statement,
+ * and `offset` the number of characters that precede it in the client's message. `serverMajor` is the Postgres version
+ * of the shards.
  */
 export function encodeFailure(
   error: unknown,
@@ -66,7 +67,7 @@ function encodeRejection(
 ): Buffer {
   countRejection(code);
   const mayBeNewSyntax = serverMajor > GRAMMAR_MAJOR && message.startsWith('syntax error');
-  // Postgres would report these too, and programs test their SQLSTATEs.
+  // Postgres would report these errors too, and applications test their SQLSTATEs.
   const response =
     code === 'ST-S013'
       ? encodeErrorResponse({

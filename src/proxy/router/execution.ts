@@ -1,6 +1,6 @@
 /**
- * Runs the steps of one client (steps.ts), one at a time. A statement outside a transaction goes to its shard unchanged,
- * in one round trip. Everything else runs in a transaction block on each shard that it needs.
+ * Runs the steps of one client (steps.ts), one at a time. A statement outside a transaction goes to its shard
+ * unchanged, in one round trip. Everything else runs in a transaction block on each shard that it needs.
  */
 import { encodeMessage } from '../../postgres/wire.ts';
 import { CopySplitter } from '../../sharding/copy/splitter.ts';
@@ -31,7 +31,7 @@ import { NO_BUCKETS, Transaction } from './transaction.ts';
 
 const CHECK_SCHEMA = ownStatement('SELECT');
 const BIND_COMPLETE = encodeMessage('2');
-/** The warning that a transaction is already in progress. */
+/** Identifies Postgres' warning that a transaction is already in progress. */
 const ALREADY_BEGUN = '\0C25001\0';
 const NOT_BEGUN = encodeMessage('N', 'SWARNING\0VWARNING\0C25P01\0Mthere is no transaction in progress\0\0');
 
@@ -39,7 +39,7 @@ export class Execution implements Session {
   readonly commands: Commands;
   /** The statement that is running. */
   command: Command | undefined;
-  /** For `SHOW strata.route`. */
+  /** The route of the last statement, for `SHOW strata.route`. */
   lastRoute: { readonly route: string; readonly shard: string; readonly key: string | undefined } | undefined;
   readonly #shards: Shards;
   readonly #input: ClientInput;
@@ -68,7 +68,10 @@ export class Execution implements Session {
     return this.#transaction?.hasSettings === true;
   }
 
-  /** COMMIT, SET CONSTRAINTS and FETCH run the deferred triggers and the functions of earlier statements. */
+  /**
+   * The access message for the current exchange. COMMIT, SET CONSTRAINTS and FETCH need one too, because they run the
+   * deferred triggers and the functions of earlier statements.
+   */
   get access(): Buffer | undefined {
     const { command } = this;
     if (command !== undefined && command.verdict.route !== 'session') return accessOf(command.verdict, command.key);
@@ -137,7 +140,7 @@ export class Execution implements Session {
     await this.#commit(transaction, lead, async () => lead && transaction.commitAt(lead));
   }
 
-  /** After an error. */
+  /** Fails the current transaction after an error. */
   async fail(): Promise<void> {
     this.command = undefined;
     const transaction = this.#transaction;
@@ -146,12 +149,12 @@ export class Execution implements Session {
     this.#shards.parameters = transaction.failedAt?.parameters ?? this.#shards.parameters;
   }
 
-  /** The client has left. */
+  /** Rolls back after the client has disconnected. */
   async abandon(): Promise<void> {
     await this.#end('rollback', undefined);
   }
 
-  /** Undefined if the command needs a transaction. */
+  /** Runs a command that needs no transaction. Returns undefined if it needs one. */
   #runWithoutTransaction(step: Step, command: Command): Promise<void> | undefined {
     const { verdict, key } = command;
     const shards = this.#shards;
@@ -161,7 +164,7 @@ export class Execution implements Session {
       const isRead = verdict.isRead && verdict.declares === undefined;
       return this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
     }
-    // Postgres rejects it there.
+    // Postgres rejects this statement outside a transaction block, so one shard can report the error.
     if (verdict.route === 'all' && verdict.needsBlock === true) return this.#runWithoutKey(step);
     if (verdict.route === 'all' && verdict.isSeparate) return this.#runSeparately(step, command, verdict);
     if (verdict.route === 'session' && verdict.action === 'discard')
@@ -175,7 +178,7 @@ export class Execution implements Session {
       return false;
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
-    // As the first of a batch, these commit without waiting for the Sync.
+    // As the first statement of a batch, VACUUM, DISCARD and similar statements commit without waiting for the Sync.
     return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
   }
 
@@ -184,7 +187,7 @@ export class Execution implements Session {
     return this.#runAlone(step, () => ({ link, ...NO_BUCKETS }));
   }
 
-  /** One round trip, unless the shard refuses the buckets. */
+  /** Runs a single statement on one shard. It takes one round trip, unless the shard rejects the buckets. */
   async #runAlone(step: Step, find: (layout: Shards['database']['layout']) => Place, isRead = false): Promise<void> {
     const shards = this.#shards;
     const { command } = this;
@@ -193,7 +196,8 @@ export class Execution implements Session {
       await shards.acquire(link);
       const entry = { first, end, isRead, schemaId: (command?.schema ?? this.schema).id };
       try {
-        // A shard that is being removed may stop before it has refused a statement, which could then not be repeated.
+        // A shard that is being removed may stop before it has rejected a statement, which could then not be retried.
+        // In that case, wait for admission before sending.
         const isAhead = shards.database.isSettled;
         if (!isAhead && (await link.enter(entry, 0n).catch(asUntouched)) === undefined) return undefined;
         if (!(await link.forward(step.messages, this.#out, isAhead ? entry : undefined))) return undefined;
@@ -206,7 +210,7 @@ export class Execution implements Session {
     });
   }
 
-  /** The router answers itself where it can, because the shard is not known yet. */
+  /** Handles BEGIN. The router responds itself where it can, because the shard is not known yet. */
   async #begin(step: Step, { text }: Command): Promise<void> {
     const transaction = new Transaction(this.#shards);
     const query = encodeMessage('Q', text, '\0');
@@ -228,7 +232,10 @@ export class Execution implements Session {
     this.#transaction = transaction;
   }
 
-  /** VACUUM and CONCURRENTLY. The home shard is the last, so its catalog shows only what all shards have. */
+  /**
+   * Runs VACUUM or a CONCURRENTLY statement on each shard separately. The home shard goes last, so its catalog shows
+   * only what all shards have.
+   */
   async #runSeparately(step: Step, command: Command, { needsClean, changesSchema }: AllShardsPlan): Promise<void> {
     if (needsClean) await this.#inOwnTransaction((global) => global.clean());
     const separate = new Transaction(this.#shards, false);
@@ -265,7 +272,8 @@ export class Execution implements Session {
       if (verdict.route === 'all' ? verdict.needsClean : verdict.route === 'reference' && verdict.deletes)
         await global.clean();
     }
-    // The shards check only the schema that the transaction has entered with.
+    // Plan again if the schema has changed, because the shards check only the schema with which the transaction
+    // entered.
     if (schema.id !== this.schema.id) {
       await this.commands.decide(command);
       return this.#place(transaction, step, command);
@@ -287,7 +295,10 @@ export class Execution implements Session {
     return home;
   }
 
-  /** The verdict must not depend on whether two keys happen to be on one shard. */
+  /**
+   * Requires permission for a multi-shard transaction. The outcome must not depend on whether two keys happen to be on
+   * one shard.
+   */
   async #allowSeveral(transaction: Transaction, reason: string): Promise<void> {
     if (this.#global !== undefined) return;
     if (!(await this.commands.settings()).multiShard) throw new Rejection('ST-S016', `the transaction ${reason}`);
@@ -392,7 +403,10 @@ export class Execution implements Session {
     if (query === undefined && messages.length > 1) await link.forward(messages.slice(0, -1), this.#out);
   }
 
-  /** The member whose COMMIT decides the outcome. The others have written nothing, unless the transaction is global. */
+  /**
+   * Returns the shard whose COMMIT decides the outcome. The other shards have written nothing, unless the transaction
+   * is global.
+   */
   #committer(transaction: Transaction): Link | undefined {
     return this.#global === undefined ? transaction.lead : this.#shards.home;
   }
@@ -439,7 +453,7 @@ function rowLimitOf({ execute }: Step): number {
   return execute?.readInt32BE(execute.length - 4) ?? 0;
 }
 
-/** Copies, because the client's messages lie in large buffers. */
+/** Copies the command's bytes, so that they do not keep the client's large receive buffers alive. */
 function repeatable({ text, bound }: Command): OwnStatement {
   if (bound === undefined) return ownStatement(text);
   return { definition: Buffer.from(bound.definition), parameters: parametersOf(Buffer.from(bound.bind)) };

@@ -24,7 +24,7 @@ import type { Transaction } from './transaction.ts';
 
 const CHECK_CONSTRAINTS = ownStatement('SET CONSTRAINTS ALL IMMEDIATE');
 const TAKE = Buffer.from('{"action":"take"}');
-/** The client may have turned it off, and a crash must not lose a prepared transaction. */
+/** The client may have turned synchronous_commit off, but a crash must not lose a prepared transaction. */
 const WAIT_FOR_WAL = ownStatement('SET LOCAL synchronous_commit = on');
 
 export class GlobalTransaction {
@@ -32,7 +32,7 @@ export class GlobalTransaction {
   readonly #shards: Shards;
   readonly #transaction: Transaction;
   #lock: 'none' | 'shared' | 'exclusive' = 'none';
-  /** A rollback to a savepoint does not reset these. */
+  /** A rollback to a savepoint does not reset these two flags. */
   #wasExclusive = false;
   #hasChangedSchema = false;
 
@@ -41,7 +41,7 @@ export class GlobalTransaction {
     this.#transaction = transaction;
   }
 
-  /** All shards but the home shard. */
+  /** The links to all shards except the home shard. */
   get others(): Link[] {
     return this.places.slice(1).map(({ link }) => link);
   }
@@ -61,13 +61,18 @@ export class GlobalTransaction {
     this.#wasExclusive ||= isExclusive;
   }
 
-  /** After ROLLBACK TO SAVEPOINT, which may have released the lock and restored an earlier schema. */
+  /**
+   * Takes the global lock again after ROLLBACK TO SAVEPOINT, which may have released it and restored an earlier schema.
+   */
   async relock(): Promise<void> {
     this.#lock = 'none';
     await this.lock(this.#wasExclusive);
   }
 
-  /** Deletes the rows that the shards do not own. Until `publish`, DDL can then switch the guards of `exposed`. */
+  /**
+   * Deletes the rows that the shards do not own. Until `publish`, DDL can then enable or disable the guard triggers of
+   * the table `exposed`.
+   */
   async clean(exposed?: string): Promise<void> {
     const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));
     await onEach([...places.keys()], (link) => call(link, 'clean', places.get(link)));
@@ -81,7 +86,7 @@ export class GlobalTransaction {
     await onEach(this.others, (link) => callWithJson(link, request));
   }
 
-  /** After each shard has computed a column of a reference table: gives all of them the home shard's values. */
+  /** Gives all shards the home shard's values after each has computed a column of a reference table on its own. */
   async equalizeReferences(): Promise<void> {
     const tables = await this.#differingReferences();
     if (tables.length === 0) return;
@@ -122,7 +127,10 @@ export class GlobalTransaction {
     if (this.#hasChangedSchema) database.schema = this.#transaction.schema!;
   }
 
-  /** If the router stops at any point, the control plane ends the prepared transactions as the home shard has decided. */
+  /**
+   * If the router stops at any point, the control plane finishes the prepared transactions as the home shard has
+   * decided.
+   */
   async #commitInTwoPhases(name: string, commitHome: () => Promise<unknown>): Promise<void> {
     const { home } = this.#shards;
     const prepared: Link[] = [];
@@ -151,7 +159,7 @@ export class GlobalTransaction {
     try {
       await commitHome();
     } catch (error) {
-      // Without the response, only the home shard knows the outcome.
+      // Roll back only after an explicit error. Without a response, only the home shard knows the outcome.
       if (error instanceof ShardError) await finish('ROLLBACK', 0n);
       throw error;
     }
@@ -180,7 +188,10 @@ export class GlobalTransaction {
   }
 }
 
-/** The shard's clock, when it is past `time`. Commit timestamps then follow the order of the phases on all hosts. */
+/**
+ * Waits until the shard's clock is past `time`, and returns the clock. Commit timestamps then follow the order of the
+ * phases on all hosts.
+ */
 async function clockAfter(link: Link, time: bigint): Promise<bigint> {
   const payload = Buffer.alloc(8);
   payload.writeBigInt64LE(time);

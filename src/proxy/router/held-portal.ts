@@ -12,7 +12,7 @@ export class HeldPortal {
     this.#rows = Buffer.concat(pieces);
   }
 
-  /** Like Postgres, it suspends the portal whenever it reaches the limit, even if no row is left. */
+  /** Like Postgres, this suspends the portal whenever it reaches the row limit, even if no row is left. */
   execute(limit: number, out: Responses): void {
     let [count, end] = [0, 0];
     for (; end < this.#rows.length && (limit <= 0 || count < limit); count++)

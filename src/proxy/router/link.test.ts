@@ -1,4 +1,4 @@
-/** An order of messages that a real shard produces only by chance. */
+/** Tests an order of messages that a real shard produces only by chance. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';

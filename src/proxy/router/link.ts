@@ -14,10 +14,10 @@ import { LeftBehind, type Pin } from '../pool/session/left-behind.ts';
 import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
 import { CANCELED, LinkLost, ShardError } from './errors.ts';
 
-/** Takes the responses of an exchange, except for errors, ParameterStatus and ReadyForQuery. */
+/** Receives the responses of an exchange, except for errors, ParameterStatus and ReadyForQuery. */
 export interface Sink {
   receive(message: MessageCutter): void;
-  /** After a chunk, if more responses are to come. */
+  /** Called after a chunk, if more responses are to come. */
   flush?(link: Link): void;
 }
 
@@ -27,21 +27,24 @@ export interface LinkOwner {
   readonly address: string;
   readonly isIdle: boolean;
   readonly statements: ClientStatements;
-  /** For the statement that is running (access.ts). */
+  /** The access message for the running statement (access.ts). */
   readonly access: Buffer | undefined;
   cancel(): Promise<void>;
   tell(message: Buffer, link: Link): void;
-  /** A link has lost its connection between exchanges. */
+  /** Called when a link has lost its connection between exchanges. */
   lost(error: LinkLost): void;
-  /** The shard has another schema than the router assumed. Resolves to whether the running statement may continue. */
+  /**
+   * Called when the shard has a different schema than the router assumed. Resolves to whether the running statement may
+   * continue.
+   */
   schemaChanged(link: Link): Promise<boolean>;
 }
 
-/** What the router assumes for a transaction (compute/shim/sessions/shard.c). */
+/** The buckets and schema that the router assumes for a transaction (compute/shim/sessions/shard.c). */
 export interface Entry extends BucketRange {
-  /** 0 if it needs no check. */
+  /** The schema that the shard must have, or 0 to skip the check. */
   readonly schemaId: number;
-  /** A single read, which may run while its bucket is moving. */
+  /** True for a single read, which may run while its bucket is moving. */
   readonly isRead?: boolean;
 }
 
@@ -54,9 +57,9 @@ export class Link implements Borrower, Served {
   readonly isHome: boolean;
   readonly left = new LeftBehind();
   server: ServerConnection | undefined;
-  /** What the shard has admitted for the current transaction. */
+  /** The entry that the shard has admitted for the current transaction. */
   entry: Entry | undefined;
-  /** As Postgres reported them last. */
+  /** The ParameterStatus values that Postgres reported last. */
   parameters: ReadonlyMap<string, string> | undefined;
   readonly #owner: LinkOwner;
   readonly #openSource: (link: Link) => Promise<ServerSource>;
@@ -92,7 +95,7 @@ export class Link implements Borrower, Served {
     return this.left.pins;
   }
 
-  /** Afterwards, `server` is this client's connection, with the session's current settings. */
+  /** Borrows a server connection for this client, and gives it the session's current settings. */
   async acquire({ settings, settingsKey }: SessionState): Promise<ServerConnection> {
     this.#lost = undefined;
     if (this.left.state.settings !== settings) this.left.update({ ...this.left.state, settings, settingsKey });
@@ -115,7 +118,7 @@ export class Link implements Borrower, Served {
     return server;
   }
 
-  /** The transaction is over. */
+  /** Releases the server connection at the end of a transaction. */
   release(): void {
     const { server } = this;
     this.entry = undefined;
@@ -125,7 +128,7 @@ export class Link implements Borrower, Served {
     this.#source!.release(server);
   }
 
-  /** The client has left. Postgres rolls back a transaction that is still open. */
+  /** Closes the link after the client has disconnected. Postgres rolls back a transaction that is still open. */
   close(): void {
     const { server } = this;
     this.#source?.leave(this);
@@ -137,13 +140,16 @@ export class Link implements Borrower, Served {
     this.#source!.release(server);
   }
 
-  /** After DISCARD ALL on another shard. */
+  /** Discards this shard's session state after DISCARD ALL has run on another shard. */
   discard(): void {
     this.close();
     this.left.update(NEW_SESSION);
   }
 
-  /** Asks the shard to admit the transaction. Resolves to the transaction's start time, or undefined if it refuses. */
+  /**
+   * Asks the shard to admit the transaction. Resolves to the transaction's start time, or to undefined if the shard
+   * rejects it.
+   */
   async enter(entry: Entry, started: bigint): Promise<bigint | undefined> {
     const reply = await this.askShim(encodeEnter(entry, 0, started));
     if (reply[0] !== 1) return undefined;
@@ -168,7 +174,7 @@ export class Link implements Borrower, Served {
 
   /**
    * Runs the messages of a client's step. With `ahead`, the shard checks that entry first, and the result is false if
-   * it has refused the step. Throws ShardError if Postgres reports an error.
+   * it rejects the step. Throws ShardError if Postgres reports an error.
    */
   async forward(messages: readonly Buffer[], sink: Sink, ahead?: Entry): Promise<boolean> {
     const { statements } = this.#owner;
@@ -206,7 +212,7 @@ export class Link implements Borrower, Served {
     return server;
   }
 
-  /** Waits for all responses. False if the shard has refused the messages. */
+  /** Waits for all responses. Returns false if the shard has rejected the messages. */
   async finish(): Promise<boolean> {
     const server = this.#required();
     server.flush();
@@ -297,11 +303,11 @@ export class Link implements Borrower, Served {
         if (server === this.server && this.#error === undefined)
           this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
       };
-      this.entry &&= { ...this.entry, schemaId: -1 }; // The shim checks again only after another entry.
+      this.entry &&= { ...this.entry, schemaId: -1 }; // The shim checks the schema again only after another ENTER.
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }
-    // A reply to forwarded messages makes the router send them again, so no other report may count as one.
+    // A reply to forwarded messages makes the router resend them, so no other report may count as a reply.
     if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
     // The shim discards the messages that were sent ahead of its reply.

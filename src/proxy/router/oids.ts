@@ -10,7 +10,7 @@ const COUNT_AT = 5;
 const TYPE_AFTER_TABLE = 6;
 const COLUMN_BYTES = 18;
 
-/** Undefined if no OID differs. */
+/** Returns the translation between a shard's OIDs and the home shard's, or undefined if no OID differs. */
 export function oidTranslation(pairs: readonly (readonly [own: number, home: number])[]): OidTranslation | undefined {
   if (pairs.length === 0) return undefined;
   const toHome = new Map(pairs);

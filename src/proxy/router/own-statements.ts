@@ -11,10 +11,10 @@ import type { Link, Sink } from './link.ts';
 import type { Parameters } from './parameters.ts';
 
 export interface OwnStatement {
-  /** As in a Parse message after the name: the text, a zero byte and the parameter types. */
+  /** The statement as in a Parse message after the name: the text, a zero byte and the parameter types. */
   readonly definition: Buffer;
   readonly parameters?: Parameters | undefined;
-  /** It may call `strata_shards.call`, or end a prepared transaction. */
+  /** If true, the statement may call `strata_shards.call`, or finish a prepared transaction. */
   readonly isPrivileged?: boolean;
 }
 
@@ -29,15 +29,15 @@ export const ALL_TEXT = Buffer.alloc(2);
 const NO_PARAMETERS: Parameters = { encoded: Buffer.alloc(4), resultFormats: ALL_TEXT };
 const CALL = ownStatement('SELECT strata_shards.call($1)').definition;
 const FIRST_VALUE_AT = 11;
-/** Of all results that the router holds for one statement of a client. */
+/** The limit on all results that the router buffers for one client statement. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024;
 
-/** `types`: the payload of a ParameterDescription. */
+/** `types` is the payload of a ParameterDescription. */
 export function ownStatement(text: string | Uint8Array, types: Buffer = NO_TYPES): OwnStatement {
   return { definition: Buffer.concat([typeof text === 'string' ? Buffer.from(text) : text, Buffer.alloc(1), types]) };
 }
 
-/** Throws ShardError. The sink gets only what the Execute returns. */
+/** Runs a statement on one shard. Throws ShardError. The sink gets only what the Execute returns. */
 export async function run(link: Link, statement: OwnStatement, sink?: Sink): Promise<void> {
   const { encoded, resultFormats } = statement.parameters ?? NO_PARAMETERS;
   const server = link.begin(sink);
@@ -71,7 +71,7 @@ export async function call<Result>(link: Link, action: string, argument: object 
   ) as Result;
 }
 
-/** For requests and results that are too large to be parsed on the event loop. */
+/** Like `call`, for requests and results that are too large to be parsed on the event loop. */
 export async function callWithJson(link: Link, request: Buffer): Promise<Buffer> {
   const head = Buffer.from([...ALL_BINARY, 0, 1, 0, 0, 0, 0]);
   head.writeUInt32BE(request.length, 6);
@@ -81,7 +81,7 @@ export async function callWithJson(link: Link, request: Buffer): Promise<Buffer>
   return Buffer.concat(rows.pieces).subarray(FIRST_VALUE_AT);
 }
 
-/** Waits for all, so that no link is busy when an error is thrown. */
+/** Runs `work` on every link, and waits for all of them, so that no link is busy when an error is thrown. */
 export async function onEach<Result>(links: readonly Link[], work: (link: Link) => Promise<Result>): Promise<Result[]> {
   const outcomes = await Promise.allSettled(links.map(work));
   return outcomes.map((outcome) => {
@@ -90,7 +90,7 @@ export async function onEach<Result>(links: readonly Link[], work: (link: Link) 
   });
 }
 
-/** Collects the rows of one exchange. Those that share `budget` are limited together. */
+/** Collects the rows of one exchange. Instances that share `budget` are limited together. */
 export class HeldRows implements Sink {
   readonly #pieces: Uint8Array<ArrayBuffer>[] = [];
   readonly #budget: { bytes: number };
@@ -104,7 +104,7 @@ export class HeldRows implements Sink {
       this.#pieces.push(new Uint8Array(bytes));
   }
 
-  /** The DataRow messages, in pieces that have memory of their own. */
+  /** The DataRow messages, in pieces that each have their own memory. */
   get pieces(): Uint8Array<ArrayBuffer>[] {
     if (this.#budget.bytes <= HELD_BYTES_MAX) return this.#pieces;
     throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);

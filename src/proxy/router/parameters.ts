@@ -7,7 +7,10 @@ import { Rejection } from '../../sharding/rejection.ts';
 const HEADER_BYTES = 5;
 const NUMERIC = 1700;
 const UNKNOWN = 705;
-/** With any other type, Postgres would convert the value or the column before it compares them. */
+/**
+ * The parameter types that match each key type. With any other type, Postgres would convert the value or the column
+ * before comparing them.
+ */
 const TYPE_OIDS: Readonly<Record<KeyType, readonly number[]>> = {
   integer: [20, 21, 23],
   text: [25, 1042, 1043],
@@ -16,7 +19,7 @@ const TYPE_OIDS: Readonly<Record<KeyType, readonly number[]>> = {
 const TEXT_TYPES = TYPE_OIDS.text;
 
 export interface Parameters {
-  /** The formats and the values, as they are in the message. */
+  /** The parameter formats and values, as encoded in the Bind message. */
   readonly encoded: Buffer;
   readonly resultFormats: Buffer;
 }
@@ -54,7 +57,8 @@ export function keyValues(
   for (const source of sources) {
     if (!('parameter' in source)) continue;
     const index = source.parameter - 1;
-    if (index < 0 || index >= bind.readUInt16BE(formatsAt + 2 + 2 * formatCount)) continue; // Postgres reports it.
+    // Postgres reports the missing parameter.
+    if (index < 0 || index >= bind.readUInt16BE(formatsAt + 2 + 2 * formatCount)) continue;
     const at = valueOffset(bind, formatsAt, index);
     const length = bind.readInt32BE(at);
     if (length < 0) continue;
@@ -66,7 +70,7 @@ export function keyValues(
 
 function textOf(type: KeyType, oid: number, bytes: Buffer, isBinary: boolean, number: number): string {
   if (isBinary && TYPE_OIDS[type].includes(oid)) return binaryKey(type, bytes);
-  // A text parameter of another key type is valid only under a cast, which reads it as `resolveKey` does.
+  // A text parameter for a key of another type is valid only under a cast, which reads it as `resolveKey` does.
   const isText =
     TEXT_TYPES.includes(oid) ||
     (!isBinary && (TYPE_OIDS[type].includes(oid) || (type === 'integer' && oid === NUMERIC)));
@@ -81,7 +85,7 @@ function formatsOffset(bind: Buffer): number {
   return bind.indexOf(0, bind.indexOf(0, HEADER_BYTES) + 1) + 1;
 }
 
-/** Of a value's length, or of what follows the last value. */
+/** Returns the offset of a parameter value's length field, or of whatever follows the last value. */
 function valueOffset(bind: Buffer, formatsAt: number, index: number): number {
   const countAt = formatsAt + 2 + 2 * bind.readUInt16BE(formatsAt);
   let at = countAt + 2;

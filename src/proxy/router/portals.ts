@@ -1,4 +1,4 @@
-/** Where a client's portals and cursors are. Postgres has one namespace for both. */
+/** Tracks which shard has each of a client's portals and cursors. Postgres has one namespace for both. */
 import { quoteName } from '../../postgres/sql-text.ts';
 import { FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 import type { Command, Route } from './commands.ts';
@@ -24,7 +24,10 @@ export class Portals {
     return typeof name === 'string' ? this.#linkOfName(name) : undefined;
   }
 
-  /** An earlier cursor or portal with the name that the step binds, or its statement declares. It may be closed. */
+  /**
+   * Finds an earlier cursor or portal with the name that the step binds, or that its statement declares. That cursor
+   * may already be closed.
+   */
   namesake({ bind, portal }: Step, verdict: Route): { readonly name: string; readonly link: Link } | undefined {
     for (const name of [bind && portal, 'declares' in verdict ? verdict.declares : undefined]) {
       const link = name ? this.#linkOfName(name) : undefined;
@@ -33,7 +36,7 @@ export class Portals {
     return undefined;
   }
 
-  /** Before a step is sent. */
+  /** Records the portals and cursors that a step creates. Call before the step is sent. */
   note({ portal, bind, messages }: Step, command: Command): void {
     if (portal === undefined) return;
     if (bind !== undefined) this.#portals.set(portal, command);
@@ -50,7 +53,7 @@ export class Portals {
     this.#portals.delete(name);
   }
 
-  /** Only cursors WITH HOLD remain, and they pin their connection. */
+  /** After a transaction, only cursors WITH HOLD remain, and they pin their connection. */
   endTransaction(): void {
     this.#portals.clear();
     for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);
@@ -61,7 +64,7 @@ export class Portals {
   }
 }
 
-/** Fails with the error of Postgres if the shard has such a cursor. */
+/** Fails with Postgres' own error if the shard has a cursor with this name. */
 export async function assertNoCursor(link: Link, name: string): Promise<void> {
   await run(link, ownStatement(`DECLARE ${quoteName(name)} CURSOR FOR SELECT`));
   await run(link, ownStatement(`CLOSE ${quoteName(name)}`));

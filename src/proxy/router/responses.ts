@@ -1,4 +1,4 @@
-/** What the router sends to its client. */
+/** The responses that the router sends to its client. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
 import type { MessageCutter } from '../pool/message-cutter.ts';
@@ -6,18 +6,18 @@ import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
 import { Outgoing } from '../pool/outgoing.ts';
 import type { Link, Sink } from './link.ts';
 
-/** A client that gets more notifications during one statement is disconnected. */
+/** A client that gets more notification bytes than this during one statement is disconnected. */
 const UNSOLICITED_BYTES_MAX = 16 * 1024 * 1024;
 const READY_STATES = { idle: READY, open: encodeMessage('Z', 'T'), failed: encodeMessage('Z', 'E') } as const;
 
 export class Responses implements Sink {
-  /** As the client was told. */
+  /** The parameter values last reported to the client. */
   parameters: ReadonlyMap<string, string>;
   /** The CommandComplete of the running statement. The router may still fail the statement on another shard. */
   completion: Buffer | undefined;
   readonly #stream: Connection;
   readonly #out = new Outgoing();
-  /** Messages of idle server connections. They wait while a result is being sent. */
+  /** Notifications and notices from idle server connections. They are held back while a result is being sent. */
   #unsolicited: Buffer[] | undefined;
   #unsolicitedBytes = 0;
   #drained: PromiseWithResolvers<void> | undefined;
@@ -29,7 +29,7 @@ export class Responses implements Sink {
     stream.once('close', () => this.#drained?.resolve());
   }
 
-  /** Defined while the client's socket is full. */
+  /** Resolves when the client's socket has drained. Undefined unless the socket is full. */
   get drained(): Promise<void> | undefined {
     return this.#stream.destroyed ? undefined : this.#drained?.promise;
   }
@@ -39,7 +39,7 @@ export class Responses implements Sink {
     else this.#out.add(message.chunk, message.from, message.to);
   }
 
-  /** After a chunk of a response that is not complete. */
+  /** Called after each chunk of an incomplete response. */
   flush(link: Link): void {
     if (this.#stream.destroyed && !this.#out.isEmpty && !this.#hasGivenUp) {
       this.#hasGivenUp = true;
@@ -63,7 +63,7 @@ export class Responses implements Sink {
     this.#unsolicited ??= [];
   }
 
-  /** `parameters`: those of the server connection that has the session's current settings. */
+  /** Sends ReadyForQuery. `parameters` come from the server connection that has the session's current settings. */
   ready(state: keyof typeof READY_STATES, parameters: ReadonlyMap<string, string>): void {
     if (parameters !== this.parameters) {
       for (const [name, value] of parameters) {
@@ -77,7 +77,7 @@ export class Responses implements Sink {
     this.#out.add(READY_STATES[state]);
   }
 
-  /** A notification or a notice. */
+  /** Sends a notification or a notice to the client. */
   tell(message: Buffer): void {
     if (this.#unsolicited !== undefined) {
       if ((this.#unsolicitedBytes += message.length) > UNSOLICITED_BYTES_MAX) this.#stream.destroy();

@@ -1,4 +1,7 @@
-/** The session of a client of a sharded database: it reads steps, has them executed, and reports errors as Postgres does. */
+/**
+ * The session of a client of a sharded database. It reads steps, has them executed, and reports errors as Postgres
+ * does.
+ */
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import type { Logger } from '../../base/log.ts';
 import { literal } from '../../postgres/sql-text.ts';
@@ -19,9 +22,9 @@ import type { ShardedDatabase } from './sharded-database.ts';
 import { Shards } from './shards.ts';
 import { ClientInput, newStep, type Step } from './steps.ts';
 
-/** Other clients get their turn after so many steps that were read without waiting. */
+/** The router yields to other clients after reading this many steps without waiting. */
 const TURN_STEPS = 64;
-/** Longer messages are not looked into for statements that concern the pool or the router. */
+/** Longer messages are not inspected for pool or router commands. */
 const OWN_COMMAND_BYTES_MAX = 56;
 const OWN_COMMAND = /strata\.|pg_cancel_backend/i;
 const SHOW_ROUTE = /^\s*show\s+strata\.route\s*(?:;\s*)?$/i;
@@ -40,7 +43,7 @@ export class RoutedClient implements LinkOwner {
   /** After an error, Postgres ignores the messages up to the next Sync. */
   #isSkipping = false;
   #lost: LinkLost | undefined;
-  /** The statement of a Query with several that is running, and the characters before it. */
+  /** For a Query with several statements: the running statement, and the number of characters before it. */
   #part: { readonly text: Buffer; readonly offset: number } | undefined;
 
   constructor(stream: Connection, processId: number, session: RoutedSession, database: ShardedDatabase, log: Logger) {

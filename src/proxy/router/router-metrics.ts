@@ -1,4 +1,4 @@
-/** What the router counts. */
+/** The router's metrics. */
 import { counters, histograms } from '../../base/metrics.ts';
 
 const routed = counters('strata_routed_statements_total', 'Statements on sharded databases, by route', ['route']);

@@ -9,12 +9,12 @@ import type { RoutedSession, ServeRouted } from '../pool/pool.ts';
 import { RoutedClient } from './routed-client.ts';
 import { ShardedDatabase } from './sharded-database.ts';
 
-/** Clients of SQL over HTTP come and go with each request. */
+/** How long an unused database's layout and schema stay cached. SQL over HTTP clients reconnect for each request. */
 const KEPT_MS = 60_000;
 
 export class Router {
   readonly #log: Logger;
-  /** By the endpoint of the home shard. */
+  /** The sharded databases, by the endpoint ID of the home shard. */
   readonly #databases = new Map<string, ShardedDatabase>();
 
   constructor(log: Logger) {
@@ -30,7 +30,7 @@ export class Router {
     this.#databases.set(session.endpointId, database);
     await Promise.all([loadParser(), database.load(session.wakeHome)]);
     return (stream, processId) => {
-      if (stream instanceof EventEmitter) stream.setMaxListeners(0); // The pool of each shard listens.
+      if (stream instanceof EventEmitter) stream.setMaxListeners(0); // The pool of each shard adds its own listener.
       const client = new RoutedClient(stream, processId, session, database, this.#log);
       database.clientCount++;
       void client.serve().then(() => {

@@ -1,4 +1,4 @@
-/** One stored schema, with the verdicts that were made under it. */
+/** One stored schema, with the routing verdicts that were computed under it. */
 import { isUtf8 } from 'node:buffer';
 import type { KeySource } from '../../sharding/keys.ts';
 import { withMarkers } from '../../sharding/literals.ts';
@@ -13,7 +13,7 @@ const CACHED_MAX = 5_000;
 const CACHED_BYTES_MAX = 8 * 1024 * 1024;
 const TEXT_BYTES_MAX = 64 * 1024;
 
-/** What holds for each execution of a statement of the extended protocol. */
+/** The routing facts that hold for every execution of an extended protocol statement. */
 export interface Judged {
   readonly schema: RoutingSchema;
   readonly verdict: Verdict;
@@ -25,7 +25,7 @@ export class RoutingSchema {
   readonly schema: ShardedSchema;
   /** The parameter types that Postgres has inferred, by the definition in a Parse message. */
   readonly parameterTypes = new Cache<readonly number[]>();
-  /** For statements that are parsed with each execution, by their definition. */
+  /** The routing facts of statements that are parsed again for each execution, by their definition. */
   readonly parsed = new Cache<Judged>();
   readonly #verdicts = new Cache<Verdict>();
   readonly #shapes = new Cache<Verdict | null>();
@@ -50,8 +50,8 @@ export class RoutingSchema {
   }
 
   /**
-   * The verdict on all statements of a shape (sharding/literals.ts), whose key has the literals as its parameters.
-   * Undefined if each must be planned by itself.
+   * Returns the routing verdict shared by all statements of a shape (sharding/literals.ts), in which the key's literals
+   * are parameters. Returns undefined if each statement must be planned separately.
    */
   verdictOfShape(shape: string): Verdict | undefined {
     const known = this.#shapes.get(shape);
@@ -81,7 +81,7 @@ export class RoutingSchema {
   }
 }
 
-/** Forgets everything when it is full. */
+/** A cache that is cleared completely when it is full. */
 class Cache<Value> {
   readonly #values = new Map<string, Value>();
   #bytes = 0;

@@ -19,8 +19,8 @@ const COPY_DONE = encodeMessage('c');
 const UNDEFINED_FUNCTION = '\0C42883\0';
 
 /**
- * The first place is the home shard. The client's own Bind has described the result of a portal. With `held`, the rows go
- * there instead of to the client.
+ * The first of `places` is the home shard. For a portal, the client's own Bind has already described the result. With
+ * `held`, the rows go there instead of to the client.
  */
 export async function runScatter(
   command: Command,
@@ -55,7 +55,10 @@ export async function runScatter(
   out.completion = encodeMessage('C', `${plan.isCopy ? 'COPY' : 'SELECT'} ${result.rowCount}\0`);
 }
 
-/** Policies do not apply to the owner, so a dump can read the table. */
+/**
+ * Rejects the read if row security is active for the current role. Policies do not apply to the owner, so a dump can
+ * read the table.
+ */
 async function rejectRowSecurity(home: Link, table: string): Promise<void> {
   const rows = new HeldRows();
   await run(home, ownStatement(`SELECT pg_catalog.row_security_active(${literal(table)})`), rows);
@@ -73,7 +76,7 @@ async function gather(
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
   const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!))).catch((error: unknown) => {
-    // The statement itself is valid, so Postgres lacks the sum into which its avg was split.
+    // The original statement is valid, so the missing function must be the sum into which its avg was split.
     const lacksSum = error instanceof ShardError && error.response.includes(UNDEFINED_FUNCTION);
     throw lacksSum ? notScatterable('avg of a type of an extension') : error;
   });
@@ -84,7 +87,7 @@ async function gather(
     names,
   );
   const typeNames = names.take()[0] as string[];
-  combineQuery(plan, typeNames, []); // Rejects types before any row is read.
+  combineQuery(plan, typeNames, []); // Rejects unsupported types before any row is read.
   const budget = { bytes: 0 };
   const queries = new Map(places.map((place) => [place.link, statement(shardQuery(plan, place))]));
   const parts = await onEach([...queries.keys()], async (link) => {
@@ -100,13 +103,15 @@ async function gather(
   return statement(await inBackground('combine', input, moved));
 }
 
-/** Makes one result of the results of several shards. */
+/** Concatenates the results of several shards into one. */
 class Result implements Sink {
   rowCount = 0;
   readonly #out: Responses;
   readonly #hasHeader: boolean;
   #hasBegun = false;
-  /** Of a repeated header line. Undefined until its CopyData message begins. */
+  /**
+   * The bytes of a repeated COPY header line that remain to be skipped. Undefined until its CopyData message begins.
+   */
   #skippedBytes: number | undefined = 0;
 
   constructor(out: Responses, hasHeader: boolean) {

@@ -1,5 +1,5 @@
 /**
- * What a proxy knows about one sharded database: its layout and its schema. Both are only caches. The shards check every
+ * A proxy's cached layout and schema of one sharded database. The caches may be stale, because the shards check every
  * transaction against their own state (compute/shim/sessions/shard.c).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -13,19 +13,19 @@ import type { ComputeHandle } from '../session/compute-access.ts';
 import { oidTranslation } from './oids.ts';
 import { RoutingSchema } from './routing-schema.ts';
 
-/** In the order of their buckets. The first is the home shard. */
+/** The shards, in the order of their buckets. The first is the home shard. */
 export type Layout = readonly ShardRoute[];
 
-/** Wakes the home shard in the name of a client. */
+/** Wakes the home shard on behalf of a client. */
 export type WakeHome = () => Promise<ComputeHandle>;
 
 const POLL_MS = 3;
-/** After so long, a client asks its shard again, which may have given up the move. */
+/** After this delay, a client retries its shard, which may have abandoned the bucket move. */
 const RETRY_MS = 30;
 const UNSETTLED_MS = 1000;
 
 interface ShardSchema {
-  /** The ID of the routing schema when the shard was asked. */
+  /** The ID of the routing schema at the time when the shard was queried. */
   readonly askedFor: number;
   readonly schema: RoutingSchema;
   readonly oids: OidTranslation | undefined;
@@ -40,10 +40,10 @@ export class ShardedDatabase {
   #loading: Promise<void> | undefined;
   #poll: Promise<void> | undefined;
   #settledAtMs = 0;
-  /** By endpoint. */
+  /** Each shard's schema, by endpoint ID. */
   readonly #shards = new Map<string, ShardSchema>();
 
-  /** False for a moment after buckets have moved, or a shard has refused them. A shard may be about to stop then. */
+  /** False briefly after buckets have moved, or after a shard has rejected them. A shard may then be about to stop. */
   get isSettled(): boolean {
     if (this.#settledAtMs !== 0 && performance.now() > this.#settledAtMs) this.#settledAtMs = 0;
     return this.#settledAtMs === 0;
@@ -64,7 +64,7 @@ export class ShardedDatabase {
     this.#noteLayout(state);
   }
 
-  /** Resolves when there is another layout, or after a short time. */
+  /** Resolves when the layout has changed, or after a short timeout. */
   async awaitChange(layout: Layout, wakeHome: WakeHome): Promise<void> {
     this.#settledAtMs = performance.now() + UNSETTLED_MS;
     const deadlineMs = performance.now() + RETRY_MS;
@@ -73,7 +73,10 @@ export class ShardedDatabase {
     }
   }
 
-  /** What a shard had when the routing schema was the current one. Undefined if it has to be asked. */
+  /**
+   * Returns the shard's schema if it was read under the current routing schema. Otherwise returns undefined, and the
+   * shard must be queried.
+   */
   known(compute: ComputeHandle): ShardSchema | undefined {
     const known = this.#shards.get(compute.endpointId);
     return known?.askedFor === this.schema.id ? known : undefined;

@@ -23,19 +23,19 @@ export class Shards {
   readonly database: ShardedDatabase;
   readonly home: Link;
   readonly isReadOnly: boolean;
-  /** Of the link that has ended the last transaction. */
+  /** The session state of the link that ended the last transaction. */
   state: SessionState = NEW_SESSION;
-  /** As Postgres would report them now. */
+  /** The session's current ParameterStatus values. */
   parameters: ReadonlyMap<string, string>;
-  /** The client has canceled the running step. */
+  /** True if the client has canceled the running step. */
   isCanceled = false;
   hasLeft = false;
-  /** During a two-phase commit, and while a failure is handled. */
+  /** Cancel requests are ignored during a two-phase commit, and while a failure is handled. */
   ignoresCancel = false;
   readonly #session: RoutedSession;
   readonly #stream: Connection;
   readonly #owner: LinkOwner;
-  /** By endpoint. */
+  /** The client's links, by the shard's endpoint ID. */
   readonly #links = new Map<string, Link>();
 
   constructor(database: ShardedDatabase, session: RoutedSession, stream: Connection, owner: LinkOwner) {
@@ -79,7 +79,7 @@ export class Shards {
   /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
   async acquire(link: Link): Promise<void> {
     this.throwIfCanceled();
-    // A shard that an undo has removed can stop just as it provides the connection.
+    // A shard that an undone split has removed can stop just as it provides the connection.
     const server = await link.acquire(this.state).catch(asUntouched);
     if (link.isHome) return;
     const { compute } = server.login;
@@ -91,20 +91,20 @@ export class Shards {
     }
   }
 
-  /** A cancel request that arrives between two exchanges reaches no shard. */
+  /** Throws if the client has canceled. A cancel request that arrives between two exchanges reaches no shard. */
   throwIfCanceled(): void {
     if (this.isCanceled && !this.ignoresCancel) throw CANCELED;
   }
 
-  /** The session continues with the settings that the transaction has left on this link. */
+  /** Continues the session with the settings that the transaction has left on this link. */
   adopt(link: Link): void {
     this.state = link.left.state;
     this.parameters = link.parameters ?? this.parameters;
   }
 
   /**
-   * Repeats `attempt` until it returns a result. It returns undefined if a shard has refused its buckets, and then has
-   * executed nothing.
+   * Retries `attempt` until it returns a result. `attempt` returns undefined if a shard has rejected its buckets, in
+   * which case it has executed nothing.
    */
   async whenAdmitted<Result>(attempt: (layout: Layout) => Promise<Result | undefined>): Promise<Result> {
     const { database } = this;
@@ -119,7 +119,7 @@ export class Shards {
         }
       } catch (error) {
         if (error instanceof LinkLost && error.isUntouched && ++losses <= LOST_ATTEMPTS_MAX) continue;
-        // An undo or a restore may have removed the shard.
+        // An undone split or a restore may have removed the shard.
         if (!(error instanceof StrataError)) throw error;
         await this.refresh();
         if (database.layout === layout) throw error;
@@ -135,7 +135,7 @@ export class Shards {
     }
   }
 
-  /** After DISCARD ALL on the home shard. */
+  /** Discards the session state on the other shards after DISCARD ALL has run on the home shard. */
   discardOthers(): void {
     for (const link of this.#links.values()) link.discard();
   }

@@ -8,18 +8,18 @@ import { MessageCutter } from '../pool/message-cutter.ts';
 import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 
 export interface Step {
-  /** Without Sync and Flush. */
+  /** The step's messages, without Sync and Flush. */
   readonly messages: Buffer[];
-  /** A Query or a FunctionCall is the only message. */
+  /** Set if the step is a Query or a FunctionCall, which is then its only message. */
   query: Buffer | undefined;
   portal: string | undefined;
   bind: Buffer | undefined;
   execute: Buffer | undefined;
-  /** The client waits for ReadyForQuery. */
+  /** True if the client expects a ReadyForQuery after this step. */
   endsBatch: boolean;
 }
 
-/** What a client may send ahead while its step runs. */
+/** How much input is buffered from a client while its step runs. */
 const WAITING_BYTES_MAX = 256 * 1024;
 const STEP_MESSAGES_MAX = 64;
 const HEADER_BYTES = 5;
@@ -36,7 +36,7 @@ export function newStep(query?: Buffer, endsBatch = query !== undefined): Step {
 }
 
 export class ClientInput {
-  /** The client has left, or has sent Terminate. Messages that it sent before may still be here. */
+  /** True if the client has disconnected or sent Terminate. Its earlier messages may still be buffered. */
   hasEnded = false;
   readonly #stream: Connection;
   readonly #incoming = new MessageCutter([FROM_CLIENT.copyData]);
@@ -75,7 +75,9 @@ export class ClientInput {
     wake?.();
   }
 
-  /** Undefined until the next step is complete. COPY messages outside a COPY are dropped, as Postgres does. */
+  /**
+   * Returns the next step, or undefined if it is incomplete. COPY messages outside a COPY are dropped, as in Postgres.
+   */
   nextStep(): Step | undefined {
     const incoming = this.#incoming;
     const step = this.#step;
@@ -105,7 +107,7 @@ export class ClientInput {
     return undefined;
   }
 
-  /** During a COPY: the next message, or a piece of a run of CopyData messages. */
+  /** During a COPY, returns the next message, or a piece of a run of CopyData messages. */
   nextPiece(): { readonly type: number; readonly bytes: Buffer } | undefined {
     const bytes = this.#incoming.next();
     return bytes && { type: this.#incoming.type, bytes };

@@ -16,7 +16,10 @@ export const NO_BUCKETS: BucketRange = { first: 0, end: 0 };
 const BEGIN = encodeQuery('BEGIN');
 const COMMIT = encodeQuery('COMMIT');
 const ROLLBACK = encodeQuery('ROLLBACK');
-/** Fails, and so aborts the transaction. The name explains the error in the Postgres log. */
+/**
+ * A message that always fails, and so aborts the transaction. Its statement name explains the error in the Postgres
+ * log.
+ */
 const FAIL = encodeDescribe('strata: the statement has failed in the router or on another shard');
 const REPEATED_BYTES_MAX = 1024 * 1024;
 const STATEMENT_COST_BYTES = 100;
@@ -24,20 +27,23 @@ const STATEMENT_COST_BYTES = 100;
 export class Transaction {
   isExplicit = false;
   hasFailed = false;
-  /** The shard on which the transaction has failed, if one knows of the failure. */
+  /** The shard on which the transaction has failed, if any shard knows of the failure. */
   failedAt: Link | undefined;
-  /** The one key that it has used, and that key's shard. */
+  /** The single shard key that the transaction has used, and that key's shard. */
   key: { readonly value: string; readonly link: Link } | undefined;
   writesHome = false;
-  /** The size of the rows that the router has held for its portals. */
+  /** The size of the rows that the router has buffered for the transaction's portals. */
   readonly held = { bytes: 0 };
-  /** Set while it holds the global lock, under which the schema cannot change. */
+  /** Set while the transaction holds the global lock, under which the schema cannot change. */
   schema: RoutingSchema | undefined;
   readonly #shards: Shards;
-  /** Undefined for maintenance, where each shard runs its own transactions. */
+  /** The BEGIN for shards that join. Undefined for maintenance, where each shard runs its own transactions. */
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
-  /** Those that have state which the transaction needs. The others have only run what another shard can repeat. */
+  /**
+   * The members that hold state which the transaction needs. The others have only run statements that another shard can
+   * repeat.
+   */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
   #repeatedBytes = 0;
@@ -63,7 +69,7 @@ export class Transaction {
     return this.#repeated?.length !== 0;
   }
 
-  /** For the client's own BEGIN. `link` has run it, if any has. */
+  /** Records the client's own BEGIN. `link` is the shard that has already run it, if any. */
   begin(query: Buffer, link?: Link): void {
     this.isExplicit = true;
     this.#begin = query;
@@ -78,7 +84,10 @@ export class Transaction {
     return this.join(this.lead ?? this.#shards.home);
   }
 
-  /** For a statement that uses no sharded rows. `schemaId`: of the schema under which it was planned. */
+  /**
+   * Joins a shard for a statement that uses no sharded rows. `schemaId` is the schema under which the statement was
+   * planned.
+   */
   join(link: Link, schemaId = this.#shards.database.schema.id): Promise<Link> {
     return this.#shards.whenAdmitted(async () =>
       (await this.#enter({ link, ...NO_BUCKETS }, schemaId)) ? link : undefined,
@@ -97,7 +106,7 @@ export class Transaction {
     return link;
   }
 
-  /** Afterwards, the layout cannot change until the transaction ends. */
+  /** Joins all shards. The layout then cannot change until the transaction ends. */
   joinAll(schemaId = 0): Promise<Place[]> {
     return this.#shards.whenAdmitted(async (layout: Layout) => {
       const places = layout.map((shard) => ({ link: this.#shards.linkTo(shard), first: shard.first, end: shard.end }));
@@ -107,7 +116,7 @@ export class Transaction {
     });
   }
 
-  /** Has the other members, and those that join later, repeat a statement that `link` has run. */
+  /** Repeats a statement that `link` has run on the other members, and on those that join later. */
   async repeat(statement: OwnStatement, link: Link): Promise<void> {
     this.#repeatedBytes +=
       statement.definition.length + (statement.parameters?.encoded.length ?? 0) + STATEMENT_COST_BYTES;
@@ -116,13 +125,16 @@ export class Transaction {
     await onEach(this.#others(link), (other) => run(other, statement));
   }
 
-  /** Without a member, this waits for no connection. The lack of one may be the failure. */
+  /**
+   * Marks the transaction as failed. If it has no member, this acquires no connection, because the lack of one may be
+   * the failure.
+   */
   async fail(): Promise<void> {
     this.hasFailed = true;
     if (this.#members.size > 0) await this.failedMember();
   }
 
-  /** A member whose transaction block has failed, so that Postgres itself rejects the client's statements. */
+  /** Returns a member whose transaction block has failed, so that Postgres itself rejects the client's statements. */
   async failedMember(): Promise<Link> {
     this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
     if (this.failedAt !== undefined) return this.failedAt;
@@ -134,11 +146,14 @@ export class Transaction {
     return (this.failedAt = link);
   }
 
-  /** Ends the transaction on the members that still have it. `lead` has decided the outcome, if any has. */
+  /**
+   * Ends the transaction on the members that still have it open. `lead` is the member that has decided the outcome, if
+   * any.
+   */
   async end(outcome: 'commit' | 'rollback', lead?: Link): Promise<void> {
     const members = this.members;
     await onEach(members, (link) =>
-      // The outcome does not depend on these.
+      // The transaction's outcome does not depend on the remaining members.
       this.#leave(link, outcome === 'commit' ? COMMIT : ROLLBACK).catch((error: unknown) => {
         if (!(error instanceof LinkLost) || error.isFinal) ignoreShardError(error);
       }),
@@ -156,7 +171,7 @@ export class Transaction {
     return this.members.filter((other) => other !== link);
   }
 
-  /** False if the shard refuses the buckets. */
+  /** Enters the transaction on a shard. Returns false if the shard rejects the buckets. */
   async #enter({ link, first, end }: Place, plannedUnder: number): Promise<boolean> {
     const schemaId = this.schema === undefined ? plannedUnder : 0;
     const held = link.entry;

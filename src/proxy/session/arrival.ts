@@ -2,17 +2,20 @@
 import type { Duplex } from 'node:stream';
 import type { EndpointRequest } from '../../api/wake.ts';
 
-/** How a client came here. */
+/** How a client reached the proxy. */
 export interface Arrival extends Pick<EndpointRequest, 'serverAddress' | 'clientAddress'> {
-  /** What carries it is encrypted already, as a tunnel through HTTPS is. */
+  /** True if the transport is already encrypted, as a tunnel through HTTPS is. */
   readonly isEncrypted: boolean;
-  /** Came to a door behind which all sessions are pooled. */
+  /** True if the client connected to the pooled port. */
   readonly isPooled?: boolean;
-  /** The host that the client would have asked for by TCP, when a tunnel carries it. */
+  /** For a tunnelled client, the host name that it would have used over TCP. */
   readonly serverName?: string;
-  /** The client sends its password ahead (password.ts). */
+  /** True if the client sends its password before it is asked for it (password.ts). */
   readonly isPasswordAhead?: boolean;
 }
 
-/** Serves the Postgres protocol on `stream`, from its first byte. Resolves when the session has started or was rejected. */
+/**
+ * Serves the Postgres protocol on `stream`, from its first byte. Resolves when the session has started or been
+ * rejected.
+ */
 export type ServeClient = (stream: Duplex, arrival: Arrival) => Promise<void>;

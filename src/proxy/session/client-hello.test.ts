@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { connect } from 'node:tls';
 import { readClientHello } from './client-hello.ts';
 
-/** What Node's OpenSSL says first. */
+/** Returns the ClientHello that Node's OpenSSL sends. */
 async function helloOf(options: { readonly servername?: string }): Promise<Buffer> {
   const said = new PassThrough();
   const silent = new Duplex({ read: () => {}, write: (chunk, _encoding, done) => void said.write(chunk, done) });

@@ -1,11 +1,12 @@
 /**
- * What a client says first in TLS, before anything is encrypted. Format: https://www.rfc-editor.org/rfc/rfc8446#section-4.1.2, server name: https://www.rfc-editor.org/rfc/rfc6066#section-3
+ * Parses a TLS ClientHello, which is unencrypted. Format: https://www.rfc-editor.org/rfc/rfc8446#section-4.1.2. Server
+ * name: https://www.rfc-editor.org/rfc/rfc6066#section-3.
  */
 import type { Duplex } from 'node:stream';
 import { readBytes } from '../../base/net/read-bytes.ts';
 
 export interface ClientHello {
-  /** All that was read. */
+  /** All bytes that were read from the client. */
   readonly bytes: Buffer;
   readonly serverName: string | undefined;
 }
@@ -18,7 +19,10 @@ const CLIENT_HELLO = 1;
 const VERSION_AND_RANDOM_BYTES = 34;
 const SERVER_NAME_EXTENSION = 0;
 
-/** Undefined when the client goes first. Without a server name too where it is in a later record, or this is no ClientHello: who ends the TLS will see. */
+/**
+ * Returns undefined if the client disconnects first. The server name is undefined if it is in a later record, or if the
+ * data is not a ClientHello. Those cases are left to the TLS library.
+ */
 export async function readClientHello(client: Duplex): Promise<ClientHello | undefined> {
   const header = await readBytes(client, RECORD_HEADER_BYTES);
   if (header === undefined) return undefined;
@@ -40,13 +44,13 @@ function serverNameOf(record: Buffer): string | undefined {
     const extension = extensions.next(2);
     if (type !== SERVER_NAME_EXTENSION) continue;
     const names = new Vectors(new Vectors(extension).next(2));
-    names.number(1); // the only type there is, a host's name
+    names.number(1); // the name type; host_name is the only one defined
     return names.next(2).toString('latin1') || undefined;
   }
   return undefined;
 }
 
-/** TLS' vectors, each with its length before it. What is cut reads as zeros and nothing. */
+/** Reads TLS' length-prefixed vectors. Truncated input reads as zeros and empty vectors. */
 class Vectors {
   #rest: Buffer;
 

@@ -8,7 +8,7 @@ const waits = histograms(
   'Time that clients waited for the compute of their endpoint, including cold starts',
 ).of();
 
-/** The log tells of clients that have waited longer. */
+/** Waits longer than this are logged. */
 const LONG_WAIT_MS = 50;
 
 export function measured(access: ComputeAccess, log: Logger): ComputeAccess {

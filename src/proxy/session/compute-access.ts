@@ -1,6 +1,6 @@
 /**
- * How the proxy reaches a compute. Direct, relayed and pooled clients, forwarded writes and cancel requests all use this
- * interface, so they do not depend on where the compute runs. local-access.ts implements it for one machine, and
+ * How the proxy reaches a compute. Direct, relayed and pooled clients, forwarded writes and cancel requests all use
+ * this interface, so they do not depend on where the compute runs. local-access.ts implements it for one machine, and
  * remote/ for a cluster.
  */
 import type { Socket } from 'node:net';
@@ -16,8 +16,8 @@ export interface ComputeAccess {
   /** Finds the client's compute, and wakes it if necessary. Throws what `WakeService.wake` throws. */
   admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage>;
   /**
-   * Delivers a cancel request whose key the pool does not know. Resolves when the request cannot hit a later query, also
-   * if no session has the key.
+   * Delivers a cancel request whose key the pool does not know. Resolves when the request can no longer hit a later
+   * query, even if no session has the key.
    */
   cancel(request: Buffer): Promise<void>;
 }
@@ -27,7 +27,7 @@ export interface ComputeHandle {
   readonly endpointId: string;
   /** Throws `unavailable` if the compute has stopped. */
   roleLogin(user: string, database: string): Promise<RoleLogin>;
-  /** Of a sharded branch (api/shards/service.ts). */
+  /** Returns the layout and schema of a sharded branch (api/shards/service.ts). */
   shardState(knownSchemaId: number | null): Promise<ShardState>;
   /** Sends the committed WAL to the read replicas now. */
   sendWal(): Promise<void>;
@@ -35,41 +35,41 @@ export interface ComputeHandle {
   cancel(request: Buffer): Promise<void>;
   /** The current catalog version (api/files/catalog-signals.ts). Undefined if it cannot be read without waiting. */
   catalogVersion(): bigint | undefined;
-  /** The pool polls this for as long as it has connections to the compute. */
+  /** The pool polls these signals for as long as it has connections to the compute. */
   poolSignals(): PoolSignals;
 }
 
-/** Permission for one connection to a compute. The compute is not suspended until `settled`, for a bounded time. */
+/** Permission for one connection to a compute. It postpones a suspend until `settled` is called, or until a timeout. */
 export interface Passage {
   readonly compute: ComputeHandle;
   /** The TLS clients that may be handed off. */
   readonly tlsClients: TlsClients;
-  /** The compute is the primary, in place of the read-only endpoint that was named. */
+  /** True if the compute is the primary, standing in for the read-only endpoint that the client named. */
   readonly isStandIn: boolean;
   /** The endpoint that was chosen for a request that names none. */
   readonly defaultEndpointId: string | undefined;
-  /** A connection to the Unix socket of Postgres. Nothing has been sent on it. */
+  /** Opens a connection to Postgres' Unix socket, without sending anything. */
   connect(): Promise<Socket>;
   /**
-   * Lets Postgres serve the client's connection, and settles the passage later. Resolves to undefined if no Postgres takes
-   * it. The client is paused, and stays so.
+   * Hands the client's socket off to Postgres, and calls `settled` later. Resolves to undefined if no Postgres accepts
+   * it. The client must be paused, and stays paused.
    */
   handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
-  /** Takes the BackendKeyData of the session on `connect`'s connection, if cancel requests are routed by it. */
+  /** Records the BackendKeyData of the session opened by `connect`, if cancel requests are routed by that key. */
   noteCancelKey?(key: Buffer): void;
-  /** Call it when the session is ready, rejected or gone. Further calls have no effect. */
+  /** Call when the session is ready, rejected or closed. Further calls have no effect. */
   settled(): void;
 }
 
 export interface Handoff {
   readonly passwordTried: PasswordTried;
-  /** What the client has sent. */
+  /** The bytes that the proxy has already read from the client. */
   readonly read: Buffer;
   /** Set for a client that has begun TLS. */
   readonly tls?: {
-    /** This many bytes of `read` have been answered. */
+    /** The number of leading bytes of `read` that the proxy has already responded to. */
     readonly answeredBytes: number;
-    /** Serves the client from its first packet if Postgres returns it. */
+    /** Serves the client from its first packet if Postgres returns the client to the proxy. */
     readonly returned: (client: Duplex) => void;
   };
 }

@@ -1,5 +1,6 @@
 /**
- * Gives a client's own socket to its Postgres, which speaks to the client itself from then on. How the two sides of that agree: compute/shim/sessions/handover.c.
+ * Socket handoff: passes a client's socket to its Postgres, which then talks to the client directly.
+ * compute/shim/sessions/handover.c describes the protocol.
  *
  * Postgres returns a TLS client whose first packet is a cancel request or names a point in time. The handoff connection
  * then carries that client's decrypted bytes (compute/shim/sessions/handback.c).
@@ -18,15 +19,15 @@ import { directSessions } from './session-metrics.ts';
 
 const CERTIFICATE_BYTES_MAX = 128 * 1024;
 
-/** The handoff connection. As a subclass it is never handed off itself. */
+/** The handoff connection. It is a subclass, so that it is never handed off itself. */
 class HandoffSocket extends Socket {}
 
 /** For each client that Postgres has returned: the certificate that Postgres has shown to it. */
 const returnedClients = new WeakMap<Duplex, X509Certificate>();
 
 /**
- * Resolves to true when Postgres has the client; to undefined when there is no Postgres that takes it. The client is
- * held, and stays so.
+ * Resolves to true when Postgres has the client, and to undefined if no Postgres accepts it. The client must be paused,
+ * and stays paused.
  */
 export async function handOver(
   sockets: NativeSockets,
@@ -45,12 +46,12 @@ export async function handOver(
   session.once('close', () => compute.settled());
   if ((await readBytes(session, 1)) === undefined) return undefined;
   directSessions.value++;
-  client.destroy(); // closes this process' descriptor; the connection goes on
+  client.destroy(); // closes this process's descriptor; Postgres keeps the connection open
   follow(session, compute, handoff).catch(() => session.destroy());
   return true;
 }
 
-/** The server certificate of a client whose TLS session is not with the Postgres that will serve it. */
+/** Returns the server certificate that a client saw, if its TLS session is not with the Postgres that will serve it. */
 export function certificateShownTo(client: Duplex): X509Certificate | undefined {
   return returnedClients.get(client) ?? (client instanceof TLSSocket ? client.getX509Certificate() : undefined);
 }

@@ -33,7 +33,7 @@ export class LocalAccess implements ComputeAccess {
     };
   }
 
-  /** The process ID identifies the compute, and its Postgres checks the secret. */
+  /** The process ID in a cancel request identifies the compute, whose Postgres checks the secret. */
   async cancel(request: Buffer): Promise<void> {
     const compute = await this.#wakeService.computeOf(request.readUInt32BE(8));
     if (compute !== undefined) await sendCancel(compute.socketPath, request);

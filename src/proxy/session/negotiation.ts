@@ -1,6 +1,6 @@
 /**
- * The beginning of a connection: requests for TLS and encryption are answered until the startup message is there, or a cancel request.
- * Protocol: https://www.postgresql.org/docs/17/protocol-flow.html
+ * The start of a connection: responds to TLS and GSS encryption requests until a startup message or a cancel request
+ * arrives. Protocol: https://www.postgresql.org/docs/17/protocol-flow.html
  */
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
@@ -18,7 +18,7 @@ import { decodeParameters, readStartupPacket } from './packets.ts';
 
 const PROTOCOL_MAJOR = 3;
 const TLS_HANDSHAKE_BYTE = 0x16;
-/** Code, process ID and secret. */
+/** The minimum size of a cancel request: its code, a process ID and a secret. */
 const CANCEL_BYTES_MIN = 12;
 
 export interface Startup {
@@ -29,37 +29,43 @@ export interface Startup {
   readonly serverName: string | undefined;
 }
 
-/** A client that has been told to begin TLS, and has. */
+/** The start of a client's TLS handshake, after the proxy has accepted its SSLRequest. */
 export interface TlsBeginning {
-  /** The request for TLS, and the first words in it. */
+  /** The SSLRequest, followed by the ClientHello. */
   readonly read: Buffer;
-  /** So many of them are the request, which is answered. */
+  /** The length of the SSLRequest, which the proxy has already responded to. */
   readonly answeredBytes: number;
   readonly serverName: string | undefined;
 }
 
 export interface NegotiationOptions {
-  /** Given a client that does not speak the Postgres protocol but HTTP. */
+  /** Called for a client that speaks HTTP instead of the Postgres protocol. */
   readonly http: (client: Duplex, isSecured: boolean) => void;
   readonly tls: TlsServer;
-  /** At which the client came in. */
+  /** The local address to which the client connected. */
   readonly serverAddress: string;
-  /** Told the socket that takes the place of the plain one. */
+  /** Called with the TLS socket that replaces the plain one. */
   readonly secured: (socket: Duplex) => void;
-  /** Given what the client said to begin TLS. True: TLS begins elsewhere, and the client is somebody else's. */
+  /**
+   * Called with the start of the client's TLS handshake. Resolves to true if it has handed off the client, so that
+   * Postgres terminates TLS.
+   */
   readonly tlsBegun: (beginning: TlsBeginning) => Promise<boolean>;
   /** Delivers a cancel request. The connection ends after that, so the request cannot hit the client's next query. */
   readonly cancel: (request: Buffer) => Promise<void>;
 }
 
-/** Answers TLS and encryption requests until the startup message is there. Undefined when there is nothing to relay (cancelled, taken over, or gone). */
+/**
+ * Responds to TLS and encryption requests until the startup message arrives. Returns undefined for a cancel request, an
+ * HTTP client, a handed-off client, or a disconnect.
+ */
 export async function negotiate(plain: Duplex, options: NegotiationOptions): Promise<Startup | undefined> {
   const { tls, serverAddress, secured, http, tlsBegun, cancel } = options;
   let socket: Duplex = plain;
   let serverName: string | undefined;
   let first = await firstByte(socket);
   if (first === TLS_HANDSHAKE_BYTE) {
-    // sslnegotiation=direct of libpq 17, or HTTPS
+    // A direct TLS handshake: libpq 17's sslnegotiation=direct, or HTTPS.
     ({ socket, serverName } = await tls.accept(socket, serverAddress, ['postgresql', 'http/1.1']));
     secured(socket);
     first = await firstByte(socket);
@@ -89,7 +95,7 @@ export async function negotiate(plain: Duplex, options: NegotiationOptions): Pro
       declined.add(code);
       socket.write('N');
     } else if (code === CANCEL_REQUEST_CODE) {
-      socket.allowHalfOpen = true; // Who says no more still waits for the end.
+      socket.allowHalfOpen = true; // A client that has half-closed its socket still waits for the server to close.
       if (message.length >= CANCEL_BYTES_MIN)
         await cancel(encodeCancelRequest(message.readUInt32BE(4), message.subarray(8)));
       socket.end();
@@ -105,14 +111,17 @@ export async function negotiate(plain: Duplex, options: NegotiationOptions): Pro
   }
 }
 
-/** It stays to be read. Undefined when the client goes first. */
+/** Peeks at the next byte. Returns undefined if the client disconnects first. */
 async function firstByte(socket: Duplex): Promise<number | undefined> {
   const byte = await readBytes(socket, 1);
   if (byte !== undefined) socket.unshift(byte);
   return byte?.[0];
 }
 
-/** As the method that an HTTP request begins with has. A startup packet begins with its length, below 10,000 in 32 bits. */
+/**
+ * An HTTP request begins with an uppercase letter. A startup packet never does, because it begins with a 32-bit length
+ * below 10,000.
+ */
 function isLetter(byte: number): boolean {
   return byte >= 0x41 && byte <= 0x5a;
 }

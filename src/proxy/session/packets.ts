@@ -1,17 +1,17 @@
 /**
- * What the proxy itself reads and writes of the protocol: packets that come before a session, and the error that ends a connection.
- * Format: https://www.postgresql.org/docs/17/protocol-message-formats.html
+ * The protocol messages that the proxy itself reads and writes: the packets that precede a session, and the error that
+ * ends a connection. Format: https://www.postgresql.org/docs/17/protocol-message-formats.html
  */
 import type { Duplex } from 'node:stream';
 import { errorTable, StrataError } from '../../base/errors.ts';
 import { readBytes } from '../../base/net/read-bytes.ts';
 import { encodeErrorResponse, MAX_STARTUP_PACKET_BYTES } from '../../postgres/wire.ts';
 
-export const STARTUP_TIMEOUT_MS = 60_000; // authentication_timeout of Postgres
+export const STARTUP_TIMEOUT_MS = 60_000; // the same as Postgres' authentication_timeout
 export const MESSAGE_HEADER_BYTES = 5;
 export const ERROR_RESPONSE = 0x45; // 'E'
 
-/** The packet without its length: code, then parameters. */
+/** Reads a startup packet, and returns it without its length: the code, then the parameters. */
 export async function readStartupPacket(socket: Duplex): Promise<Buffer | undefined> {
   const header = await readBytes(socket, 4);
   if (header === undefined) return undefined;

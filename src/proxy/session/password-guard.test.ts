@@ -10,7 +10,7 @@ const ATTEMPT: PasswordAttempt = {
 };
 const { signal } = new AbortController();
 
-/** A guard whose time passes only when somebody waits, or the test says so. */
+/** A PasswordGuard with a fake clock, which advances only during waits or when the test moves it. */
 class Guarded {
   nowMs = 1e12;
   readonly guard = new PasswordGuard({
@@ -18,7 +18,7 @@ class Guarded {
     sleep: async (durationMs) => void (this.nowMs += durationMs),
   });
 
-  /** How long the client waited, in milliseconds; undefined: it was refused. */
+  /** Returns how long the client waited, in milliseconds, or undefined if it was rejected. */
   async try(isWrong: boolean, more: Partial<PasswordAttempt> = {}): Promise<number | undefined> {
     const beganMs = this.nowMs;
     const tried = await this.guard.admit({ ...ATTEMPT, ...more }, signal).catch(() => undefined);

@@ -1,6 +1,8 @@
 /**
- * Slows down who guesses passwords, by role and client address, whichever way they come in and whoever checks the password: after many wrong ones each further attempt waits for
- * its turn, and those are refused whose turn would be long in coming. The owner is let in at once from everywhere else, and from there soon after the guessing has ended.
+ * Rate-limits password guessing by role and client address, for every connection path and whichever process checks the
+ * password. After many wrong passwords, each further attempt is delayed, and attempts whose delay would be too long are
+ * rejected. The legitimate user can still log in immediately from any other address, and from the same address soon
+ * after the guessing stops.
  */
 import { isIP } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -8,12 +10,12 @@ import { type EndpointRequest, isEndpointAddress } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import { wrongPasswords } from './session-metrics.ts';
 
-/** So many wrong passwords cost nothing: programs that were started with an old one try it again and again. */
+/** The number of wrong passwords allowed without delay. Programs with an outdated password retry it repeatedly. */
 const FREE_COUNT = 30;
-/** Each is forgotten after so long, one after the other. */
+/** One wrong password is forgotten per interval. */
 const FORGOTTEN_MS = 1000;
 const WAIT_MAX_MS = 10_000;
-/** However many there were. */
+/** All wrong passwords are forgotten after this time, however many there were. */
 const MEMORY_MS = 90_000;
 const KEPT_MAX = 10_000;
 
@@ -21,14 +23,14 @@ export interface PasswordAttempt extends Pick<EndpointRequest, 'endpointId' | 's
   readonly user: string;
 }
 
-/** Of a client that says who it is in TLS, to its Postgres alone. */
+/** The role of a client whose startup message is encrypted, so that only Postgres sees it. */
 export const UNKNOWN_ROLE = '';
 
-/** To be called when it is known; only the first call counts. */
+/** Reports whether the password was wrong. Only the first call counts. */
 export type PasswordTried = (isWrong: boolean) => void;
 
 export interface Clock {
-  /** Milliseconds. */
+  /** Returns the current time in milliseconds. */
   now(): number;
   sleep(durationMs: number, signal: AbortSignal): Promise<void>;
 }
@@ -40,23 +42,23 @@ const REAL_CLOCK: Clock = {
 
 export class PasswordGuard {
   readonly #clock: Clock;
-  /** When all wrong passwords will be forgotten, by who gave them. */
+  /** For each rate limit key, the time when all its wrong passwords will be forgotten. */
   readonly #forgottenAtMs = new Map<string, number>();
 
   constructor(clock = REAL_CLOCK) {
     this.#clock = clock;
   }
 
-  /** A client would have to wait. */
+  /** Returns whether this attempt would be delayed. */
   isSlowed(attempt: PasswordAttempt): boolean {
     return this.#waitMs(idOf(attempt)) > 0;
   }
 
-  /** Resolves when the client may try its password. Throws `unauthorized` when that would take too long. */
+  /** Resolves when the client may try its password. Throws `unauthorized` if the delay would be too long. */
   async admit(attempt: PasswordAttempt, signal: AbortSignal): Promise<PasswordTried> {
     const id = idOf(attempt);
     const waitMs = this.#waitMs(id);
-    // Whoever waits counts as wrong until it is not: the next one waits longer.
+    // A delayed attempt counts as wrong until it succeeds, so that concurrent attempts wait longer.
     const isCounted = waitMs > 0;
     if (isCounted) {
       if (waitMs > WAIT_MAX_MS) throw refusal(attempt, waitMs);
@@ -96,7 +98,7 @@ function idOf({ endpointId, serverAddress, clientAddress, user }: PasswordAttemp
   return JSON.stringify([endpoint, networkOf(clientAddress), user.slice(0, 63)]);
 }
 
-/** Whoever has an address of IPv6 has all that begin with the same 64 bits. */
+/** Reduces an IPv6 address to its /64 prefix, because one client typically controls that whole network. */
 function networkOf(address: string): string {
   if (isIP(address) !== 6) return address;
   const [start = [], end] = address.split('::').map((part) => part.split(':').filter(Boolean));

@@ -1,6 +1,7 @@
 /**
- * A client that sends its password ahead, as `@neondatabase/serverless` does through a WebSocket, expects to be asked for it in clear. What carries it is encrypted or does not
- * leave this machine. Postgres, which speaks SCRAM alone, gets it proved and not told.
+ * Cleartext password authentication, for clients that send their password ahead, as `@neondatabase/serverless` does
+ * through a WebSocket. The transport is encrypted or local to this machine. Postgres accepts only SCRAM, so the proxy
+ * runs that exchange and never sends it the password.
  */
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
@@ -19,7 +20,7 @@ const SASL_CONTINUE = 11;
 const SASL_FINAL = 12;
 const PASSWORD_BYTES_MAX = 10_000;
 
-/** Undefined when the client leaves. */
+/** Requests a cleartext password. Returns undefined if the client disconnects. */
 export async function askPassword(client: Duplex): Promise<Buffer | undefined> {
   client.write(encodeMessage('R', Buffer.from([0, 0, 0, CLEARTEXT])));
   const header = await readBytes(client, MESSAGE_HEADER_BYTES);
@@ -32,8 +33,8 @@ export async function askPassword(client: Duplex): Promise<Buffer | undefined> {
 }
 
 /**
- * `postgres` has answered the startup message. `secret` is called if it asks for a password. Its answer to the password,
- * AuthenticationOk or an error, is still to be read from it.
+ * Runs the SCRAM exchange once `postgres` has responded to the startup message. `secret` is called if Postgres asks for
+ * a password. The outcome, AuthenticationOk or an error, is left unread on `postgres`.
  */
 export async function provePassword(
   postgres: Duplex,
@@ -44,7 +45,8 @@ export async function provePassword(
   for (;;) {
     const header = await readBytes(postgres, MESSAGE_HEADER_BYTES);
     const body = header && (await readBytes(postgres, header.readUInt32BE(1) - 4));
-    if (header === undefined || body === undefined) return; // Who reads on sees that it is gone.
+    // The next reader will notice that the connection is closed.
+    if (header === undefined || body === undefined) return;
     const kind = header[0] === AUTHENTICATION_REQUEST ? body.readUInt32BE(0) : undefined;
     const text = body.toString('utf8', 4);
     if (header[0] === NEGOTIATE_PROTOCOL_VERSION) {

@@ -1,4 +1,7 @@
-/** A connection from its startup on: only bytes from one side to the other, the password exchange too. */
+/**
+ * Relays a connection after its startup message. Bytes are copied unchanged in both directions, including the password
+ * exchange.
+ */
 import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
 import type { Passage } from './compute-access.ts';
@@ -9,7 +12,7 @@ const READY_FOR_QUERY = 0x5a; // 'Z'
 const BACKEND_KEY_DATA = 0x4b; // 'K'
 const CANCEL_KEY_BYTES_MAX = 4 + 256;
 
-/** Among the fields of an error, which Postgres sends at once. */
+/** The SQLSTATE field of a wrong-password error. Postgres sends that error in one write. */
 const WRONG_PASSWORD = '\0C28P01\0';
 
 export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwordTried: PasswordTried): void {
@@ -28,7 +31,8 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     client.end();
   });
-  // What a client said before it left is Postgres' to execute, as if nobody stood between them. What it would answer nobody reads.
+  // When the client disconnects, Postgres still executes what the client has sent, as on a direct connection. The
+  // responses are discarded.
   const leave = (): void => {
     settle(false);
     upstream.unpipe(client);
@@ -42,13 +46,13 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
   else client.once('close', leave);
 }
 
-/** Watches what Postgres sends until the session is ready or refused: push() is true then. */
+/** Watches Postgres' messages until the session is ready or rejected, at which point `push` returns true. */
 class SessionStartWatcher {
-  /** The rest of a header that came in pieces. */
+  /** The bytes of an incomplete message header. */
   #header: Buffer = Buffer.alloc(0);
-  /** Of the message that is passing. */
+  /** The remaining bytes of the current message. */
   #bytesToCome = 0;
-  /** Defined while BackendKeyData is passing. */
+  /** The cancel key read so far. Defined only within a BackendKeyData message. */
   #key: Buffer | undefined;
   readonly #onKey: (key: Buffer) => void;
 

@@ -1,7 +1,7 @@
-/** What the proxy counts of its clients. */
+/** The proxy's session metrics. */
 import { counters } from '../../base/metrics.ts';
 
-/** `direct`: handed over to Postgres; `relayed`: bytes are passed on; `pooled`. */
+/** The connection path is `direct` (handed off to Postgres), `relayed` or `pooled`. */
 const sessions = counters('strata_sessions_total', 'Client sessions started, by connection path', ['way']);
 export const directSessions = sessions.of('direct');
 export const relayedSessions = sessions.of('relayed');

@@ -1,6 +1,6 @@
 /**
- * What a client says before authentication, and where it wants to go.
- * Format: https://www.postgresql.org/docs/17/protocol-message-formats.html (StartupMessage) and libpq's `options` parameter.
+ * Finds a client's target endpoint, role and database in its startup message. See StartupMessage in
+ * https://www.postgresql.org/docs/17/protocol-message-formats.html, and libpq's `options` parameter.
  */
 import { PAST_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { type HistoryPoint, POOLER_SUFFIX } from '../../api/wake.ts';
@@ -11,9 +11,9 @@ export interface Target {
   readonly at: HistoryPoint | undefined;
   readonly user: string;
   readonly database: string;
-  /** The endpoint was named with `-pooler`. */
+  /** True if the endpoint was named with the `-pooler` suffix. */
   readonly isPooled: boolean;
-  /** The startup parameters to send to Postgres: those of the client without what was meant for the proxy. */
+  /** The startup parameters to send to Postgres: the client's, without those meant for the proxy. */
   readonly parameters: ReadonlyMap<string, string>;
 }
 
@@ -21,7 +21,7 @@ const ENDPOINT_ID = /^[a-z0-9-]{1,60}$/;
 /** For a point in time, neonctl replaces the endpoint id in a host name with the branch id. */
 const BRANCH_HOST = /^(br-[a-z]+-[a-z]+-[a-z0-9]+)\./;
 
-/** `serverName` is the TLS server name, when there was one. Throws `bad-request` when names contradict each other or are malformed. */
+/** `serverName` is the TLS server name, if any. Throws `bad-request` if endpoint names conflict or are malformed. */
 export function findTarget(parameters: ReadonlyMap<string, string>, serverName: string | undefined): Target {
   const user = parameters.get('user');
   if (user === undefined || user === '')
@@ -49,7 +49,8 @@ export function findTarget(parameters: ReadonlyMap<string, string>, serverName: 
 }
 
 /**
- * Takes `endpoint=<id>` (or `-c endpoint=<id>`, or `project=<id>`) out of libpq's options string, whose words may be escaped by backslashes; and `neon_lsn:<LSN>` or `neon_timestamp:<time>`.
+ * Extracts the proxy's options from libpq's `options` string, whose words may contain backslash escapes. They are
+ * `endpoint=<id>` (also `-c endpoint=<id>` or `project=<id>`), and `neon_lsn:<LSN>` or `neon_timestamp:<time>`.
  */
 function splitOptions(options: string): {
   endpointId: string | undefined;
@@ -84,7 +85,7 @@ function splitOptions(options: string): {
   return { endpointId, at, rest: rest.join(' ') };
 }
 
-/** Names nothing unless the host's name begins with an endpoint's. */
+/** Extracts the endpoint from a host name whose first label is an endpoint ID. */
 export function endpointOfServerName(serverName: string | undefined): Pick<Target, 'endpointId' | 'isPooled'> {
   const label = /^(ep-[^.]*)\./.exec(serverName ?? '')?.[1];
   return { endpointId: withoutPooler(label), isPooled: label?.endsWith(POOLER_SUFFIX) === true };

@@ -1,8 +1,9 @@
 /**
- * The connection to an endpoint's Postgres, which is woken for it.
+ * Connects to an endpoint's Postgres, and wakes the endpoint if necessary.
  *
- * A Postgres that is just going down or coming up says so (SQLSTATE 57P03), or nothing, before it asks for a password. The client does not get to see
- * that: the endpoint is woken again, and the same startup message goes to the Postgres that is up then.
+ * A Postgres that is starting or stopping responds with SQLSTATE 57P03, or not at all, before it asks for a password.
+ * The client does not see this. The proxy wakes the endpoint again, and sends the same startup message to the Postgres
+ * that is running then.
  */
 import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -12,12 +13,15 @@ import { readBytes } from '../../base/net/read-bytes.ts';
 import type { ComputeAccess, Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES, STARTUP_TIMEOUT_MS } from './packets.ts';
 
-/** How long a Postgres that refuses for now is asked again. */
+/** How long to retry a Postgres that is temporarily not accepting connections. */
 const REFUSED_FOR_MS = 30_000;
 const RETRY_DELAY_MAX_MS = 250;
 const CANNOT_CONNECT_NOW = '57P03';
 
-/** A connection to the endpoint's Postgres that has answered the startup message; the answer is still to be read from it. */
+/**
+ * Returns a connection to the endpoint's Postgres, which has responded to the startup message. The response is still
+ * unread.
+ */
 export function connectUpstream(
   access: ComputeAccess,
   request: EndpointRequest,
@@ -31,7 +35,8 @@ export function connectUpstream(
 }
 
 /**
- * What `enter` gives for the endpoint's compute, which is woken for it. While that is undefined, as no Postgres takes clients there, the compute is asked for again.
+ * Wakes the endpoint's compute, and returns the result of `enter`. Retries while that result is undefined, which means
+ * that Postgres is not accepting clients.
  */
 export async function enterCompute<T>(
   access: ComputeAccess,
@@ -62,14 +67,18 @@ export async function enterCompute<T>(
   }
 }
 
-/** A connection to the compute's Postgres that has answered the startup message, as connectUpstream() gives it. Undefined: it takes no clients now. */
+/**
+ * Connects to the compute's Postgres and sends the startup message, leaving the response unread. Returns undefined if
+ * Postgres is not accepting clients.
+ */
 export async function greet(passage: Passage, startup: Buffer, signal: AbortSignal): Promise<Socket | undefined> {
   const socket = await passage.connect();
   return (await isAnswered(socket, startup, signal)) ? socket : undefined;
 }
 
 /**
- * Sends the startup message and reads the first answer, which is put back. False, and the socket destroyed, when Postgres cannot take clients now.
+ * Sends the startup message and peeks at the first response. Destroys the socket and returns false if Postgres is not
+ * accepting clients.
  */
 async function isAnswered(socket: Socket, startup: Buffer, signal: AbortSignal): Promise<boolean> {
   const drop = (): void => void socket.destroy();
@@ -83,7 +92,7 @@ async function isAnswered(socket: Socket, startup: Buffer, signal: AbortSignal):
       socket.destroy();
       return false;
     }
-    // Fields of an error: a letter, then text that ends with a zero byte; C is the SQLSTATE.
+    // Each error field is a letter followed by zero-terminated text. C is the SQLSTATE.
     if (header[0] === ERROR_RESPONSE && body.toString('latin1').split('\0').includes(`C${CANNOT_CONNECT_NOW}`)) {
       socket.destroy();
       return false;

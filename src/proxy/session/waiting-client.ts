@@ -1,10 +1,11 @@
 /**
- * A client that waits for its endpoint. It is read meanwhile, as one that leaves would not be noticed otherwise; what it says, which hardly any does before it was answered, is kept.
+ * A client that is waiting for its endpoint to wake. Its socket is read meanwhile, because a disconnect would otherwise
+ * go unnoticed. Clients rarely send anything at this stage, and any data is buffered.
  */
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
 
-/** Of a client that goes on and on, no more is read until it is served. */
+/** Beyond this many buffered bytes, the client is paused until it is served. */
 const KEPT_BYTES_MAX = 16 * 1024;
 
 export class WaitingClient {
@@ -20,12 +21,12 @@ export class WaitingClient {
     this.read();
   }
 
-  /** Aborted when the client has left. */
+  /** A signal that is aborted when the client disconnects. */
   get gone(): AbortSignal {
     return this.#gone.signal;
   }
 
-  /** What the client has said. From here on it is not read, until somebody else does, or read() is called as its turn has not come. */
+  /** Pauses the client and returns its buffered bytes. Call `read` to resume if the client has to keep waiting. */
   hold(): Buffer {
     this.#client.off('data', this.#keep);
     this.#client.pause();

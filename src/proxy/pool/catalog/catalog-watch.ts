@@ -1,9 +1,9 @@
 /**
- * Keeps the server connections of one endpoint in step with its catalogs.
+ * Keeps the server connections of one endpoint consistent with its catalogs.
  *
- * A group of server connections belongs to the login that its role had when the group began. After a change, new
- * clients get another group, and the old one is *retired*: it serves only the clients that it has, as their direct
- * sessions would continue too, and its connections close with the last of them.
+ * A group of server connections belongs to the login that its role had when the group was created. After the login
+ * changes, new clients get a new group, and the old one is *retired*. A retired group serves only its existing clients,
+ * whose direct sessions would continue too. Its connections close when its last client leaves.
  */
 import type { RoleLogin } from '../../../api/wake.ts';
 import type { ScramKeys } from '../../../postgres/scram.ts';
@@ -26,13 +26,13 @@ export interface WatchedGroups {
 export class CatalogWatch {
   readonly #endpoint: WatchedGroups;
   readonly #logins: Logins;
-  /** Where the last connection was opened. */
+  /** The compute on which the last connection was opened. */
   #place: ComputeHandle | undefined;
   #timer: NodeJS.Timeout | undefined;
   #claimedDatabases: readonly number[] = [];
   /** The number of proxies whose pools share the compute's connections. */
   proxyCount = 1;
-  /** They have older defaults than another connection of their group. */
+  /** Server connections whose session defaults are older than those of another connection in their group. */
   readonly #outdated = new WeakSet<ServerConnection>();
 
   constructor(endpoint: WatchedGroups, logins: Logins) {
@@ -48,7 +48,8 @@ export class CatalogWatch {
   /** Clients with equal keys can share server connections. */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
-    // Postgres checks the privilege for such a role only at login, and any catalog change may have revoked it.
+    // Postgres checks the privilege for a role that a startup parameter sets only at login, and any catalog change may
+    // have revoked it.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
     const version = setsRole && (login.catalogVersion ?? this.#place?.catalogVersion());
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
@@ -63,8 +64,8 @@ export class CatalogWatch {
   }
 
   /**
-   * Checks a session that has just begun at `place`, before it joins the group. Throws SessionError if the group's
-   * names now belong to another role or database.
+   * Checks a newly opened session before it joins the group. Throws SessionError if the group's names now belong to
+   * another role or database.
    */
   async admit(group: ServerGroup, place: ComputeHandle): Promise<void> {
     const login = await this.#logins.ask(place, group.request);
@@ -75,13 +76,14 @@ export class CatalogWatch {
     if (login.databaseOid !== group.login.databaseOid) throw replaced('3D000', `database "${database}"`);
     if (login.roleOid !== group.login.roleOid) throw replaced('28000', `role "${user}"`);
     if (login.settingsId === group.settingsId) return;
-    // The old defaults are gone. The group's clients change to the new ones once, instead of alternating.
+    // The old session defaults no longer exist. Switch the group's clients to the new ones once, so that they do not
+    // alternate between the two.
     group.settingsId = login.settingsId;
     for (const server of group.servers) this.#outdated.add(server);
     this.#endpoint.sweep(group);
   }
 
-  /** Once a second: retires the groups without clients whose login has changed. */
+  /** Runs once a second. Retires the groups that have no clients and whose login has changed. */
   tend(): void {
     const groups = [...this.#endpoint.groups];
     if (groups.every((group) => group.servers.size === 0 && group.openingCount === 0)) return this.close();

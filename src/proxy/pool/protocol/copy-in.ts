@@ -33,7 +33,7 @@ export class CopyIn {
   /** The last ReadyForQuery since the fence was sent. The next response shows whether it is the fence's own. */
   #heldReady: Buffer | undefined;
 
-  /** `hasSyncs`: a Sync was sent after the COPY command. */
+  /** `hasSyncs` is true if a Sync was sent after the COPY command. */
   constructor(out: Outgoing, isExtended: boolean, hasSyncs: boolean, ready: (message: Buffer) => void) {
     this.#out = out;
     this.#isExtended = isExtended;
@@ -45,22 +45,23 @@ export class CopyIn {
     return this.#phase === 'over';
   }
 
-  /** Only the client can bring the COPY to an end. */
+  /** True if only the client can end the COPY. */
   get awaitsClient(): boolean {
     return this.#phase === 'data' || this.#isInsideMessage;
   }
 
-  /** False if the client's next message has to wait for the outcome of the COPY. */
+  /** Returns false if the client's next message has to wait for the outcome of the COPY. */
   accepts(type: number): boolean {
     if (!this.awaitsClient) return false;
     if (DURING_COPY.has(type)) return true;
-    // Postgres ends the session on any other message, unless the COPY has already failed. The fence shows which.
+    // Postgres ends the session on any non-COPY message, unless the COPY has already failed. A Sync-Close-Sync fence
+    // reveals which happened.
     this.#phase = 'ended';
     this.#sendFence();
     return false;
   }
 
-  /** `isInsideMessage`: the bytes end within a CopyData message. */
+  /** `isInsideMessage` is true if the bytes end within a CopyData message. */
   send(type: number, bytes: Buffer, isInsideMessage: boolean): void {
     this.#out.add(bytes);
     this.#isInsideMessage = isInsideMessage;

@@ -5,7 +5,9 @@
  */
 import { cstring, encodeMessage } from '../../../postgres/wire.ts';
 
-/** After the name of a column: table OID and attribute number, then type OID, length and modifier, then format. */
+/**
+ * The fields after a column's name: table OID and attribute number, then type OID, length and modifier, then format.
+ */
 const ORIGIN_BYTES = 6;
 const TYPE_BYTES = 10;
 const FORMAT_BYTES = 2;
@@ -33,7 +35,7 @@ export class Description {
     return this.#row !== '';
   }
 
-  /** Like Postgres, it compares the names, types and type modifiers of columns, and ignores their tables. */
+  /** Like Postgres, this compares the names, types and type modifiers of columns, and ignores their tables. */
   equals(other: Description): boolean {
     if (this.parameterTypes !== other.parameterTypes) return false;
     if (this.#row === other.#row) return true;

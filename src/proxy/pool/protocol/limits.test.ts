@@ -1,4 +1,7 @@
-/** What one client can make the pool compute and hold. Scripted sockets make the order of events exact. */
+/**
+ * Tests the limits on the CPU and memory that one client can make the pool use. Scripted sockets fix the order of
+ * events.
+ */
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
 import { test } from 'node:test';

@@ -4,7 +4,7 @@ import type { Prepared } from '../statements.ts';
 
 const MIB = 1024 * 1024;
 const BYTES_MAX = 128 * MIB;
-/** About what the objects of a statement take, besides its name and text. */
+/** The approximate memory overhead of a statement, besides its name and text. */
 const OVERHEAD_BYTES = 1024;
 
 export class NamedStatements extends Map<string, Prepared> {

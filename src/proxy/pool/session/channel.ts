@@ -4,12 +4,12 @@
  */
 import { encodeMessage } from '../../../postgres/wire.ts';
 
-/** Precedes the startup packet, and makes the backend one of the pool's. */
+/** The byte that precedes the startup packet, and marks the backend as one of the pool's. */
 export const POOL_MARKER = Buffer.from([0xff]);
 
 /** The kinds of the shim's messages (compute/shim/sessions/session.h). */
 export const REPORT = {
-  /** The session state that the pool sent is in place. */
+  /** The backend has restored the session state that the pool sent. */
   restored: 0x52, // R
   settings: 0x53, // S
   sequences: 0x51, // Q
@@ -24,11 +24,11 @@ export const REPORT = {
   listStatements: 0x4c, // L
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
   deallocate: 0x58, // X
-  // These come only from the backends of forwarding clients (compute/shim/sessions/forward.c).
+  // The following reports come only from the backends of forwarding clients (compute/shim/sessions/forward.c).
   refused: 0x72, // r
   begun: 0x62, // b
   position: 0x77, // w
-  // These concern only the router (compute/shim/sessions/shard.c).
+  // The following kinds concern only the router (compute/shim/sessions/shard.c).
   entered: 0x4e, // N
   access: 0x41, // A
   clock: 0x57, // W
@@ -42,7 +42,7 @@ export const REPORT = {
 export const KIND_OFFSET = 5;
 export const PAYLOAD_OFFSET = 6;
 
-/** A message for the shim. Its kind is that of the report that it causes or answers. */
+/** Encodes a message for the shim. Its kind is that of the report that it causes or responds to. */
 export function encodeForShim(kind: number, ...payload: readonly Buffer[]): Buffer {
   return encodeMessage('~', Buffer.from([kind]), ...payload);
 }

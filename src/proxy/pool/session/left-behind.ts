@@ -1,7 +1,10 @@
-/** What a client has left in its session. It follows the client to its next server connection, or pins the client. */
+/**
+ * The session state that a client has accumulated. It either moves with the client to its next server connection, or
+ * pins the client.
+ */
 import { NEW_SESSION, type SessionState } from './session-state.ts';
 
-/** Why a client keeps its connection. */
+/** A reason why a client keeps its server connection. */
 export interface Pin {
   readonly reason: string;
   readonly sinceMs: number;
@@ -42,7 +45,7 @@ export class LeftBehind {
     this.#failedRestores = 0;
   }
 
-  /** For these reasons, and no others. */
+  /** Sets the client's pins to exactly these reasons. Existing pins keep their start times. */
   #pin(reasons: readonly string[]): void {
     const before = this.#pins;
     this.#pins = reasons.map(

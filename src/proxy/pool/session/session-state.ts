@@ -4,9 +4,12 @@
  */
 import { encodeForShim, KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './channel.ts';
 
-/** Immutable, and compared by identity. The shim's bytes are kept as latin1 strings, which retain no socket buffer. */
+/**
+ * A session's state. It is immutable, and compared by identity. The shim's bytes are stored as latin1 strings, which
+ * retain no socket buffer.
+ */
 export interface SessionState {
-  /** Empty until the client changes a setting. */
+  /** The saved settings. Empty until the client changes a setting. */
   readonly settings: string;
   /** The settings without custom placeholders. Clients share prepared statements if this is equal. */
   readonly settingsKey: string;
