@@ -22,7 +22,7 @@ const [outside] = Object.values(networkInterfaces())
   .filter(({ internal, family }) => !internal && family === 'IPv4');
 
 test(
-  'beyond loopback only TLS is taken, and whoever comes is named by both addresses',
+  'non-loopback clients must use TLS, and wakes get the client and server addresses',
   { skip: outside === undefined },
   async (context) => {
     const host = outside!.address;

@@ -47,7 +47,7 @@ function startClient(isPoolFull = false) {
 }
 
 // These tests use fake sockets, because a real Postgres cannot be forced into this order of events.
-test('a write that follows COMMIT while a cancel request is pending is not sent on a released connection', async () => {
+test('a write after COMMIT with a cancel pending is not sent on a released connection', async () => {
   const { stream, postgres, server, client } = startClient();
   stream.receive(encodeQuery('BEGIN'));
   postgres.receive(...result('BEGIN', 'T'));
@@ -88,7 +88,7 @@ function startBehindCleanup() {
   return { ...started, answerCleanup };
 }
 
-test(`a cancel request that waits for the last client's cleanup does not wait for the query`, async (context) => {
+test("a cancel that waits for the previous client's cleanup does not wait for the query", async (context) => {
   const { server, client, answerCleanup } = startBehindCleanup();
   const { mock } = context.mock.method(server, 'cancel', async () => {});
   void client.cancel();
@@ -99,13 +99,13 @@ test(`a cancel request that waits for the last client's cleanup does not wait fo
   assert.equal(mock.callCount(), 1);
 });
 
-test(`settings that are reported during the last client's cleanup are not the next client's`, () => {
+test("settings reported during the previous client's cleanup do not reach the next client", () => {
   const { server, answerCleanup } = startBehindCleanup();
   answerCleanup(encodeForShim(REPORT.settings, Buffer.from('\0\0\0\0reloaded')));
   assert.match(server.session.settings, /own$/);
 });
 
-test('a client whose session is ended leaves the queue, and its later messages are ignored', () => {
+test('a terminated client leaves the queue, and its later messages are ignored', () => {
   const { stream, client, queue } = startClient(true);
   stream.receive(encodeQuery('SELECT 1'));
   assert.equal(queue.size, 1);

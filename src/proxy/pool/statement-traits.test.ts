@@ -4,7 +4,7 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 
 const of = (text: string): StatementTraits => traitsOf(Buffer.from(text));
 
-test('numbers say nothing, wherever the text lies, but in names they do', () => {
+test("numeric literals do not affect a statement's cache key, but digits in names do", () => {
   const first = of('SELECT abalance FROM accounts WHERE aid = 1');
   assert.equal(of('SELECT abalance FROM accounts WHERE aid = 23456'), first);
   const message = Buffer.from('Q....SELECT abalance FROM accounts WHERE aid = 789\0');
@@ -13,17 +13,17 @@ test('numbers say nothing, wherever the text lies, but in names they do', () => 
   assert.notEqual(of('SELECT a FROM t1'), of('SELECT a FROM t2'));
 });
 
-test('a statement is seen behind whatever stands before it, but not in a literal', () => {
+test('a statement is detected after any preceding text, but not inside a literal', () => {
   assert.equal(of('SELECT 1; COMMIT').endsTransaction, true);
   assert.equal(of(`SELECT '; COMMIT' AS text`).endsTransaction, false);
 });
 
-test('a comment ends where Postgres ends it', () => {
+test('a line comment ends at a carriage return, as in Postgres', () => {
   assert.equal(of('SELECT 1 -- one\r; INSERT INTO t VALUES (1)').writes, true);
   assert.equal(of('SELECT 1 -- one; INSERT INTO t VALUES (1)').writes, false);
 });
 
-test('what surely writes is told from what reads, whatever stands around it', () => {
+test('statements that obviously write are distinguished from reads', () => {
   for (const text of [
     '/* by the application */ insert into t VALUES (1)',
     'SELECT 1; DELETE FROM t',

@@ -11,7 +11,7 @@ import { NEW_SESSION } from '../pool/session/session-state.ts';
 import { LinkLost } from './errors.ts';
 import { Link, type LinkOwner } from './link.ts';
 
-test('a shard that stops right after it has refused a transaction counts as a lost connection', async () => {
+test('a shard that stops right after rejecting a transaction counts as a lost connection', async () => {
   const ignore = (): void => {};
   const server = { isInTransaction: true, restore: ignore, sendData: ignore, flush: ignore, abandon: ignore };
   const source = { acquire: () => server, dropIdle: ignore, leave: ignore } as unknown as ServerSource;
@@ -30,7 +30,7 @@ test('a shard that stops right after it has refused a transaction counts as a lo
   await entering;
 });
 
-test('only the reply to an entry makes the router send a statement again', async () => {
+test("only the shim's reply to ENTER makes the router resend a statement", async () => {
   const ignore = (): void => {};
   const server = { isQuiet: false, restore: ignore, sendQuery: ignore, flush: ignore, takeBack: ignore };
   const source = { acquire: () => server } as unknown as ServerSource;

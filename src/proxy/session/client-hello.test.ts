@@ -21,14 +21,14 @@ async function read(bytes: Buffer): ReturnType<typeof readClientHello> {
   return readClientHello(client);
 }
 
-test('the name that a client asks for is read, and all that was read is kept', async () => {
+test('readClientHello returns the server name and all bytes that it read', async () => {
   const named = await helloOf({ servername: 'ep-calm-sea-12345678.db.example.com' });
   assert.deepEqual(await read(named), { bytes: named, serverName: 'ep-calm-sea-12345678.db.example.com' });
   const nameless = await helloOf({});
   assert.deepEqual(await read(nameless), { bytes: nameless, serverName: undefined });
 });
 
-test('what is cut or no ClientHello names nothing, and does no harm', async () => {
+test('a truncated or invalid ClientHello is read without an error', async () => {
   const hello = await helloOf({ servername: 'ep-calm-sea-12345678.db.example.com' });
   for (let length = 0; length < hello.length; length++) {
     assert.equal(await read(hello.subarray(0, length)), undefined);

@@ -27,7 +27,7 @@ class Guarded {
   }
 }
 
-test('after many wrong passwords one a second is taken, and nobody waits for another role, address or endpoint', async () => {
+test('wrong passwords are limited to one a second per role, address and endpoint', async () => {
   const guarded = new Guarded();
   for (let count = 0; count < 30; count++) assert.equal(await guarded.try(true), 0);
   const beganMs = guarded.nowMs;
@@ -38,7 +38,7 @@ test('after many wrong passwords one a second is taken, and nobody waits for ano
   }
 });
 
-test('a flood of wrong passwords is followed by refusals for a minute; right ones bring nobody nearer to them', async () => {
+test('a flood of wrong passwords blocks logins for a minute; correct ones do not count', async () => {
   const guarded = new Guarded();
   const flood = await Promise.all(Array.from({ length: 500 }, () => guarded.guard.admit(ATTEMPT, signal)));
   for (const tried of flood) tried(true);
@@ -51,7 +51,7 @@ test('a flood of wrong passwords is followed by refusals for a minute; right one
   assert.equal(await guarded.try(false), 0);
 });
 
-test('whoever has many addresses of IPv6 is one client', async () => {
+test('IPv6 addresses in the same /64 count as one client', async () => {
   const guarded = new Guarded();
   for (let count = 1; count < 40; count++) await guarded.try(true, { clientAddress: `2001:db8::${count}:1` });
   assert.notEqual(await guarded.try(true, { clientAddress: '2001:db8:0:0:9::1' }), 0);

@@ -12,27 +12,27 @@ function target(options: string, serverName?: string): ReturnType<typeof findTar
   );
 }
 
-test('an endpoint in the options is taken out, the rest goes to Postgres', () => {
+test('an endpoint in `options` is removed, and the other options go to Postgres', () => {
   const found = target('-c geqo=off endpoint=ep-calm-sea-12345678 -c work_mem=1MB');
   assert.equal(found.endpointId, 'ep-calm-sea-12345678');
   assert.equal(found.parameters.get('options'), '-c geqo=off -c work_mem=1MB');
   assert.equal(target('-c endpoint=ep-a-b-1').parameters.has('options'), false);
 });
 
-test('the TLS server name is used when the options name none', () => {
+test('the TLS server name identifies the endpoint if the options do not', () => {
   assert.equal(target('', 'ep-calm-sea-12345678.db.example.com').endpointId, 'ep-calm-sea-12345678');
   assert.equal(target('', 'ep-calm-sea-12345678-pooler.db.example.com').endpointId, 'ep-calm-sea-12345678');
   assert.equal(target('', 'localhost').endpointId, undefined);
 });
 
-test('a name that ends in -pooler asks for a pooled session, wherever it stands', () => {
+test('a -pooler suffix in the options or the server name requests a pooled session', () => {
   const found = target('endpoint=ep-calm-sea-12345678-pooler', 'ep-calm-sea-12345678.db.example.com');
   assert.deepEqual([found.endpointId, found.isPooled], ['ep-calm-sea-12345678', true]);
   assert.equal(target('', 'ep-calm-sea-12345678-pooler.db.example.com').isPooled, true);
   assert.equal(target('endpoint=ep-calm-sea-12345678').isPooled, false);
 });
 
-test('a point in the past is taken out', () => {
+test('a point in time is extracted from the options', () => {
   const found = target('endpoint=ep-a neon_timestamp:2026-03-08T12:00:00Z');
   assert.deepEqual([found.endpointId, found.at], ['ep-a', { timestamp: '2026-03-08T12:00:00Z' }]);
   assert.equal(found.parameters.get('options'), '-c default_transaction_isolation=repeatable\\ read');
@@ -44,13 +44,13 @@ test('a point in the past is taken out', () => {
   assert.throws(() => target('neon_lsn:0/1 neon_timestamp:2026-03-08'), /more than one point in time/);
 });
 
-test('names that contradict each other, and malformed ones, are refused by value', () => {
+test('conflicting or malformed endpoint names are rejected and quoted in the error', () => {
   assert.throws(() => target('endpoint=ep-a-b-1', 'ep-a-b-2.example.com'), /"ep-a-b-1".*"ep-a-b-2"/);
   assert.throws(() => target('endpoint=ep-a endpoint=ep-b'), /"ep-a" and "ep-b"/);
   assert.throws(() => target('endpoint=../x'), /"\.\.\/x" is not a valid endpoint ID/);
   assert.throws(() => findTarget(new Map(), undefined), /no user name specified/);
 });
 
-test('the database is the user when none is named', () => {
+test('the database defaults to the user name', () => {
   assert.equal(target('').database, 'alice');
 });

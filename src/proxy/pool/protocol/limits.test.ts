@@ -63,7 +63,7 @@ async function turns(count: number): Promise<void> {
   for (let turn = 0; turn < count; turn++) await nextTurn();
 }
 
-test('a long pipeline is passed on in turns, and no faster than Postgres reads', async () => {
+test('a long pipeline is forwarded over several turns, and no faster than Postgres reads', async () => {
   const { client, postgres } = connect();
   const pipeline = repeated(encodeQuery('SELECT 1'), 20_000);
   postgres.isFull = true;
@@ -87,7 +87,7 @@ test('a client that does not read gets no more responses until it does', async (
   assert.deepEqual([client.writtenBytes, client.isPaused()], [6 * 20_000, false]);
 });
 
-test('a message that is too long to be held is rejected by its header', () => {
+test('a message that is too long to buffer is rejected as soon as its header arrives', () => {
   const header = (type: string): MessageCutter => {
     const cutter = new MessageCutter([FROM_CLIENT.copyData]);
     cutter.push(Buffer.from([type.charCodeAt(0), 0x20, 0, 0, 0]));
@@ -97,7 +97,7 @@ test('a message that is too long to be held is rejected by its header', () => {
   assert.equal(header('d').find(), true);
 });
 
-test('messages that are put back before a long rest come first', () => {
+test('messages that are put back precede a large amount of buffered input', () => {
   const cutter = new MessageCutter([FROM_CLIENT.copyData]);
   const [first, long] = [encodeParse('', 'SELECT 1'), encodeMessage('Q', cstring('x'.repeat(MIB)))];
   cutter.push(Buffer.concat([first, long]));
@@ -106,7 +106,7 @@ test('messages that are put back before a long rest come first', () => {
   assert.deepEqual([cutter.next(), cutter.next(), cutter.next(), cutter.next()], [first, long, SYNC, undefined]);
 });
 
-test('prepared statements are limited by their size', () => {
+test("the total size of a client's prepared statements is limited", () => {
   const named = new NamedStatements();
   const prepared = new Prepared(new Statement(Buffer.alloc(MIB)), true);
   for (let count = 0; count < 127; count++) named.set(String(count), prepared);
@@ -122,7 +122,7 @@ test('prepared statements are limited by their size', () => {
   assert.notEqual(find(0), oldest);
 });
 
-test('an unterminated quote hides nothing, and a long text is no command for the pool', () => {
+test('an unterminated quote hides no statement, and a long text is never a pool command', () => {
   assert.equal(traitsOf(Buffer.from('SELECT 1 AS "/*"; COMMIT')).endsTransaction, true);
   assert.equal(traitsOf(Buffer.from(`SHOW strata.pool${' '.repeat(MIB)}b`)).concernsPool, false);
 });
