@@ -1,14 +1,18 @@
 /**
- * Things done at the same time, of which none may go on when the others have failed: who cleans up after a failure would meet it.
+ * Concurrent work that waits for every task even after a failure, so that cleanup does not race with tasks that are
+ * still running.
  */
 
-/** Resolves when all have; rejects, when the last has ended, with what the first of the list that failed rejected with. */
+/** Waits until all promises have settled. Then rejects with the first failure in list order, if there is one. */
 export async function allDone(work: readonly Promise<unknown>[]): Promise<void> {
   const settled = await Promise.allSettled(work);
   for (const each of settled) if (each.status === 'rejected') throw each.reason;
 }
 
-/** Has `work` done for each item, in order, `limit` at a time. After a failure no other is begun, and it rejects as `allDone` does. */
+/**
+ * Runs `work` for each item, in order, at most `limit` at a time. After a failure, starts no further item, and rejects
+ * as `allDone` does.
+ */
 export async function forEachLimited<T>(
   items: Iterable<T>,
   limit: number,

@@ -1,7 +1,7 @@
 /** Limits how much of a resource each owner uses at a time. Owners never wait for each other. */
 interface Account {
   used: number;
-  /** In order of arrival. */
+  /** The waiting requests, in order of arrival. */
   readonly waiting: Set<{ readonly amount: number; readonly grant: () => void }>;
 }
 

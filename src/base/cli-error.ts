@@ -1,11 +1,12 @@
 /**
- * Errors that end a command with a message for a person. Exit code 1: it could not be done; 2: the command line is wrong.
+ * An error that ends a CLI command with a message for the user. Exit code 1 means that the command failed, and 2 that
+ * the command line is invalid.
  */
 export class CliError extends Error {
   readonly exitCode: 1 | 2;
   /** For JSON output: the API's code if the API rejected the request, or one of docs/reference/cli-conventions.md. */
   readonly code: string | undefined;
-  /** All that the API said then. */
+  /** The API's full error response, if the API rejected the request. */
   readonly answer: unknown;
 
   constructor(

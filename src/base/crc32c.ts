@@ -1,15 +1,17 @@
 /**
- * CRC32C (Castagnoli, reflected polynomial 0x82F63B78): the checksum of WAL records, of the control file and of our own durable formats.
+ * CRC32C (Castagnoli, reflected polynomial 0x82F63B78): the checksum of WAL records, of the control file and of
+ * Strata's durable formats.
  *
- * 16 bytes are folded at a time with 16 tables ("slicing by 16"): T[0] is the table of the byte-wise algorithm, and T[k][b] is the state
- * of T[0][b] after k more zero bytes. The 12 bytes that do not wait for the state are looked up and joined first, so that one round's
- * chain of dependent steps is short. Bytes are loaded as words through a DataView, which V8 makes one load of each, at any offset.
- * Twice as fast as loads of bytes joined from left to right; 2 GB/s.
+ * The code processes 16 bytes at a time with 16 tables ("slicing by 16"). T[0] is the table of the byte-wise algorithm,
+ * and T[k][b] is the state of T[0][b] after k more zero bytes. The 12 bytes that do not depend on the state are looked
+ * up and combined first, which shortens each round's dependency chain. Bytes are loaded as words through a DataView,
+ * which V8 compiles to a single load at any offset. That reaches 2 GB/s, twice the speed of byte loads combined from
+ * left to right.
  *
- * The state that is carried between calls is inverted, as usual: begin with CRC32C_INIT, extend as often as wanted, finish once.
+ * As usual, the state between calls is inverted. Begin with CRC32C_INIT, extend any number of times, and finish once.
  */
 
-/** State before the first byte. */
+/** The CRC state before the first byte. */
 export const CRC32C_INIT = -1;
 
 const T = makeTables();
@@ -19,12 +21,12 @@ export function crc32c(bytes: Uint8Array, start = 0, end: number = bytes.length)
   return crc32cFinish(crc32cExtend(CRC32C_INIT, bytes, start, end));
 }
 
-/** The state after the bytes `[start, end)`. */
+/** Returns the CRC state after the bytes `[start, end)`. */
 export function crc32cExtend(state: number, bytes: Uint8Array, start: number, end: number): number {
   return crc32cExtendView(state, new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength), start, end);
 }
 
-/** As crc32cExtend, for who has a view of the bytes already and asks for many short pieces of them. */
+/** Like `crc32cExtend`, for callers that already have a DataView and checksum many short ranges of it. */
 export function crc32cExtendView(state: number, view: DataView, start: number, end: number): number {
   if (start < 0 || end > view.byteLength)
     throw new RangeError(`byte range [${start}, ${end}) is out of bounds for a buffer of ${view.byteLength} bytes`);
@@ -70,7 +72,7 @@ export function crc32cExtendView(state: number, view: DataView, start: number, e
   return crc;
 }
 
-/** The checksum of a state: an unsigned 32-bit number. */
+/** Converts a CRC state to the checksum, an unsigned 32-bit number. */
 export function crc32cFinish(state: number): number {
   return ~state >>> 0;
 }

@@ -1,7 +1,7 @@
 /**
- * The errors that callers act on: one table from code to HTTP status, SQLSTATE and whether trying again can help.
- * A code exists only if some caller would treat it differently from the others.
- * SQLSTATEs: https://www.postgresql.org/docs/17/errcodes-appendix.html
+ * The errors that callers act on. One table maps each code to an HTTP status, an SQLSTATE, and whether a retry can
+ * help. A code exists only if some caller treats it differently from the others. SQLSTATEs:
+ * https://www.postgresql.org/docs/17/errcodes-appendix.html
  */
 export const errorTable = {
   'bad-request': { httpStatus: 400, sqlState: '22023', retry: false },
@@ -22,7 +22,10 @@ export const errorTable = {
 
 export type ErrorCode = keyof typeof errorTable;
 
-/** An error of the world (not a bug of ours) with a code of `errorTable`. The message carries the values, never a secret. */
+/**
+ * An operational error, as opposed to a bug, with a code from `errorTable`. The message includes the relevant values,
+ * but never a secret.
+ */
 export class StrataError extends Error {
   readonly code: ErrorCode;
 
@@ -33,13 +36,13 @@ export class StrataError extends Error {
   }
 }
 
-/** Any thrown value as a StrataError: unknown ones become `internal`. */
+/** Converts any thrown value to a StrataError. Unknown errors get the code `internal`. */
 export function toStrataError(error: unknown): StrataError {
   if (error instanceof StrataError) return error;
   return new StrataError('internal', error instanceof Error ? error.message : String(error), { cause: error });
 }
 
-/** A code as JSON errors spell it: `NOT_FOUND`. */
+/** Returns a code as JSON errors spell it, such as `NOT_FOUND`. */
 export function publicCode(code: ErrorCode): string {
   return code.toUpperCase().replaceAll('-', '_');
 }

@@ -1,6 +1,4 @@
-/**
- * Text for people: tables, and times relative to now.
- */
+/** Formats tables, sizes and relative times for display. */
 const SECOND_MS = 1000;
 const UNITS: readonly (readonly [name: string, sizeMs: number])[] = [
   ['day', 24 * 3600 * SECOND_MS],
@@ -9,7 +7,7 @@ const UNITS: readonly (readonly [name: string, sizeMs: number])[] = [
   ['second', SECOND_MS],
 ];
 
-/** Columns are as wide as their widest cell; nothing but the header when there are no rows. */
+/** Formats a table whose columns are as wide as their widest cell. Without rows, returns only the header. */
 export function formatTable(header: readonly string[], rows: readonly (readonly string[])[]): string {
   const widths = header.map((title, column) => Math.max(title.length, ...rows.map((row) => row[column]?.length ?? 0)));
   const line = (cells: readonly string[]) =>
@@ -25,13 +23,13 @@ export function formatCount(count: number, singular: string, plural = `${singula
   return `${count} ${count === 1 ? singular : plural}`;
 }
 
-/** One name and value per line. */
+/** Formats one name and value per line. */
 export function formatFields(fields: readonly (readonly [name: string, value: string])[]): string {
   const width = Math.max(...fields.map(([name]) => name.length));
   return fields.map(([name, value]) => `${name.padEnd(width)}  ${value}`).join('\n');
 }
 
-/** What a copy has to say of the subscriptions that came with it; nothing when there were none. */
+/** Returns the field that lists a copy's disabled subscriptions, or nothing if there are none. */
 export function subscriptionFields(
   names: readonly string[] | undefined,
   original: string,
@@ -40,7 +38,7 @@ export function subscriptionFields(
   return [['subscriptions', `disabled here, because ${original} still uses them: ${names.join(', ')}`]];
 }
 
-/** `3 minutes`, `1 hour`; below a second: `less than a second`. */
+/** Formats a duration such as `3 minutes`, `1 hour` or `less than a second`. */
 export function formatDuration(durationMs: number): string {
   for (const [name, sizeMs] of UNITS) {
     const count = Math.floor(durationMs / sizeMs);
@@ -49,7 +47,10 @@ export function formatDuration(durationMs: number): string {
   return 'less than a second';
 }
 
-/** `3 minutes ago`; `just now` for what is not yet a second old, or ahead by the difference of two clocks. */
+/**
+ * Formats an age such as `3 minutes ago`. Returns `just now` for less than a second, or for a future time caused by
+ * clock skew.
+ */
 export function formatAgo(timestamp: string | undefined, nowMs: number): string {
   if (timestamp === undefined) return '-';
   const ageMs = nowMs - Date.parse(timestamp);
@@ -57,8 +58,8 @@ export function formatAgo(timestamp: string | undefined, nowMs: number): string 
 }
 
 /**
- * About three significant digits: `512 B`, `1.50 MB`, `4 GB`. Units are powers of 1024, as in Postgres and in Strata's size options, so a size is shown as it was
- * configured.
+ * Formats a size with about three significant digits: `512 B`, `1.50 MB`, `4 GB`. Units are powers of 1024, as in
+ * Postgres and in Strata's size options, so a size is shown as it was configured.
  */
 export function formatBytes(bytes: number): string {
   const units = ['B', 'kB', 'MB', 'GB', 'TB', 'PB'];

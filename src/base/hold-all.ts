@@ -1,9 +1,12 @@
 import { allDone } from './all-done.ts';
 
-/** Gets something, has it until `use` has ended, and ends as that does. */
+/** Acquires a resource, holds it while `use` runs, and settles with the outcome of `use`. */
 export type Holder<Held, T> = (use: (held: Held) => Promise<T>) => Promise<T>;
 
-/** As if each were called inside the one before it, but all get theirs at the same time. Ends when all have let go. */
+/**
+ * Runs `use` with all resources held, as if the holders were nested, but acquires them concurrently. Settles when all
+ * have been released.
+ */
 export async function holdAll<const Held extends readonly unknown[], T>(
   holders: { readonly [At in keyof Held]: Holder<Held[At], T> },
   use: (held: Held) => Promise<T>,

@@ -1,10 +1,11 @@
 /**
- * Work in lanes: within a lane one piece at a time, in the order of asking; lanes do not wait for each other.
+ * A keyed mutex. Work with the same key runs one task at a time, in request order. Different keys do not wait for each
+ * other.
  */
 export class Lanes {
   readonly #tails = new Map<string, Promise<unknown>>();
 
-  /** Runs `work` when everything asked before in this lane is over, however it ended. */
+  /** Runs `work` once all earlier work with this key has finished, whether it succeeded or failed. */
   run<T>(lane: string, work: () => Promise<T>): Promise<T> {
     const before = this.#tails.get(lane) ?? Promise.resolve();
     const result = before.then(work, work);

@@ -1,4 +1,4 @@
-/** Logs that have become too large, written by a process of their own and followed by somebody. */
+/** Tests the rotation of a large log, with a separate writer process and a follower. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,7 +1,8 @@
 /**
- * Files that processes log to. None grows without end: one that has become too large begins anew, and a file beside it, with OLD_LINES after its name, has what was before, in the place of what that had.
+ * Size-limited log files. A file that grows too large is truncated. Its contents first replace those of a second file,
+ * whose name ends in OLD_LINES.
  *
- * The file stays the same one, as those who write have it open. They all append.
+ * The file is truncated in place rather than renamed, because its writers keep it open. All writers append.
  */
 import {
   appendFileSync,
@@ -27,13 +28,13 @@ const kept = new Set<string>();
 const checks = new SingleRun(lookAtAll, () => false);
 let timer: NodeJS.Timeout | undefined;
 
-/** For a process that is to log there. */
+/** Opens a log file for a process to append to, and starts limiting its size. */
 export function openLogFile(path: string): number {
   keepSmall(path);
   return openSync(path, 'a', 0o600);
 }
 
-/** From now on, for as long as this process runs and the file is there. */
+/** Limits the file's size for as long as this process runs and the file exists. */
 export function keepSmall(path: string): void {
   timer ??= setInterval(() => checks.start(), INTERVAL_MS).unref();
   kept.add(path);
@@ -42,12 +43,12 @@ export function keepSmall(path: string): void {
 async function lookAtAll(): Promise<void> {
   for (const path of kept) {
     await cutLarge(path).catch((error: NodeJS.ErrnoException) => {
-      if (error.code === 'ENOENT') kept.delete(path); // Otherwise the next check tries again.
+      if (error.code === 'ENOENT') kept.delete(path); // After any other error, the next check retries.
     });
   }
 }
 
-/** Keeps at most twice `largestBytes` of a log that is too large. On a full disk it keeps nothing. */
+/** Rotates a log that exceeds `largestBytes`, and keeps at most twice that amount. On a full disk, it keeps nothing. */
 export async function cutLarge(path: string, largestBytes = LARGEST_BYTES): Promise<void> {
   const { size } = await stat(path);
   if (size <= largestBytes) return;
@@ -61,11 +62,12 @@ export async function cutLarge(path: string, largestBytes = LARGEST_BYTES): Prom
 }
 
 async function copyToOld(path: string, start: number): Promise<void> {
-  // Not in this thread, which others wait for.
+  // Copy asynchronously, so that the event loop is not blocked.
   await pipeline(createReadStream(path, { start }), createWriteStream(path + OLD_LINES, { mode: 0o600 }));
   const file = openSync(path, 'r');
   try {
-    // What was written meanwhile goes there too. Only what comes in the microseconds between the last look and the cut is lost.
+    // Also copy what was written meanwhile. Only lines written in the microseconds between the last read and the
+    // truncation are lost.
     const buffer = Buffer.alloc(64 * 1024);
     for (let position = start + statSync(path + OLD_LINES).size; ;) {
       const length = readSync(file, buffer, 0, buffer.length, position);

@@ -1,9 +1,11 @@
-/** Lines of logs (log.ts) as people read them. */
+/** Formats JSON log lines (log.ts) for people to read. */
 const LEVELS: Readonly<Record<number, string>> = { 10: 'TRACE', 20: 'DEBUG', 30: 'INFO', 40: 'WARN', 50: 'ERROR', 60: 'FATAL' }; // prettier-ignore
-/** Said by the file's name, or of no use to a person. */
+/**
+ * Fields that are not listed separately: they are already shown, implied by the file's name, or of no use to a reader.
+ */
 const LEFT_OUT = new Set(['level', 'time', 'pid', 'hostname', 'name', 'msg']);
 
-/** A line of Postgres stays as it is. */
+/** Formats a JSON log line. A Postgres log line is returned unchanged. */
 export function readableLogLine(line: string): string {
   const entry = parseLogLine(line);
   if (entry === undefined) return line;
@@ -15,7 +17,7 @@ export function readableLogLine(line: string): string {
   return [new Date(Number(time)).toISOString(), LEVELS[Number(level)] ?? '', String(msg), ...words].join(' ');
 }
 
-/** Undefined for one of Postgres. */
+/** Parses a JSON log line. Returns undefined for a Postgres log line. */
 export function parseLogLine(line: string): Record<string, unknown> | undefined {
   try {
     const entry = JSON.parse(line) as unknown;
@@ -25,7 +27,7 @@ export function parseLogLine(line: string): Record<string, unknown> | undefined 
   }
 }
 
-/** `PASSWORD 'secret'`, `password=secret` and `postgres://user:secret@host`. */
+/** Masks passwords of the forms `PASSWORD 'secret'`, `password=secret` and `postgres://user:secret@host`. */
 export function withoutPassword(line: string): string {
   return line
     .replace(/(\bpassword\s+)(?:[eu]&?)?(?:'(?:[^'\\]|''|\\.)*'?|\$(\w*)\$.*?(?:\$\2\$|$))/gi, "$1'…'")

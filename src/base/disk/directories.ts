@@ -1,11 +1,11 @@
-/** Folders that people name. */
+/** Creates directories whose paths come from users. */
 import { mkdirSync, statSync } from 'node:fs';
 import { mkdir, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';
 
 /**
- * Makes the folder and those above it that are missing. As `mkdirSync(path, { recursive: true })`, which never returns where the system says ENOENT of a
- * folder whose parent is there, as in /proc.
+ * Creates the directory and its missing parents. This replaces `mkdirSync(path, { recursive: true })`, which loops
+ * forever if mkdir returns ENOENT although the parent exists, as in /proc.
  */
 export function makeDirectories(path: string, mode: number): void {
   if (statSync(path, { throwIfNoEntry: false })?.isDirectory() === true) return;
@@ -14,13 +14,13 @@ export function makeDirectories(path: string, mode: number): void {
   try {
     mkdirSync(path, { mode });
   } catch (error) {
-    // Somebody else may have made it meanwhile.
+    // Another process may have created the directory meanwhile.
     const isThere = statSync(path, { throwIfNoEntry: false })?.isDirectory() === true;
     if (!isThere) throw error;
   }
 }
 
-/** As `makeDirectories`, without holding up the process. Resolves to the first folder that it made, if any. */
+/** An asynchronous `makeDirectories`. Resolves to the first directory that it created, if any. */
 export async function makeMissingDirectories(path: string, mode: number): Promise<string | undefined> {
   if (await isDirectory(path)) return undefined;
   const parent = dirname(path);

@@ -1,6 +1,6 @@
 /**
- * One process per directory: a lock that the kernel drops when its holder dies, however it dies.
- * It is SQLite's exclusive lock (fcntl) on `<directory>/lock`, as Node itself has no file locks.
+ * Restricts a directory to one process, with a lock that the kernel releases however its holder dies. Node has no file
+ * locks, so this uses SQLite's exclusive lock (fcntl) on `<directory>/lock`.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../errors.ts';
 
 export interface DirectoryLock {
-  /** Its file. */
+  /** The lock file's path. */
   readonly path: string;
   release(): void;
 }
@@ -17,7 +17,10 @@ export interface DirectoryLock {
 export const LOCK_FILE_NAME = 'lock';
 const RETRY_MS = 50;
 
-/** Takes the lock, waiting up to `waitMs` for a holder that is just stopping. Throws `conflict` when it is held for longer. */
+/**
+ * Takes the lock, and waits up to `waitMs` for a holder that is stopping. Throws `conflict` if the lock is held for
+ * longer.
+ */
 export async function lockDirectory(directory: string, waitMs: number): Promise<DirectoryLock> {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const path = join(directory, LOCK_FILE_NAME);

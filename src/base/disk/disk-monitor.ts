@@ -27,7 +27,7 @@ export class DiskMonitor {
     return this.shortage()?.level ?? 'ok';
   }
 
-  /** The fullest of the file systems, measured now. Undefined when all have enough space. */
+  /** Measures the file systems, and returns the fullest. Returns undefined if all have enough space. */
   shortage(): (DiskSpace & { readonly path: string }) | undefined {
     const all = this.#paths.map((path) => ({ ...readDiskSpace(path), path }));
     return all.find(({ level }) => level === 'exhausted') ?? all.find(({ level }) => level === 'low');

@@ -18,7 +18,7 @@ export interface Room {
 
 const PIECE_BYTES = 128 * 1024;
 const PIECE_COUNT = 128;
-/** Enough for one deletion, or for a few transactions of SQLite. */
+/** The default amount to release: enough for one deletion, or for a few SQLite transactions. */
 const STEP: Room = { bytes: 512 * 1024, inodes: 16 };
 const TOP_UP_INTERVAL_MS = 1_000;
 const MAX_ATTEMPTS = 4;
@@ -33,14 +33,14 @@ export class DiskReserve {
     this.#directory = join(dataDirectory, 'reserve');
   }
 
-  /** Releases as much as the disk lacks of `wanted`. */
+  /** Releases reserve files until the disk has `wanted` free. */
   makeRoom(wanted: Room = STEP): void {
     const { freeBytes, freeInodes } = readDiskSpace(this.#dataDirectory);
     const count = Math.max(Math.ceil((wanted.bytes - freeBytes) / PIECE_BYTES), wanted.inodes - freeInodes);
     if (count > 0) this.release(count);
   }
 
-  /** For a write that has just failed. Returns false when the reserve is used up. */
+  /** Releases part of the reserve after a write has failed. Returns false if the reserve is used up. */
   release(pieceCount = 1): boolean {
     this.#isComplete = false;
     try {
@@ -52,7 +52,10 @@ export class DiskReserve {
     }
   }
 
-  /** Keeps room for `work`, which must be repeatable. Other writers may take what is released, so it tries again. */
+  /**
+   * Runs `work` with enough free space. Other writers may take the released space, so `work` is retried and must be
+   * idempotent.
+   */
   async withRoom<T>(work: () => Promise<T>): Promise<T> {
     const timer = setInterval(() => this.makeRoom(), TOP_UP_INTERVAL_MS).unref();
     try {
@@ -69,7 +72,7 @@ export class DiskReserve {
     }
   }
 
-  /** Writes the missing pieces, as far as the disk has room. Calls must not overlap. */
+  /** Recreates the reserve's missing files, as far as the disk has room. Calls must not overlap. */
   async refill(): Promise<void> {
     const hasRoom = (): boolean => readDiskSpace(this.#dataDirectory).level !== 'exhausted';
     if (this.#isComplete || !hasRoom()) return;
@@ -77,7 +80,7 @@ export class DiskReserve {
       if (error.code !== 'EEXIST') throw error;
     });
     const present = new Set(readdirSync(this.#directory));
-    const content = randomBytes(PIECE_BYTES); // A file system may compress zeros away.
+    const content = randomBytes(PIECE_BYTES); // Random bytes, because a file system may compress zeros away.
     for (let index = 0; index < PIECE_COUNT && hasRoom(); index++) {
       if (present.has(String(index))) continue;
       const path = join(this.#directory, String(index));

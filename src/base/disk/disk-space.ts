@@ -36,7 +36,7 @@ export function readDiskSpace(path: string): DiskSpace {
   return { level, totalBytes: blocks * bsize, freeBytes, requiredBytes, freeInodes, requiredInodes };
 }
 
-/** Recognises the error by its text, because it may come from SQLite, Postgres or another process. */
+/** Recognises a disk-full error by its text, because it may come from SQLite, Postgres or another process. */
 export function isDiskFull(error: unknown): boolean {
   const signs = /\b(ENOSPC|EDQUOT)\b|disk is full|No space left on device|Disk quota exceeded/;
   return error instanceof Error && signs.test(error.message);

@@ -1,11 +1,15 @@
 /**
- * Files that are whole or not there: write to a temporary name, fsync, rename, fsync the folder. At once, or without holding up the process.
+ * Atomic, durable file writes: write to a temporary name, fsync, rename, and fsync the directory. There are synchronous
+ * and asynchronous versions.
  */
 import { closeSync, fsyncSync, lstatSync, openSync, readdirSync, renameSync, rmSync, writeSync } from 'node:fs';
 import { open, readFile, rename } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 
-/** Replaces `path` atomically and durably; when this returns the content survives a power cut. When it throws nothing is left beside it. */
+/**
+ * Replaces `path` atomically and durably. Once this returns, the content survives a power failure. If it throws, no
+ * temporary file remains.
+ */
 export function writeFileDurably(path: string, content: string | Uint8Array, mode: number): void {
   const temporary = `${path}.partial`;
   const bytes = typeof content === 'string' ? Buffer.from(content) : content;
@@ -25,7 +29,7 @@ export function writeFileDurably(path: string, content: string | Uint8Array, mod
   fsyncDirectory(dirname(path));
 }
 
-/** Makes renames, creations and removals in the folder durable. */
+/** Makes renames, creations and removals in the directory durable. */
 export function fsyncDirectory(directory: string): void {
   const handle = openSync(directory, 'r');
   try {
@@ -35,7 +39,10 @@ export function fsyncDirectory(directory: string): void {
   }
 }
 
-/** As `writeFileDurably`, for its owner only, without holding up the process. Calls for one path must not overlap. After a rejection either content may be there. */
+/**
+ * An asynchronous `writeFileDurably`, with mode 0600. Calls for one path must not overlap. After a rejection, the file
+ * may have the old or the new content.
+ */
 export async function replaceFile(path: string, content: Uint8Array): Promise<void> {
   const partialPath = `${path}.partial`;
   const handle = await open(partialPath, 'w', 0o600);
@@ -49,7 +56,7 @@ export async function replaceFile(path: string, content: Uint8Array): Promise<vo
   await syncDirectory(dirname(path));
 }
 
-/** As `fsyncDirectory`, without holding up the process. */
+/** An asynchronous `fsyncDirectory`. */
 export async function syncDirectory(directory: string): Promise<void> {
   const handle = await open(directory, 'r');
   try {
@@ -66,14 +73,16 @@ export async function renameDurably(from: string, to: string): Promise<void> {
   await syncDirectory(dirname(to));
 }
 
-/** As `renameDurably`, but synchronous. */
+/** A synchronous `renameDurably`. */
 export function renameDurablySync(from: string, to: string): void {
   for (const path of pathsIn(from)) fsyncDirectory(path);
   renameSync(from, to);
   fsyncDirectory(dirname(to));
 }
 
-/** What `decode` makes of the file; undefined when there is none. What `decode` throws is thrown with the path. */
+/**
+ * Reads and decodes a file. Returns undefined if it does not exist. Errors from `decode` are rethrown with the path.
+ */
 export async function readDecoded<T>(path: string, decode: (bytes: Buffer) => T): Promise<T | undefined> {
   let bytes: Buffer;
   try {
@@ -89,7 +98,7 @@ export async function readDecoded<T>(path: string, decode: (bytes: Buffer) => T)
   }
 }
 
-/** `root` and all that it contains. A symbolic link is flushed with its directory. */
+/** Lists `root` and everything below it. Symbolic links are omitted, because they are flushed with their directory. */
 function pathsIn(root: string): string[] {
   const status = lstatSync(root);
   if (status.isSymbolicLink()) return [];

@@ -11,7 +11,10 @@ const OWN = { marker: 'secrets.json', patterns: ['secrets.json', 'state.db*'] };
 const root = mkdtempSync(join(tmpdir(), 'strata-git-'));
 after(() => rmSync(root, { recursive: true }));
 
-/** What git stages after two starts in a directory that had `files`. A name that ends in a slash is a directory. */
+/**
+ * Returns the files that git stages after two starts in a directory that had `files`. A name that ends in a slash is a
+ * directory.
+ */
 function stagedAfterStarts(files: Readonly<Record<string, string>>): string[] {
   const directory = mkdtempSync(join(root, 'data-'));
   for (const [name, text] of Object.entries(files)) {

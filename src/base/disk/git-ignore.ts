@@ -3,10 +3,10 @@ import { appendFileSync, existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 export const GIT_IGNORE_FILE_NAME = '.gitignore';
-/** Also matches the ignore file itself. */
+/** The rule that ignores all files, including the .gitignore itself. */
 export const EVERYTHING = '*';
 
-/** What Strata writes into a directory that the user names. */
+/** The entries that Strata writes into a directory that the user has chosen. */
 export interface OwnEntries {
   /** A file whose presence shows that Strata already uses the directory. */
   readonly marker: string;
@@ -25,8 +25,9 @@ export function addIgnoreRules(directory: string, rules: readonly string[]): voi
 }
 
 /**
- * Makes git ignore the whole directory. If the directory is also the user's, as with `--data-dir .`, git ignores only Strata's
- * entries. Returns the error instead of throwing it, because a full disk or a read-only file must not prevent a start.
+ * Makes git ignore the whole directory. If the user also has files there, as with `--data-dir .`, git ignores only
+ * Strata's entries. Returns the error instead of throwing it, because a full disk or a read-only file must not prevent
+ * a start.
  */
 export function ignoreOwnEntries(directory: string, { marker, patterns }: OwnEntries): Error | undefined {
   try {

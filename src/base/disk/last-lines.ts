@@ -1,6 +1,7 @@
 /**
- * The last lines of a text file, and, if somebody waits for them, those that are appended, as `tail -f` has them. One that is cut is read from its beginning; what it had may lie beside it, in a
- * file with OLD_LINES after its name, and is read first when more lines are asked for than there are.
+ * Reads the last lines of a text file, and optionally follows appended lines, like `tail -f`. A truncated file is read
+ * again from its beginning. If the file has too few lines, earlier ones come from its rotated predecessor, whose name
+ * ends in OLD_LINES.
  */
 import { existsSync, watch } from 'node:fs';
 import { type FileHandle, open } from 'node:fs/promises';
@@ -8,11 +9,11 @@ import { StringDecoder } from 'node:string_decoder';
 import { OLD_LINES } from '../log-file.ts';
 
 const CHUNK_BYTES = 64 * 1024;
-/** Postgres logs statements, which can have a gigabyte in one line. */
+/** Longer lines are truncated. Postgres logs statements, which can put a gigabyte in one line. */
 const LINE_LENGTH_MAX = 1024 * 1024;
 const NEWLINE = 10;
 
-/** Without a signal it ends with the file; with one, when that is aborted. */
+/** Without `until`, ends at the end of the file. With it, follows the file until the signal is aborted. */
 export async function* lastLines(path: string, count: number, until?: AbortSignal): AsyncGenerator<string> {
   const file = await open(path);
   let changed = Promise.withResolvers<void>();
@@ -28,7 +29,7 @@ export async function* lastLines(path: string, count: number, until?: AbortSigna
     if (start.missing > 0 && existsSync(path + OLD_LINES)) yield* lastLines(path + OLD_LINES, start.missing);
     let rest = '';
     while (until?.aborted !== true) {
-      changed = Promise.withResolvers(); // before the look: what comes after it is told
+      changed = Promise.withResolvers(); // Reset before reading, so that no later change is missed.
       const { bytesRead } = await file.read(buffer, 0, CHUNK_BYTES, position);
       if (bytesRead > 0) {
         position += bytesRead;
@@ -57,7 +58,7 @@ function cut(line: string): string {
   return line.length > LINE_LENGTH_MAX ? `${line.slice(0, LINE_LENGTH_MAX)}…` : line;
 }
 
-/** `missing`: how many lines less there are. */
+/** Finds the offset of the last `count` lines. `missing` is the number of lines that the file lacks. */
 async function startOfLast(
   file: FileHandle,
   count: number,

@@ -4,7 +4,7 @@ import { basename, join } from 'node:path';
 import { lastLines } from './last-lines.ts';
 
 export interface LogSource {
-  /** Sorted. */
+  /** Returns the names of the logs, sorted. */
   names(): Promise<readonly string[]>;
   /** The last lines of a log that `names` lists. With a signal, new lines follow until it aborts. */
   lines(name: string, count: number, until?: AbortSignal): AsyncIterable<string>;

@@ -1,9 +1,9 @@
-/** Where programs of this user keep what is neither data nor settings: XDG_STATE_HOME, else ~/.local/state. */
+/** The user's directory for state that is neither data nor configuration: XDG_STATE_HOME, or else ~/.local/state. */
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
 
-/** Strata's own part of it, which may not be there yet. */
+/** Returns Strata's subdirectory of the user's state directory. It may not exist yet. */
 export function stateFolder(environment: NodeJS.ProcessEnv): string {
-  // Not HOME: with sudo it may be another user's, who could not read what root writes there.
+  // HOME is not used, because under sudo it may belong to another user, who could not read root's files there.
   return join(environment['XDG_STATE_HOME'] || join(userInfo().homedir, '.local', 'state'), 'strata');
 }

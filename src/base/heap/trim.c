@@ -1,4 +1,7 @@
-/* As a Node-API addon: libc keeps memory that was freed for as long as anything above it is in use, unless it is told to give it back. */
+/*
+ * A Node-API addon that calls malloc_trim. Otherwise, libc keeps freed memory for as long as any memory above it is in
+ * use.
+ */
 #include <malloc.h>
 #include <stddef.h>
 

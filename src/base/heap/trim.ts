@@ -1,4 +1,4 @@
-/** trim.c: compiled, and loaded into this process, when it is first needed. */
+/** Compiles trim.c and loads it into this process on first use. */
 import { loadAddon, type NativeSources, NODE_HEADERS } from '../native-library.ts';
 
 export const TRIM_SOURCES: NativeSources = {
@@ -10,7 +10,7 @@ export const TRIM_SOURCES: NativeSources = {
 
 let addon: { trim(): void } | undefined;
 
-/** Gives the system what libc has free. Throws when the library can be had from none of the directories. */
+/** Returns libc's free memory to the system. Throws if the addon cannot be loaded from any of the directories. */
 export async function trimHeap(libraryDirs: readonly string[]): Promise<void> {
   addon ??= await loadAddon<{ trim(): void }>(TRIM_SOURCES, libraryDirs);
   addon.trim();
