@@ -3,14 +3,14 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { allDone, forEachLimited } from './all-done.ts';
 
-test('a failure is told when the last has ended', async () => {
+test('allDone reports a failure only after all promises have settled', async () => {
   let hasEnded = false;
   const slow = sleep(30).then(() => (hasEnded = true));
   await assert.rejects(allDone([slow, Promise.reject(new Error('first'))]), /first/);
   assert(hasEnded);
 });
 
-test('each item is worked on once, so many at a time; after a failure none is begun, and what was begun ends', async () => {
+test('forEachLimited bounds concurrency, and starts no new item after a failure', async () => {
   let running = 0;
   let most = 0;
   const done: number[] = [];

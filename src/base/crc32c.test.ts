@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { CRC32C_INIT, crc32c, crc32cExtend, crc32cFinish } from './crc32c.ts';
 
-test('the published check values come out (RFC 3720, appendix B.4)', () => {
+test('crc32c matches the published test vectors (RFC 3720, appendix B.4)', () => {
   assert.equal(crc32c(Buffer.from('123456789')), 0xe3069283);
   assert.equal(crc32c(Buffer.alloc(32)), 0x8a9136aa);
   assert.equal(crc32c(Buffer.alloc(32, 0xff)), 0x62a8ab43);
@@ -11,7 +11,7 @@ test('the published check values come out (RFC 3720, appendix B.4)', () => {
   assert.equal(crc32c(Buffer.alloc(0)), 0);
 });
 
-test('folding 16 bytes at a time equals the bitwise definition, at any offset and however it is cut', () => {
+test('the sliced CRC equals the bitwise definition, for any offset and split', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(200), fc.nat(200), (bytes, a, b) => {
       const start = Math.min(a, bytes.length);
@@ -23,7 +23,7 @@ test('folding 16 bytes at a time equals the bitwise definition, at any offset an
   );
 });
 
-test('a range outside the bytes is refused', () => {
+test('crc32c rejects a range outside the buffer', () => {
   assert.throws(() => crc32c(Buffer.alloc(4), 0, 5), RangeError);
   assert.throws(() => crc32c(Buffer.alloc(4), -1, 4), RangeError);
 });

@@ -14,14 +14,14 @@ function holder(name: string, seen: string[]): Holder<string, string> {
   };
 }
 
-test('all ask at once, and let go with the result before it is given', async () => {
+test('holdAll acquires all resources concurrently, and releases them before it returns', async () => {
   const seen: string[] = [];
   const join = async (held: readonly string[]): Promise<string> => held.join('+');
   assert.equal(await holdAll([holder('a', seen), holder('b', seen)], join), 'a+b');
   assert.deepEqual(seen, ['a asks', 'b asks', 'a lets go after a+b', 'b lets go after a+b']);
 });
 
-test('when one cannot have its own, nothing is used, and who gets its own later lets go', async () => {
+test('if one acquisition fails, holdAll runs nothing and releases the other resources', async () => {
   const seen: string[] = [];
   const refused = (): never => {
     throw new Error('no room');

@@ -13,7 +13,7 @@ import { cutLarge, openLogFile } from './log-file.ts';
 const directory = mkdtempSync(join(tmpdir(), 'strata-logs-'));
 after(() => rmSync(directory, { recursive: true }));
 
-test('a log begins anew when it is too large, for who writes it and who follows it, and its last lines are still there', async () => {
+test('rotating a large log keeps its last lines, and its writer and follower continue', async () => {
   const path = join(directory, 'writer.log');
   const file = openLogFile(path);
   const child = spawn('sh', ['-c', 'while read line; do echo "$line"; done'], { stdio: ['pipe', file, file] });
@@ -42,7 +42,7 @@ test('a log begins anew when it is too large, for who writes it and who follows 
   assert.deepEqual(await Readable.from(lastLines(path, 15)).toArray(), lines.slice(-15));
 });
 
-test('one that is small enough stays as it is', async () => {
+test('a log within the size limit is not rotated', async () => {
   const path = join(directory, 'small.log');
   writeFileSync(path, 'few\n');
   await cutLarge(path, 4);

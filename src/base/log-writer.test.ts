@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LogWriter } from './log-writer.ts';
 
-test('lines that do not fit on the disk are dropped and counted', async () => {
+test('log lines that do not fit on the disk are dropped and counted', async () => {
   const file = openSync('/dev/full', 'w');
   let lostCount = 0;
   const writer = new LogWriter(file, (count) => `${(lostCount = count)} lost\n`);

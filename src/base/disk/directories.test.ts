@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { makeDirectories, makeMissingDirectories } from './directories.ts';
 
-test('folders are made with those above them, and again', async () => {
+test('makeDirectories creates missing parents, and is idempotent', async () => {
   const root = mkdtempSync(join(tmpdir(), 'strata-directories-'));
   const path = join(root, 'a', 'b', 'c');
   makeDirectories(path, 0o700);
@@ -19,7 +19,7 @@ test('folders are made with those above them, and again', async () => {
   rmSync(root, { recursive: true });
 });
 
-test('where no folder can be made the error comes at once', async () => {
+test('makeDirectories fails promptly where a directory cannot be created', async () => {
   const root = mkdtempSync(join(tmpdir(), 'strata-directories-'));
   symlinkSync(join(root, 'not mounted'), join(root, 'link'));
   assert.throws(() => makeDirectories(join(root, 'link'), 0o700), { code: 'EEXIST' });

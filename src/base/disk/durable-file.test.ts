@@ -18,7 +18,7 @@ import { join, relative } from 'node:path';
 import { test } from 'node:test';
 import { renameDurably, renameDurablySync, writeFileDurably } from './durable-file.ts';
 
-test('a file that cannot be put in its place leaves nothing beside it', () => {
+test('a failed durable write leaves no temporary file behind', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-durable-file-'));
   writeFileDurably(join(directory, 'file'), 'one', 0o600);
   writeFileDurably(join(directory, 'file'), 'two', 0o600);
@@ -31,7 +31,7 @@ test('a file that cannot be put in its place leaves nothing beside it', () => {
 
 const renames: ((from: string, to: string) => Promise<void> | void)[] = [renameDurably, renameDurablySync];
 for (const rename of renames) {
-  test(`${rename.name} flushes every file and directory before the rename, and the parent after it`, async (t) => {
+  test(`${rename.name} fsyncs the contents before the rename, and the parent after it`, async (t) => {
     const parent = realpathSync(mkdtempSync(join(tmpdir(), 'strata-durable-file-')));
     t.after(() => rmSync(parent, { recursive: true }));
     mkdirSync(join(parent, 'partial/bin'), { recursive: true });

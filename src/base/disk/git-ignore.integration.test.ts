@@ -30,21 +30,21 @@ function stagedAfterStarts(files: Readonly<Record<string, string>>): string[] {
   return stagedByGit(directory);
 }
 
-describe('git', { skip: noGit }, () => {
-  test('stages nothing from a new or an existing directory', () => {
+describe('the generated .gitignore', { skip: noGit }, () => {
+  test('git stages nothing from a new or an existing data directory', () => {
     assert.deepEqual(stagedAfterStarts({}), []);
     assert.deepEqual(stagedAfterStarts({ 'secrets.json': '', other: '' }), []);
     assert.deepEqual(stagedAfterStarts({ 'secrets.json': '', '.gitignore': '' }), []);
   });
 
-  test("still stages the user's files in a directory that Strata shares", () => {
+  test("git still stages the user's files in a directory that Strata shares", () => {
     assert.deepEqual(stagedAfterStarts({ 'app.js': '' }), ['app.js']);
     assert.deepEqual(stagedAfterStarts({ '.git/': '', 'secrets.json': '', 'app.js': '' }), ['app.js']);
     const withRules = { '.gitignore': 'build', build: '', 'app.js': '' };
     assert.deepEqual(stagedAfterStarts(withRules), ['.gitignore', 'app.js']);
   });
 
-  test('ignores a single file by its exact name', () => {
+  test('git ignores a single file by its exact name', () => {
     const directory = mkdtempSync(join(root, 'file-'));
     for (const name of ['[a]* ', 'ab']) writeFileSync(join(directory, name), '');
     addIgnoreRules(directory, [ruleForName('[a]* ')]);

@@ -9,7 +9,7 @@ import { lastLines } from './last-lines.ts';
 const directory = mkdtempSync(join(tmpdir(), 'strata-lines-'));
 after(() => rmSync(directory, { recursive: true }));
 
-test('the last lines are those of the file, however long it is', async () => {
+test('lastLines returns the last lines of a file of any length', async () => {
   const path = join(directory, 'long');
   const lines = Array.from({ length: 20_000 }, (_, index) => `line ${index} ${'é'.repeat(index % 50)}`);
   for (const end of ['\n', '']) {
@@ -23,7 +23,7 @@ test('the last lines are those of the file, however long it is', async () => {
   assert.deepEqual(await Readable.from(lastLines(path, 5)).toArray(), []);
 });
 
-test('lines that were moved aside come first when more are asked for than there are', async () => {
+test('lastLines continues in the rotated file if the current one has too few lines', async () => {
   const path = join(directory, 'rotated');
   writeFileSync(`${path}.old`, 'one\ntwo\n');
   for (const [text, count, expected] of [
@@ -36,7 +36,7 @@ test('lines that were moved aside come first when more are asked for than there 
   }
 });
 
-test('what is appended follows, in whole lines, also after the file was cut', async () => {
+test('lastLines follows appended lines, even after the file is truncated', async () => {
   const path = join(directory, 'followed');
   writeFileSync(path, 'one\ntwo\n');
   const leave = new AbortController();
