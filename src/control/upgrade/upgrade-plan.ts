@@ -86,7 +86,7 @@ export async function rejectObstacles(
   };
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
   const obstacles = [
-    ...(await missingExtensions(from)), // The old server loads the preloaded libraries to dump the schema.
+    ...(await missingExtensions(from)), // The old server needs the extensions to dump the schema.
     ...(await missingExtensions(to)),
     ...naming(
       missingLibraries,
