@@ -1,33 +1,41 @@
 /**
- * A merge gives way to clients that wait for its locks: its sessions are ended, which takes back all that it wrote, and it begins again.
+ * A merge yields to clients that wait for its locks: its sessions are terminated, which rolls back its writes, and it
+ * retries.
  *
- * Who waits is watched inside Postgres, by a session of its own: this process is busy with rows meanwhile. The watch lasts as long as the merge's first session has an
- * advisory lock, so it ends with that session too. No merge commits before its watch has ended.
+ * A separate session watches for waiters inside Postgres, because this process is busy with rows. The watch lasts while
+ * the merge's first session holds an advisory lock, so it also ends if that session dies. A merge commits only after
+ * its watch has ended.
  */
 import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client, QueryResult } from 'pg';
 import { StrataError } from '../base/errors.ts';
 
-/** Where nobody has said how long clients may wait. */
+/** How long clients may wait during the first attempt, if the request has no `max_wait_ms`. */
 const FIRST_WAIT_MS = 100;
-/** Of the time that clients may wait: for the end of the sessions, or for the commit. */
+/** The part of the allowed wait that is reserved for terminating the sessions or for the commit. */
 const RESERVE_MS = 50;
-/** A look at all locks takes half a millisecond. */
+/** The polling interval of the watch. Reading `pg_locks` takes about half a millisecond. */
 const LOOK_MS = 10;
 const TRIES = 3;
 const BETWEEN_TRIES_MS = 100;
 
 export interface Watch {
-  /** `sessions`: all in which the merge takes locks, before it takes any. */
+  /**
+   * Starts the watch. `sessions` are all sessions in which the merge will take locks. Call it before any lock is taken.
+   */
   begin(sessions: readonly Client[]): Promise<void>;
-  /** Before the commit. Throws when the merge has given way; resolves to what is to be said of those who have waited. */
+  /**
+   * Ends the watch before the commit. Throws if the merge has yielded. Resolves to notes about clients that had to
+   * wait.
+   */
   end(): Promise<readonly string[]>;
 }
 
 /**
- * `watcher`: a session of a superuser. `merge` ends the sessions that it has watched. With `maxWaitMs` it is refused when it has given way each time; without, it gives
- * way once: those who come again are there all the time, and have to wait.
+ * Runs `merge`, and retries it after it yields. `watcher` is a superuser session, and `merge` must close the watched
+ * sessions. With `maxWaitMs`, the merge is rejected if it yields in every attempt. Without it, the merge yields only
+ * once, because clients that block it again are probably always there.
  */
 export async function givingWay<T>(
   watcher: Client,
@@ -53,11 +61,11 @@ export async function givingWay<T>(
 class LockWatch implements Watch {
   readonly #watcher: Client;
   readonly #maxWaitMs: number;
-  /** From here on, the merge gives way. */
+  /** The merge yields once a client has waited this long. */
   readonly #limitMs: number;
   readonly #key = randomInt(2 ** 31);
   #first: Client | undefined;
-  /** The longest time for which somebody waited. */
+  /** Resolves to the longest time for which a client waited. */
   #waitedMs = Promise.resolve(0);
 
   constructor(watcher: Client, maxWaitMs: number) {
@@ -76,7 +84,7 @@ class LockWatch implements Watch {
     this.#waitedMs = this.#watcher
       .query(watching(pids, this.#key, this.#limitMs))
       .then((results) => (results as unknown as QueryResult<{ ms: number }>[]).at(-1)!.rows[0]!.ms);
-    this.#waitedMs.catch(() => {}); // Whoever waits for it gets it.
+    this.#waitedMs.catch(() => {}); // The error is reported when the promise is awaited.
   }
 
   async end(): Promise<readonly string[]> {
@@ -93,7 +101,11 @@ class LockWatch implements Watch {
   }
 }
 
-/** A client waits for one lock after another, so the time counts from when the first began, for as long as anybody is seen. Before the last look he waited for others. */
+/**
+ * Builds the SQL of the watch. A client can wait for one lock after another, so the wait is measured for as long as any
+ * waiter is seen. It starts no earlier than the previous poll, because before then the client was waiting for other
+ * sessions.
+ */
 function watching(pids: readonly number[], key: number, limitMs: number): string {
   return `DO $$
     DECLARE

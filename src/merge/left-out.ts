@@ -1,4 +1,7 @@
-/** What a branch has that a merge does not bring, in words. Temporary tables are a session's, and no branch has them. */
+/**
+ * Builds notes on the contents of a branch that a merge does not copy. Temporary tables belong to a session and are not
+ * listed.
+ */
 import type { Client } from 'pg';
 import { inScope } from './core/scope.ts';
 

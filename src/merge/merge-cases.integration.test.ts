@@ -1,6 +1,6 @@
 /**
- * What comes of each case in which two sides have changed something, by its name. Each has a database schema of its own; those that end alike are merged together.
- * Three databases of a stock Postgres are the sides.
+ * Table-driven tests of merges in which both sides made changes. Each case has its own schema, and cases with the same
+ * kind of outcome are merged together. The base, source and target are three databases of a stock Postgres.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -10,26 +10,26 @@ import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '
 import { mergeDatabases } from './merge-databases.ts';
 
 interface Case {
-  /** Of a table `t`, if nothing else is said. */
+  /** SQL for the base. By default, it creates a table `t`. */
   readonly base?: string;
   readonly theirs?: string;
   readonly ours?: string;
-  /** By `table.column`, or by the table. */
+  /** The merge rules, keyed by `table.column` or by table. */
   readonly rules?: Readonly<Record<string, MergeRule>>;
 }
 
 interface MergedCase extends Case {
-  /** A query, and its rows: a line each, with `|` between columns. */
+  /** A query, and in `then` its expected rows: one per line, with `|` between columns. */
   readonly sees?: string;
   readonly then: string;
-  /** What is said of it; absent: nothing. */
+  /** Matches the case's notes. If absent, there must be none. */
   readonly note?: RegExp;
 }
 
 interface RefusedCase extends Case {
-  /** Kind, and column or the beginning of the message. */
+  /** The expected conflicts, each as its kind followed by its column, if any. */
   readonly conflicts: readonly string[];
-  /** Of the first. */
+  /** Matches the message of the first conflict. */
   readonly message?: RegExp;
 }
 
@@ -57,7 +57,7 @@ const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a
 const NUMBERED = `CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 0, b text);
   INSERT INTO t SELECT id, id, 'b' || id FROM generate_series(1, 5) AS id`;
 
-/** One side runs the migration, and the other side the writes. */
+/** Builds two cases: the source runs the migration and the target the writes, and the reverse. */
 function bothWays<T>(name: string, migration: string, writes: string, rest: T): Record<string, T & Case> {
   return {
     [`theirs ${name}`]: { base: NUMBERED, theirs: migration, ours: writes, ...rest },
@@ -825,7 +825,7 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
   },
 };
 
-/** Looked at when all rows have come. */
+/** Conflicts that are detected only after all rows have been merged. */
 const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
   'theirs has a child whose parent ours deleted': {
     base: FAMILY,
@@ -967,7 +967,7 @@ const REFUSED_CONVERSIONS: Readonly<Record<string, RefusedCase>> = {
   ),
 };
 
-/** The first is told. */
+/** Values that do not fit their column. A merge reports only the first of them. */
 const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
   'theirs dropped an attribute of a composite type and made it again': {
     base: COMPOSITE,
@@ -990,7 +990,7 @@ const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
   },
 };
 
-/** In the message of a conflict that no side resolves. */
+/** Matches the next step in the message of a conflict that neither side resolves. */
 const NEXT_STEP = /\bfirst\b|merge again|change those values|update or delete/;
 
 const RULES: Readonly<Record<Exclude<ColumnRule, 'json'>, string>> = {
@@ -1193,7 +1193,7 @@ describe('rows are found by the index of their key, and so are their parents', (
     const key = types.map((_, at) => `k${at}`).join(', ');
     const insert = (table: string, from: number, to: number): string =>
       `INSERT INTO ${table} SELECT ${of.map((sql, at) => `(${sql})::${types[at]}`).join(', ')}, i FROM generate_series(${from}, ${to}) AS i`;
-    // Postgres' own triggers cannot compare a domain over an enum.
+    // Postgres' foreign key triggers cannot compare a domain over an enum.
     const refers = setup.includes('ENUM') ? '' : `ALTER TABLE child ADD FOREIGN KEY (${key}) REFERENCES t`;
     return {
       base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key})); ${insert('t', 1, 30_000)};

@@ -1,4 +1,4 @@
-/** Brings into a cluster what others changed in their databases of the same names: in all of them together, or in none. */
+/** Merges the source's changes into the target's databases of the same names. All databases commit atomically. */
 import { type Client, DatabaseError } from 'pg';
 import type { MergeEnd, MergeOutcome, RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
@@ -27,7 +27,7 @@ export interface DatabaseMerge extends RowMerge {
   readonly theirs: ComparedCluster;
 }
 
-/** In the order of `merges`. */
+/** Runs the merges, and returns their outcomes in the order of `merges`. */
 export async function mergeDatabases(
   ours: ComparedCluster,
   merges: readonly DatabaseMerge[],
@@ -44,10 +44,10 @@ export async function mergeDatabases(
   }
 }
 
-/** Of a merge that is no preview. */
+/** The lock watch of a real merge, as opposed to a preview. */
 interface LiveTarget {
   readonly watch: Watch;
-  /** The session that watches: it has nothing to do when the watch has ended. */
+  /** The session that runs the watch. It is free for other work once the watch has ended. */
   readonly admin: Client;
 }
 
@@ -69,7 +69,7 @@ async function tryMerge(
     const leftOut = merges.map((merge) => withoutSide({ ...merge, ours }, merge.database));
     const sessions = merges.map(({ database }, at) => (leftOut[at] === undefined ? open(ours, database) : undefined));
     const watched = Promise.all(sessions.filter((each) => each !== undefined)).then((all) => live?.watch.begin(all));
-    watched.catch(() => {}); // Whoever waits for it gets it.
+    watched.catch(() => {}); // The error is reported when the promise is awaited.
     const merged: Merged[] = [];
     for (const [at, { base, theirs, alone, ...merge }] of merges.entries()) {
       const { database } = merge;
@@ -79,11 +79,11 @@ async function tryMerge(
         continue;
       }
       if (!base.databases.includes(database)) {
-        // What is in it on both sides is new on both.
+        // Both sides created the database, so use an empty database as the base.
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
-      // It opens in the background, so that no client waits for that.
+      // Open the observer session in the background now, so that connecting does not delay clients later.
       const observer = open(ours, database);
       observer.catch(() => {}); // Awaited below.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
@@ -104,7 +104,7 @@ async function tryMerge(
     }
     const idle = merged.filter(({ client }) => client !== undefined).map(({ idleRules }) => idleRules);
     const { rules = new Map<string, never>(), optionalRules = [], isOneOfSeveral } = merges[0] ?? {};
-    // Of a single database, a rule may be for another.
+    // Reject unused rules, unless only one of several databases is merged: the rules may be for another.
     if (merges.length > 1 || isOneOfSeveral !== true) {
       refuseIdleRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
     }
@@ -125,7 +125,7 @@ async function tryMerge(
     const waited = await live.watch.end();
     const openOurs = (database = 'template1') => ours.open(database);
     const committed = await commit(completed, live.admin, openOurs, willCommit);
-    // What cannot be dropped yet is by the next merge.
+    // Ignore errors: the next merge drops any role that cannot be dropped yet.
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
   } catch (error) {
@@ -145,7 +145,7 @@ async function tryMerge(
   }
 }
 
-/** What users have left for the end, their deferred triggers, may refuse it. */
+/** Converts an error from a deferred user trigger at the end of the merge into a `conflict`. */
 function refuseAtEnd(error: Error): never {
   if (!(error instanceof DatabaseError) || WAITED_IN_VAIN.has(error.code ?? '')) throw error;
   throw new StrataError('conflict', `Postgres rejected the merge at commit, so nothing was merged: ${error.message}`, {
@@ -153,15 +153,15 @@ function refuseAtEnd(error: Error): never {
   });
 }
 
-/** Without a client: nothing comes of that database. */
+/** The result for one database. `client` is absent if the database is not merged. */
 interface Merged extends Partial<OpenMerge> {
   readonly outcome: MergeOutcome;
-  /** In the transaction that is open. */
+  /** The target's session, whose transaction is still open. */
   readonly client?: Client;
   readonly refresh?: (() => Promise<readonly string[]>) | undefined;
 }
 
-/** Of a database that only one side has; undefined: it is merged. */
+/** Returns the outcome for a database that only one side has, or undefined if both have it and it must be merged. */
 function withoutSide(
   { base, theirs, ours }: Record<'base' | 'theirs' | 'ours', ComparedCluster>,
   database: string,
@@ -173,7 +173,7 @@ function withoutSide(
   return { ...nothing, notes: wasThere && isHere ? [IS_GONE] : [] };
 }
 
-/** In no transaction, and in a copy that nobody else uses. */
+/** Runs a statement outside a transaction, in a private copy of a cluster. */
 async function execute(cluster: ComparedCluster, statement: string): Promise<void> {
   const client = await cluster.open('template1');
   try {

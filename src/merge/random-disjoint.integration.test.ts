@@ -13,7 +13,7 @@ test(`three sides that keep apart come together in any order, without a conflict
 
     const { counterparts } = await mergeAll(schemas, { base: 'base', theirs: 'b', ours: await copy('a', 'merged') });
     await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'merged' });
-    // What was merged is the base of the next merge.
+    // The merged state of `b` is the base of its next merge.
     await mergeAll(
       schemas,
       { base: 'b', theirs: 'b_later', ours: 'merged' },
@@ -25,7 +25,7 @@ test(`three sides that keep apart come together in any order, without a conflict
     await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'c' });
     await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'b_later' });
     await assertSame(schemas, ['b_later', 'expected'], 'a into c, and that into b');
-    // The same changes once more, as when the first merge is no base any more.
+    // Merge the same changes again, as happens when the first merge can no longer serve as a base.
     await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
     await assertSame(schemas, ['merged', 'expected'], 'merged twice');
   }));

@@ -1,4 +1,4 @@
-/** Random schemas and histories merge alike in both directions. SQL compares the whole databases. */
+/** Random schemas and histories must merge to the same result in both directions. SQL compares the whole databases. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { randomSchema } from './testing/random-schemas.test-data.ts';
@@ -19,7 +19,7 @@ test(`two sides that do what they like come together alike in both directions, a
     for (const [side, name] of ['a', 'b'].entries())
       await make(['base', name], all, ({ changes }) => changes[side]!, true);
 
-    // What only one side has changed comes as it is, and nothing comes of one that has not.
+    // A one-sided change merges unaltered, and an unchanged source has no effect.
     await mergeAll(all, { base: 'base', theirs: 'a', ours: await copy('base', 'merged') });
     const { statements, tables } = await mergeAll(all, {
       base: 'base',
@@ -29,7 +29,7 @@ test(`two sides that do what they like come together alike in both directions, a
     assert.deepEqual([statements, tables], [[], []]);
     await assertSame(all, ['merged', 'a'], 'only theirs has changed');
 
-    // Where both have changed something, b's is taken.
+    // Resolve every conflict in favour of `b`.
     await copy('b', 'merged');
     await copy('a', 'mirrored');
     const first = await mergeSettled(all, { base: 'base', theirs: 'a', ours: 'merged' }, 'ours');
@@ -39,7 +39,7 @@ test(`two sides that do what they like come together alike in both directions, a
     await assertSame(schemas, ['merged', 'mirrored'], 'the other way round');
     await assertSound('merged');
 
-    // The merge back makes both the same.
+    // Merging back makes the two sides equal.
     const back = {
       comparison: { changed: 'nobody knows', isBase: false },
       counterparts: { theirs: [first.outcome.counterparts!] },

@@ -24,7 +24,7 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** By schema. */
+/** SQL statements, by schema name. */
 type Statements = ReadonlyMap<string, readonly string[]>;
 
 async function execute(database: string, text: string): Promise<void> {
@@ -67,7 +67,10 @@ async function read(database: string): Promise<Map<string, string[]>> {
   return new Map(Array.from(contents, ([name, lines]) => [name, withoutLinkIds(lines)]));
 }
 
-/** A new serial column numbers rows in their physical order. What matters is that its sequence is past them all. */
+/**
+ * Masks the IDs of `links`. A new serial column numbers rows in physical order, so only the sequence being past all IDs
+ * matters.
+ */
 function withoutLinkIds(lines: readonly string[]): string[] {
   const id = /(?<=^links \{ "id" : )\d+/;
   const last = Math.max(0, ...lines.map((line) => Number(id.exec(line) ?? 0)));
@@ -102,7 +105,7 @@ async function check(schemas: readonly RandomSchema[], tally: Tally): Promise<vo
     of(({ base }) => base),
     (_, message) => assert.fail(message),
   );
-  // Catalogs are read faster with statistics.
+  // Analyze, because the catalog queries are faster with statistics.
   await execute('base', 'ANALYZE');
   const first = await migrate(
     ['base', 'first'],

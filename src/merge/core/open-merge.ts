@@ -15,7 +15,7 @@ export interface OpenMerge {
   readonly outcome: MergeOutcome;
   /** The merge rules that match nothing in this database. Undefined if rows were not merged. */
   readonly idleRules?: readonly string[] | undefined;
-  /** The materialized views that the schema merge left unpopulated (`SchemaStep.emptyViews`). */
+  /** The materialized views that had rows and that the schema merge recreated empty (`SchemaStep.emptyViews`). */
   readonly emptyViews: readonly string[];
   /** The OIDs of the target's relations whose contents, or the results of whose queries, may have changed. */
   readonly staleRelations: ReadonlyMap<number, StaleReason>;

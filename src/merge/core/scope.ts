@@ -41,7 +41,7 @@ export function inScope(client: Client, sql: string): string {
   return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
 }
 
-/** `catalogs` are the OIDs of all catalogs. */
+/** Sets the objects in scope for the session. `catalogs` are the OIDs of all catalogs. */
 export function setScope(client: Client, objects: readonly ObjectAddress[], catalogs: readonly number[]): void {
   const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
   const inCatalog = (catalog: number): string =>
@@ -60,7 +60,7 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
     pg_rewrite: `ev_class ${relations}`,
     pg_sequence: `seqrelid ${relations}`,
     pg_trigger: `tgrelid ${relations}`,
-    // Postgres records no dependencies on built-in objects.
+    // Built-in objects are always in scope, because Postgres records no dependencies on them.
     pg_type: `oid < 16384 OR oid ${types}`,
     pg_proc: `oid < 16384 OR oid ${inCatalog(SCOPED_CATALOGS.pg_proc)}`,
     pg_depend: [

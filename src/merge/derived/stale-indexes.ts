@@ -1,29 +1,36 @@
 /**
- * The statements that rebuild stale indexes. An index is dropped before the rows are merged and created afterwards, for
- * two reasons. The target's rows may be unique only after the source's changes. And REINDEX can use the old body of a
- * function, because a session caches the expressions of an index with SQL functions inlined.
+ * Builds the statements that rebuild stale indexes. An index is dropped before the rows are merged and recreated
+ * afterwards, for two reasons. The target's rows may be unique only after the source's changes. Also, REINDEX can use
+ * the old body of a function, because a session caches index expressions with SQL functions inlined.
  */
 import type { Client } from 'pg';
 import type { Owned } from '../core/owners-path.ts';
 
 export interface StaleIndex {
-  /** Its table. */
+  /** The table of the index. */
   readonly table: Owned;
-  /** To run before the rows are merged. */
+  /** The statements to run before the rows are merged. */
   readonly before: readonly string[];
   readonly after: readonly string[];
 }
 
-/** For a relation `c`. An extension maintains its own tables, and a session its temporary ones. */
+/**
+ * Condition that the merge maintains the derived data of relation `c`. Excludes extension tables and temporary tables.
+ */
 export const IS_MAINTAINED = `c.relpersistence <> 't' AND NOT EXISTS (
   SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e' OFFSET 0)`;
 
-/** The old values of a generated column must not conflict with the new ones. */
+/**
+ * Selects the unique indexes on recomputed generated columns. They must be dropped, or new values could collide with
+ * old ones.
+ */
 const UNIQUE_ON_GENERATED = `SELECT indexrelid FROM pg_attrdef a JOIN pg_index ON indrelid = adrelid
   WHERE a.oid = ANY ($2) AND (indisunique OR indisexclusion)
     AND (adnum = ANY (indkey::int2[]) OR indexprs IS NOT NULL)`;
 
-/** Rows are found by such an index, or other objects need it. */
+/**
+ * Selects whether an index must not be dropped, because rows are looked up through it or other objects depend on it.
+ */
 const MUST_STAY = `SELECT bool_or(indisprimary OR indisreplident OR NOT indisvalid
     OR indexprs IS NULL AND indpred IS NULL AND (indexrelid NOT IN (TABLE on_generated)
       OR EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conindid = indexrelid)))
@@ -33,8 +40,8 @@ const STATISTICS = `SELECT format('ALTER INDEX %s ALTER COLUMN %s SET STATISTICS
   FROM pg_attribute WHERE attrelid = i.oid AND attstattarget >= 0 ORDER BY attnum`;
 
 /**
- * The indexes of partitions come first. They keep their names, because their parent's statement attaches them. Postgres
- * attaches no exclusion constraints.
+ * Partition indexes are created first and retain their names, because their parent's statement attaches them. Postgres
+ * does not attach exclusion constraints.
  */
 const STALE_INDEXES = `WITH on_generated AS (${UNIQUE_ON_GENERATED})
   SELECT json_build_object('schema', nspname, 'name', c.relname) AS "table",
@@ -62,7 +69,7 @@ const STALE_INDEXES = `WITH on_generated AS (${UNIQUE_ON_GENERATED})
   WHERE indexrelid = ANY ($1::oid[] || ARRAY(TABLE on_generated)) AND indisvalid AND ${IS_MAINTAINED}
   ORDER BY (SELECT count(*) FROM pg_partition_ancestors(i.oid)) DESC, nspname, i.relname`;
 
-/** `generated`: the rows in pg_attrdef of the columns that will be recomputed. */
+/** `generated` has the pg_attrdef OIDs of the columns that will be recomputed. */
 export async function readStaleIndexes(
   client: Client,
   indexes: readonly number[],

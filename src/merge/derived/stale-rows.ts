@@ -1,5 +1,5 @@
 /**
- * SQL that finds the rows which no longer agree with a generation expression, a partition key or a check constraint.
+ * Builds SQL that finds the rows that no longer satisfy a generation expression, a partition key or a check constraint.
  */
 import type { Client } from 'pg';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -8,13 +8,16 @@ import { IS_MAINTAINED } from './stale-indexes.ts';
 
 export interface StaleRows {
   readonly table: Owned & { readonly isPartitioned: boolean };
-  /** The table itself, unless it is a partition. */
+  /** The partition root, or the table itself if it is not a partition. */
   readonly root: Owned;
   /** The name of the column or the constraint. Null for a partition key. */
   readonly name: string | null;
-  /** A FROM item. */
+  /** A FROM item that yields the rows to check. */
   readonly rows: string;
-  /** The planner cannot see into this condition, so it uses no stale index, constraint or partition bound. */
+  /**
+   * A condition that matches stale rows. It is opaque to the planner, which therefore uses no stale index, constraint
+   * or partition bound.
+   */
   readonly isStale: string;
   /** A SET clause with which an UPDATE repairs the rows. Null if there is none. */
   readonly assignment: string | null;
@@ -22,7 +25,10 @@ export interface StaleRows {
 
 interface Found extends Omit<StaleRows, 'rows' | 'isStale'> {
   readonly condition: string;
-  /** For a domain's constraint: the expressions that lead from a row to the domain's values, each from `value`. */
+  /**
+   * For a domain's constraint: the chain of expressions that lead from a row to the domain's values. Each is applied to
+   * `value`.
+   */
   readonly path: readonly string[] | null;
 }
 
@@ -30,21 +36,21 @@ const named = (oid: string): string =>
   `(SELECT json_build_object('schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
     FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = ${oid})`;
 
-/** `query` gives the table, the name, the condition, the assignment and the path. */
+/** `query` returns the table, the name, the condition, the assignment and the path. */
 const inTables = (query: string): string =>
   `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,
     condition, assignment, path
     FROM (${query}) AS found (relation, name, condition, assignment, path) JOIN pg_class c ON c.oid = relation
     WHERE (c.relkind = 'r' OR name IS NULL) AND ${IS_MAINTAINED} ORDER BY c.oid::regclass::text, name`;
 
-/** Values are compared as text, because not every type has an equality operator. */
+/** Generated values are compared as text, because not every type has an equality operator. */
 const GENERATED = inTables(`SELECT adrelid, attname,
     format('ROW(%I)::text COLLATE "C" <> ROW((%s)::%s)::text COLLATE "C"', attname, pg_get_expr(adbin, adrelid),
       format_type(atttypid, atttypmod)),
     format('%I = DEFAULT', attname), NULL::text[]
   FROM pg_attrdef a JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE a.oid = ANY ($1)`);
 
-/** Any UPDATE moves a row to its partition. That could break a foreign key that references a partition. */
+/** Any UPDATE moves a row to its correct partition, which could break a foreign key that references a partition. */
 const PARTITIONS = inTables(`SELECT root, NULL::name,
     'CASE tableoid ' || string_agg(format('WHEN %L THEN NOT (%s)', relid::oid, bound), ' ') || ' END',
     CASE WHEN NOT bool_or(EXISTS (SELECT FROM pg_constraint WHERE confrelid = relid)) THEN (
@@ -61,7 +67,8 @@ const columnsOf = (type: string): string =>
     AND refclassid = 'pg_type'::regclass AND refobjid = ${type}`;
 
 /**
- * VALIDATE CONSTRAINT skips a valid constraint, and rejects a domain that is inside an array, a composite or a range.
+ * Check constraints are evaluated by query. VALIDATE CONSTRAINT skips a valid constraint, and rejects a domain inside
+ * an array, a composite or a range.
  */
 const CHECKS = inTables(`WITH RECURSIVE checks AS (
     SELECT conrelid, contypid, conname, 'NOT (' || pg_get_expr(conbin, conrelid) || ')' AS condition
@@ -87,14 +94,14 @@ const QUERIES = { generated: GENERATED, partitionKey: PARTITIONS, check: CHECKS 
 
 export type RowCondition = keyof typeof QUERIES;
 
-/** `oids` are those of dependents.ts. */
+/** `oids` identify the objects as in dependents.ts. */
 export async function readStaleRows(client: Client, kind: RowCondition, oids: readonly number[]): Promise<StaleRows[]> {
   if (oids.length === 0) return [];
   const { rows } = await client.query<Found>(QUERIES[kind], [oids]);
   return rows.map(({ condition, path, ...found }) => ({
     ...found,
     rows: (path ?? []).reduce((from, step, at) => {
-      // A domain's constraint applies to a null value, but a null container has no values.
+      // A domain's constraint applies to a null value, but a null container has no values to check.
       const isContainer = at > 0 && at < path!.length - 1;
       const where = isContainer ? ' WHERE value IS DISTINCT FROM NULL' : '';
       return `(SELECT ${step} AS value FROM ${from}${where}) AS step`;
@@ -104,8 +111,9 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
 }
 
 /**
- * The statements around the UPDATE that recomputes generated columns. An UPDATE recomputes only the columns whose
- * inputs it assigns, and an identity cannot be assigned. With a BEFORE trigger, it recomputes all of them.
+ * Returns the statements to run around the UPDATE that recomputes generated columns. An UPDATE recomputes only the
+ * columns whose inputs it assigns, and an identity cannot be assigned. If the table has a BEFORE trigger, an UPDATE
+ * recomputes all of them.
  */
 export function recomputingTrigger({ schema, name }: Owned): readonly [create: string, drop: string] {
   const table = quoteName(schema, name);

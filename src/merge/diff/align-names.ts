@@ -1,8 +1,8 @@
 /**
- * Gives what three databases have in common one name in all of them: what one side has renamed since the base is renamed in the others. So whoever compares
- * them afterwards, or writes rows from one to the other, goes by names alone.
+ * Gives each object that the three databases share the same name and schema in all of them. An object that one side
+ * renamed or moved since the base is renamed or moved in the others. Later steps can then match objects by name alone.
  *
- * The same goes for the schema in which something lies. Objects are known by their numbers (counterparts.ts). All clients are in transactions that may write.
+ * Objects are identified by OID (counterparts.ts). All three sessions must be in read-write transactions.
  */
 import { type Client, type DatabaseError, escapeLiteral } from 'pg';
 import type { RowMerge } from '../../api/row-comparison.ts';
@@ -17,36 +17,42 @@ import { readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface Lineage {
-  /** Theirs comes from the base. */
+  /** True if the source descends from the base, so that their OIDs correspond. */
   readonly isBaseOfTheirs: boolean;
-  /** Ours does. */
+  /** True if the target descends from the base, so that their OIDs correspond. */
   readonly isBaseOfOurs: boolean;
   readonly counterparts: RowMerge['counterparts'];
-  /** Ours keeps its names, and the others get them. */
+  /** If true, the target's names are preserved and applied to the other two databases. */
   readonly keepsOurs: boolean;
 }
 
 interface Rename {
   readonly object: Named;
   readonly to: string;
-  /** Where it is not the name that changes, but the schema: the one in which it is. */
+  /** Set if the object moves to another schema rather than being renamed: its current schema. */
   readonly fromSchema?: string;
 }
 
 const PARTS: ReadonlySet<string> = new Set([
   ...['column', 'constraint', 'trigger', 'policy', 'rule', 'label', 'attribute', 'check'],
 ]);
-/** Something else has the name: duplicate_schema, _table, _column, _object, _function */
+/**
+ * The SQLSTATEs for a name in use: duplicate_schema, duplicate_table, duplicate_column, duplicate_object and
+ * duplicate_function.
+ */
 const NAME_TAKEN = new Set(['42P06', '42P07', '42701', '42710', '42723']);
 
-/** No extension's, and no part of something else, as the key's columns are of their partitioned table. */
+/**
+ * Condition that an object is a user's own: not built in, not an extension member and not an internal part of another
+ * object.
+ */
 const isUsers = (catalog: string, oid: string): string => `${oid} >= 16384 AND NOT EXISTS (
   SELECT FROM pg_depend d WHERE d.classid = '${catalog}'::regclass AND d.objid = ${oid} AND d.objsubid = 0 AND d.deptype IN ('e', 'i'))`;
 
 const select = (kind: Named['kind'], id: string, parent: string, name: string, args = `''`): string =>
   `SELECT '${kind}' AS kind, ${id} AS id, ${parent} AS parent, ${name}::text AS name, ${args} AS args`;
 
-/** Ids of what belongs to a session. */
+/** Selects the IDs of temporary schemas, relations and types. */
 const TEMPORARY = `WITH temporary AS (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_temp_') SELECT 'n/' || oid FROM temporary
   UNION ALL SELECT 'c/' || oid FROM pg_class WHERE relpersistence = 't' UNION ALL SELECT 't/' || oid FROM pg_type WHERE typnamespace IN (TABLE temporary)`;
 
@@ -80,20 +86,20 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
 ) AS named WHERE parent NOT IN (${TEMPORARY}) ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}), kind <> 'schema', id`;
 
 export interface AlignedNames {
-  /** What was renamed or moved in ours. */
+  /** The statements that renamed or moved objects in the target. */
   readonly statements: readonly string[];
-  /** Gives ours its own names back. */
+  /** The statements that restore the target's original names. */
   readonly reverse: readonly string[];
   readonly conflicts: readonly FoundConflict[];
   readonly replaced: readonly Replaced[];
 }
 
-/** Whatever is a part of something comes after it. */
+/** Reads the objects that can be renamed. Each object follows the one that contains it. */
 export function readNamed(client: Client): Promise<Named[]> {
   return readJson<Named>(client, inScope(client, NAMED));
 }
 
-/** What both have renamed or moved, each in another way, is a conflict. */
+/** Aligns the names in the three databases. An object that the two sides renamed or moved differently is a conflict. */
 export async function alignNames(
   { base, theirs, ours }: { readonly base: Client; readonly theirs: Client; readonly ours: Client },
   { isBaseOfTheirs, isBaseOfOurs, counterparts, keepsOurs }: Lineage,
@@ -107,7 +113,7 @@ export async function alignNames(
   const conflicts: FoundConflict[] = [];
   const renames: readonly Rename[][] = [[], [], []];
   const moves: readonly Rename[][] = [[], [], []];
-  /** Of schemas, which come first. */
+  /** The agreed names so far. Schemas are processed first, so their new names are known for the other objects. */
   const newNames = new Map<Named, string>();
   const agree = (object: Named, names: readonly (string | undefined)[], did: string): string | undefined => {
     const [before, theirName, ourName] = names;
@@ -134,7 +140,7 @@ export async function alignNames(
   };
   const taken = new Set(all.flat().map(({ name }) => name));
   const placed = new Map<string, Place>();
-  // Schemas first, as all else says by their names where it lies.
+  // Process schemas first, because the location of every other object is given by a schema name.
   for (const objects of [true, false].map((isSchema) => was.filter(({ kind }) => (kind === 'schema') === isSchema))) {
     const places = objects.map((object): Place => {
       const [sides, schemas] = [sidesOf(object), schemasOf(object)];
@@ -190,7 +196,7 @@ export function isMoved(object: Named, side: Named): boolean {
   return !goesAlong(object) && side.parent !== object.parent;
 }
 
-/** Indexes and sequences go where their tables do. */
+/** Returns true if the object moves with its table or type, as indexes and sequences do. */
 function goesAlong({ kind, args }: Named): boolean {
   return PARTS.has(kind) || (kind === 'relation' && /^[iIS]$/.test(args));
 }
@@ -215,7 +221,10 @@ interface Renamed {
   readonly refused: readonly Rename[];
 }
 
-/** Those that others are in the way of come after these. Of names that go round, one waits elsewhere. `taken`: all names. */
+/**
+ * Applies the renames, retrying those whose new name is still in use. A cycle is broken with a temporary name. `taken`
+ * has all existing names.
+ */
 async function renameAll(client: Client, renames: readonly Rename[], taken: ReadonlySet<string>): Promise<Renamed> {
   const done: Renaming[] = [];
   const used = new Set(taken);
@@ -241,7 +250,7 @@ async function renameAll(client: Client, renames: readonly Rename[], taken: Read
   }
 }
 
-/** Undefined when the name is taken. */
+/** Renames or moves one object. Returns undefined if the new name is in use. */
 export async function renameOne(client: Client, { object, to, fromSchema }: Rename): Promise<Renaming | undefined> {
   const [renaming] = RENAMES[object.kind];
   const template = fromSchema === undefined ? renaming : renaming.replace('RENAME TO', 'SET SCHEMA');
@@ -257,7 +266,10 @@ export async function renameOne(client: Client, { object, to, fromSchema }: Rena
   }
 }
 
-/** Nothing where it is there. It has the same owner wherever it is made, and gets the right one with the other changes. */
+/**
+ * Creates the schema unless it exists. It gets the same placeholder owner in every database, and the schema merge sets
+ * the real one.
+ */
 export async function makeSchema(client: Client, name: string): Promise<Renaming[]> {
   const { rowCount } = await client.query('SELECT FROM pg_namespace WHERE nspname = $1', [name]);
   if (rowCount !== 0) return [];

@@ -1,4 +1,4 @@
-/** How the rows and sequences of two clusters differ, database by database and table by table. */
+/** Compares the rows and sequences of two clusters, database by database and table by table. */
 import type { Client } from 'pg';
 import { type ComparisonReader, fileKey, LARGE_OBJECTS, type RowComparison } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -11,22 +11,22 @@ import { readLeftOut, readTables, type Table } from '../core/tables.ts';
 import type { UsersRights } from '../core/users-rights.ts';
 
 export interface ComparedCluster {
-  /** Names of those that let clients in. */
+  /** The names of the databases that accept connections. */
   readonly databases: readonly string[];
-  /** Their oids, by name, where they are known. */
+  /** The database OIDs by name, if known. */
   readonly oids?: ReadonlyMap<string, number | undefined>;
-  /** A session of a superuser in which nobody's functions come before Postgres' own. */
+  /** Opens a superuser session whose search path has no user functions ahead of the built-in ones. */
   open(database: string): Promise<Client>;
-  /** Absent: there are none but the superuser's. */
+  /** If absent, the sessions act as superuser throughout. */
   readonly rights?: UsersRights;
 }
 
-/** All values are written as text in one way, whatever the database's settings are. */
+/** Settings that make all values print the same way, whatever the database's own settings are. */
 export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
   SET LOCAL DateStyle = 'ISO'; SET LOCAL IntervalStyle = 'postgres'; SET LOCAL TimeZone = 'UTC'; SET LOCAL extra_float_digits = 1;
   SET LOCAL bytea_output = 'hex'; SET LOCAL lc_monetary = 'C';
   SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'`;
-/** No trigger fires, an event trigger neither. */
+/** Disables ordinary triggers and event triggers for the transaction. */
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text FROM pg_database WHERE datname = current_database()`;
 
@@ -54,7 +54,7 @@ export async function compareDatabases(
   if (!isFound) throw new StrataError('not-found', `table ${JSON.stringify(comparison.table)} does not exist`);
 }
 
-/** None of its files was written since the two sides were one. */
+/** Returns true if none of the database's files was written since the two sides diverged. */
 function isUntouched(
   database: string,
   before: ComparedCluster,
@@ -66,7 +66,7 @@ function isUntouched(
   return ![...changed.files].some((file) => file.startsWith(fileKey(oid, '')));
 }
 
-/** Whether it has the table that is asked for. */
+/** Compares one database. Returns true if it has the requested table. */
 async function compareDatabase(
   database: string,
   before: ComparedCluster,
@@ -76,7 +76,8 @@ async function compareDatabase(
 ): Promise<boolean> {
   const clients = await Promise.all([before, after].map((cluster) => cluster.open(database)));
   const [first, second] = clients as [Client, Client];
-  const stop = (): void => clients.forEach((client) => void client.end()); // Their queries fail.
+  // Closing the sessions makes their running queries fail.
+  const stop = (): void => clients.forEach((client) => void client.end());
   reader.signal?.addEventListener('abort', stop);
   try {
     const [{ oid: firstOid, encoding }, { oid: secondOid }] = await Promise.all([
@@ -121,7 +122,7 @@ async function compareDatabase(
   }
 }
 
-/** Begins a transaction in which nothing changes but by itself. */
+/** Begins a REPEATABLE READ transaction with the comparison's settings, and returns the database's OID and encoding. */
 export async function readDatabase(
   client: Client,
   mode: 'read only' | 'read write' = 'read only',
@@ -131,7 +132,7 @@ export async function readDatabase(
   return JSON.parse(rows[0]![0]) as { oid: number; encoding: string };
 }
 
-/** `name`, `schema.name`, or that as SQL has it. */
+/** Returns true if `asked` names the table, as `name` or `schema.name`, with or without SQL quotes. */
 export function isNamed({ schema, name }: Pick<Table, 'schema' | 'name'>, asked: string): boolean {
   return [asked, unquoted(asked)].some((each) => each === name || each === `${schema}.${name}`);
 }

@@ -1,4 +1,7 @@
-/** How two databases differ, object by object, with what was renamed. Databases of a stock Postgres are the sides, as one is a copy of the other. */
+/**
+ * Tests the object-level schema diff, including renames. The sides are databases of a stock Postgres that were copied
+ * from one template.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
@@ -33,7 +36,7 @@ async function run(database: string, sql: string): Promise<void> {
   await client.query(sql).finally(() => client.end());
 }
 
-/** `dev` has its changes, and `main` others, if there are any. */
+/** Applies the `dev` SQL to one copy and the optional `main` SQL to the other, and returns their differences. */
 async function differences(
   name: string,
   dev: string,

@@ -1,8 +1,9 @@
 /**
- * How the schemas of two clusters' databases differ, object by object: tables, columns, grants and whatever else there is. Before they are compared, what was renamed
- * gets its later name on both sides (take-names.ts), so a table with another name is the same table, and a view of it has not changed.
+ * Compares the schemas of two clusters' databases object by object, including tables, columns and grants. Renamed
+ * objects first get their new name on both sides (take-names.ts). A renamed table therefore counts as the same table,
+ * and a view on it counts as unchanged.
  *
- * Both are copies that nobody else uses.
+ * Both sides must be private copies, because the comparison writes to them.
  */
 import type { Diagnostic, Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -22,11 +23,14 @@ import type { UsersRights } from '../core/users-rights.ts';
 export interface ComparedSchemas {
   readonly before: ComparedCluster;
   readonly after: ComparedCluster;
-  /** What both come from, by which renamed objects are known; `either`: one of the two; undefined: nothing, and they are compared by name. */
+  /**
+   * The common ancestor, which is needed to detect renames. `either` means that one side is the ancestor. If undefined,
+   * objects are matched by name.
+   */
   readonly origin: ComparedCluster | 'either' | undefined;
 }
 
-/** `wanted`: undefined is all. */
+/** Compares the database `wanted`, or all databases if it is undefined. */
 export async function compareObjects(sides: ComparedSchemas, wanted?: string): Promise<DatabaseObjects[]> {
   const { before, after } = sides;
   const names = new Set([...before.databases, ...after.databases].filter((name) => name === (wanted ?? name)));
@@ -48,7 +52,7 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
     const client = await cluster.open(name);
     clients.push(client);
     await readDatabase(client, 'read write');
-    // Nobody's event triggers fire.
+    // Prevent event triggers from firing.
     await client.query(AS_REPLICA);
     await cluster.rights?.forAll(client);
     return client;
@@ -89,7 +93,9 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
   }
 }
 
-/** `past`: of both, or one of them. */
+/**
+ * Returns true if neither side's schema has changed since `past`, which is their common ancestor or one of the sides.
+ */
 async function areSame(past: Client, sides: readonly Client[], rights: UsersRights | undefined): Promise<boolean> {
   for (const side of sides) {
     if (side !== past && !(await isSameSchema([past, side], undefined, rights))) return false;
@@ -102,23 +108,26 @@ type Place = Pick<ObjectDifference, 'kind' | 'schema_name' | 'on' | 'name'>;
 interface SchemaObject {
   readonly place: Place;
   readonly attributes: Attributes;
-  /** As renamed objects have it. */
+  /** The key by which the object is matched with the list of renames. */
   readonly key: string;
-  /** Of a grant that an object has from the beginning: that object. */
+  /** For a default grant that an object has from its creation: the ID of that object. */
   readonly impliedBy: string | undefined;
 }
 
 interface SchemaObjects {
   readonly objects: ReadonlyMap<string, SchemaObject>;
-  /** Of what facts lack, each with the keys in `objects` that it and its whole have if they are facts. */
+  /**
+   * The objects with properties that pg-delta's facts lack. `factKey` and `wholeKey` are the keys in `objects` of the
+   * object and of its container.
+   */
   readonly holders: ReadonlyMap<string, Holder & { readonly factKey: string; readonly wholeKey: string | undefined }>;
-  /** What tells of those that nobody compares. */
+  /** pg-delta's diagnostics for the kinds of objects that are not compared. */
   readonly unknown: readonly Diagnostic[];
 }
 
-/** Of the cluster. */
+/** These kinds belong to the cluster, not to a database. */
 const NOT_COMPARED: ReadonlySet<string> = new Set(['membership', 'role']);
-/** Attributes of what they are about. */
+/** These kinds of facts are reported as attributes of the object that they describe. */
 const ATTRIBUTES: ReadonlySet<string> = new Set(['comment', 'default', 'securityLabel']);
 
 async function readObjects(client: Client, secrets: Secrets, rights: UsersRights | undefined): Promise<SchemaObjects> {
@@ -131,7 +140,7 @@ async function readObjects(client: Client, secrets: Secrets, rights: UsersRights
   for (const fact of factBase.facts()) {
     const { id } = fact;
     if (NOT_COMPARED.has(id.kind) || ATTRIBUTES.has(id.kind) || isOfExtension(factBase, fact)) continue;
-    // All that the object's beginning has granted was taken back.
+    // Skip an ACL entry whose default privileges were all revoked.
     if (id.kind === 'acl' && (fact.payload['privileges'] as readonly string[]).length === 0) continue;
     const version = id.kind === 'extension' ? { version: versions.get(id.name)! } : {};
     const attributes = { ...attributesOf(factBase, fact), ...version };
@@ -147,11 +156,14 @@ async function readObjects(client: Client, secrets: Secrets, rights: UsersRights
   return { objects, holders, unknown: diagnostics.filter(({ code }) => code === 'unmodeled_kind') };
 }
 
-/** What is no fact, as the column of a view, is an object where it has properties on one of the sides. */
+/**
+ * Adds the extra properties to the objects. Something that is not a fact, such as a view's column, becomes an object if
+ * it has properties on either side.
+ */
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);
   for (const [key, { id, whole, properties, factKey, wholeKey }] of own.holders) {
-    // It is an extension's.
+    // The containing object belongs to an extension.
     if (wholeKey !== undefined && !own.objects.has(wholeKey)) continue;
     const on = whole === null ? undefined : { kind: kindOf(whole), name: nameOf(whole) };
     const place = { kind: kindOf(id), schema_name: schemaOf(id)!, ...(on && { on }), name: nameOf(id) };
@@ -179,7 +191,7 @@ function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects
   return { ...own, objects };
 }
 
-/** But for grants. */
+/** Converts properties to attributes, omitting grants. */
 function attributesAmong(properties: Holder['properties']): Attributes {
   return Object.fromEntries(
     Object.entries(properties).flatMap(([name, { value }]) =>
@@ -188,7 +200,10 @@ function attributesAmong(properties: Holder['properties']): Attributes {
   );
 }
 
-/** Its owner may do everything, and everybody may run a function and use a type, until somebody changes that. */
+/**
+ * Returns true for a default grant: all privileges for the owner, and EXECUTE on functions or USAGE on types for
+ * PUBLIC.
+ */
 function isImplied({ id, payload }: Fact): boolean {
   if (id.kind !== 'acl' || id.column !== undefined) return false;
   const isOfAll = id.grantee === 'PUBLIC';
@@ -200,7 +215,7 @@ const IMPLIED_FOR_ALL: Readonly<Record<string, readonly string[]>> = {
   ...{ function: ['EXECUTE'], procedure: ['EXECUTE'], aggregate: ['EXECUTE'], type: ['USAGE'], domain: ['USAGE'] },
 };
 
-/** What users were granted on it is theirs. */
+/** Returns true if the fact belongs to an extension. Grants on an extension's objects count as the user's. */
 function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
   if (id.kind === 'acl') return false;
   if (facts.outgoingEdges(id).some(({ kind }) => kind === 'memberOfExtension')) return true;
@@ -211,7 +226,7 @@ function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
 function differences(was: SchemaObjects, is: SchemaObjects, { renamed, newSchemas }: TakenNames): ObjectDifference[] {
   const formerNames = new Map(renamed.map((each) => [keyOfRenamed(each), each]));
   const found: ObjectDifference[] = [];
-  // Nobody has granted it: the object is new, or gone, or has another owner.
+  // A default grant is not reported if it differs only because its object was added, dropped or given a new owner.
   const isNoChange = ({ impliedBy = '' }: SchemaObject, own: SchemaObjects, other: SchemaObjects): boolean => {
     const [here, there] = [own, other].map(({ objects }) => objects.get(impliedBy));
     return here !== undefined && (there === undefined || there.attributes['owner'] !== here.attributes['owner']);
@@ -252,7 +267,7 @@ function formerly({ schema, formerSchema, formerName }: RenamedObject): Partial<
   return { former_name: formerName, ...(formerSchema === schema ? {} : { former_schema_name: formerSchema }) };
 }
 
-/** In the words of the API. */
+/** Maps pg-delta's names for object kinds to the API's. */
 const KINDS: Readonly<Record<string, string>> = {
   acl: 'grant',
   fdw: 'foreign_data_wrapper',
@@ -305,7 +320,7 @@ function nameOf(id: StableId): string {
   }
 }
 
-/** How Postgres writes some in its catalogs, and what it means. */
+/** Maps the one-letter codes in Postgres' catalogs to words. */
 const WORDS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   persistence: { p: 'permanent', u: 'unlogged' },
   replicaIdentity: { d: 'default', n: 'nothing', f: 'full', i: 'index' },
@@ -316,10 +331,12 @@ const NAMES: Readonly<Record<string, string>> = {
   ...{ def: 'definition', cmd: 'command', generatedExpr: 'generated', usingExpr: 'using', checkExpr: 'check' },
   reloptions: 'options',
 };
-/** That a definition does not say. */
+/**
+ * The attributes to report for an object that has a definition: the definition itself, and what it does not include.
+ */
 const BESIDE_DEFINITION: ReadonlySet<string> = new Set(['def', 'enabled', 'valid', 'reloptions']);
 
-/** Without those that are null. */
+/** Returns a fact's attributes, omitting null ones. */
 function attributesOf(facts: FactBase, { id, payload }: Fact): Attributes {
   const own = Object.entries(payload).flatMap(([name, value]) => {
     const isSaid = typeof payload['def'] === 'string' && !BESIDE_DEFINITION.has(name);
@@ -340,7 +357,7 @@ function snakeCase(text: string): string {
   return text.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 }
 
-/** Of those objects that can be told by their numbers. */
+/** Maps pg-delta's kinds to the kinds whose renames are tracked by OID. */
 const NAMED_KINDS: Readonly<Record<string, RenamedObject['kind']>> = {
   ...{ table: 'relation', view: 'relation', materializedView: 'relation', foreignTable: 'relation' },
   ...{ sequence: 'relation', index: 'relation', type: 'type', domain: 'type', typeAttribute: 'attribute' },
@@ -360,7 +377,7 @@ function keyOfRenamed({ kind, schema, whole, name, args }: RenamedObject): strin
   ]);
 }
 
-/** What is a part of something comes after it. */
+/** Orders differences by schema and name, with each object's parts after the object. */
 function byPlace(a: ObjectDifference, b: ObjectDifference): number {
   const [first, second] = [a, b].map(({ schema_name: schema = '', on, kind, name }) =>
     JSON.stringify([schema, on?.name ?? name, on === undefined ? 0 : 1, kind, name]),

@@ -1,9 +1,9 @@
 /**
- * Which rows of a table differ between two databases. What can differ (scans.ts) is read from both, row by row, in the order of the keys' hashes. Where that is all of a
- * table, each side's Postgres first sums up its rows by parts of the hashes, and only parts whose sums differ are read. So little goes through this process, whatever
- * the table's size.
+ * Finds the rows of a table that differ between two databases. The candidate rows (scans.ts) are read from both sides,
+ * ordered by the hash of their key. For a full scan, each Postgres first computes a checksum per hash bucket, and only
+ * buckets that differ are read. Little data therefore passes through this process, whatever the table's size.
  *
- * Rows are equal when their text is: 1.0 and 1.00 are not.
+ * Rows are compared as text, so 1.0 and 1.00 differ.
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
@@ -13,11 +13,14 @@ import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { readCells } from '../core/tables.ts';
 
-/** The bits of a hash that say which part it belongs to. */
+/** The bits of a key's hash that select its bucket. */
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
 
-/** Some changes at a time. Both clients are in a transaction in which all types are written alike (compare-databases.ts). */
+/**
+ * Yields the row changes in batches. Both clients must be in a transaction with the same output settings
+ * (compare-databases.ts).
+ */
 export async function* compareRows(
   first: Client,
   second: Client,
@@ -27,11 +30,11 @@ export async function* compareRows(
   const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
   await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
   const isWhole = scansBefore.isWhole || scansAfter.isWhole;
-  // Parts need keys that are spread evenly.
+  // An integer key serves as its own hash, except in a full scan, whose buckets need evenly distributed hashes.
   const isKeyHash = pair.isKeyInteger && !isWhole;
   const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
   let where = '';
-  // Where the places of changes are known, most rows there differ.
+  // Use bucket checksums only for a full scan. If the changed positions are known, most rows read differ anyway.
   if (isWhole) {
     const [sumsBefore, sumsAfter] = await Promise.all([
       sumsOf(first, pair.before, before),
@@ -80,7 +83,7 @@ function* compareByKey(
   for (const row of left) yield { kind: 'delete', before: row };
 }
 
-/** Where there is no key, equal rows count. */
+/** Compares the rows of a table without a key as multisets. */
 function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Generator<RowChange> {
   const counts = new Map<string, { readonly row: Cells; count: number }>();
   const count = (rows: readonly Cells[], by: number): void => {
@@ -99,7 +102,10 @@ function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Gener
   }
 }
 
-/** The rows to be compared, as `rows`, with `hash`. An integer can be its own: rows then come in an order in which they are quick to sort and to write. */
+/**
+ * Returns a subquery named `rows` with the rows to compare and their hash. Using an integer key as the hash gives an
+ * order that is fast to sort and to write.
+ */
 function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): string {
   const names = columns.join(', ');
   const nothing = `SELECT ${columns.map((name) => `NULL AS ${name}`).join(', ')} WHERE false`;
@@ -109,14 +115,14 @@ function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): s
     FROM (${texts.length === 0 ? nothing : texts.join(' UNION ALL ')}) AS scanned) AS rows`;
 }
 
-/** Of each part, how many rows it has and the sum of their hashes. */
+/** Returns the row count and the sum of the row hashes for each bucket. */
 async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<Map<string, string>> {
   const row = `hashtextextended(ROW(${columns.join(', ')})::text COLLATE "C", 0)`;
   const text = `SELECT (" hash" & ${PARTS_MASK})::text, count(*) || ' ' || sum(${row}) FROM ${rows} GROUP BY 1`;
   return new Map((await client.query<[string, string]>({ text, rowMode: 'array' })).rows);
 }
 
-/** Rows in the order of their hashes. The next ones are on their way while these are looked at. */
+/** Reads rows in hash order through a cursor, prefetching the next batch while the current one is processed. */
 class HashedRows {
   readonly #client: Client;
   readonly #declare: () => Promise<unknown>;
@@ -125,22 +131,22 @@ class HashedRows {
   #rows: readonly Cells[] = [];
   #hashes: readonly bigint[] = [];
   #at = 0;
-  /** Before it, all rows with the same hash are here. */
+  /** For every row before this index, all rows with the same hash are in the buffer. */
   #end = 0;
 
-  /** `rows`: as rowsOf() has them. */
+  /** `rows` is a subquery from `rowsOf()`. */
   constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
     const text = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
     this.#declare = () => (isWhole ? client.query(text) : byPlaces(client, () => client.query(text)));
   }
 
-  /** All rows with the next hash are here, or it is the end. */
+  /** True if all rows with the next hash are buffered, or if the cursor is exhausted. */
   get isFilled(): boolean {
     return this.#at < this.#end || this.#state === 'ended';
   }
 
-  /** Of the next row, undefined at the end. */
+  /** The hash of the next row, or undefined at the end. */
   get hash(): bigint | undefined {
     return this.#hashes[this.#at];
   }
@@ -150,7 +156,7 @@ class HashedRows {
       const rows = await (this.#next ?? this.#fetch());
       const isLast = rows.length < FETCHED_ROWS;
       this.#next = isLast ? undefined : this.#fetch();
-      this.#next?.catch(() => {}); // Whoever waits for it gets it.
+      this.#next?.catch(() => {}); // The error is reported when the promise is awaited.
       this.#rows = [...this.#rows.slice(this.#at), ...rows];
       this.#hashes = [...this.#hashes.slice(this.#at), ...rows.map((row) => BigInt(row.at(-1)!))];
       this.#at = 0;
@@ -161,12 +167,12 @@ class HashedRows {
 
   async close(): Promise<void> {
     await this.#next?.catch(() => {});
-    // After an error there is none, and the error is what is to be told.
+    // Ignore a failure to close: after an error the cursor is gone, and the original error must be reported.
     if (this.#state === 'open') await this.#client.query('CLOSE compared').catch(() => {});
     this.#state = 'ended';
   }
 
-  /** All rows with the hash. */
+  /** Removes and returns all rows with this hash. */
   take(hash: bigint): Cells[] {
     const taken: Cells[] = [];
     for (; this.hash === hash; this.#at++) taken.push(this.#rows[this.#at]!.slice(0, -1));

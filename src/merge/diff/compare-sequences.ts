@@ -1,16 +1,22 @@
-/** Which sequences of two databases go on elsewhere. Each is a page of its own, so only those are read that were written. */
+/**
+ * Finds the sequences whose values differ between two databases. Each sequence has its own page, so only those that
+ * were written are read.
+ */
 import type { Client } from 'pg';
 import { fileKey, type SequenceChange, type SequenceState } from '../../api/row-comparison.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { PairOptions } from './table-pairs.ts';
 import { type Part, readSequences } from '../core/tables.ts';
 
-/** In one query. */
+/** Maximum number of sequences to read in one query. */
 const SEQUENCES_MAX = 200;
 
 export type Written = Pick<PairOptions, 'changed' | 'databaseOids'>;
 
-/** Those of the second that are new or go on elsewhere; without `before`: the first has none of that name. */
+/**
+ * Returns the sequences of the second database that are new or have a different value. `before` is undefined for a new
+ * one.
+ */
 export async function changedSequences(
   first: Client,
   second: Client,
@@ -43,7 +49,7 @@ function nameOf({ schema, name }: Pick<Part, 'schema' | 'name'>): string {
   return quoteName(schema, name);
 }
 
-/** By quoteName(). */
+/** Returns the sequences' states, keyed by `quoteName()`. */
 export async function readStates(
   client: Client,
   sequences: readonly Pick<Part, 'schema' | 'name'>[],

@@ -1,21 +1,32 @@
 /**
- * Which objects of two databases are the same. Where one is the other's past, their numbers say it. What a merge has made has other numbers than in its source, and what both have made
- * may have the same by chance: so each merge leaves word of what is what, for the next one, which begins at the state that it took.
+ * Determines which objects of two databases correspond. If one database descends from the other, equal OIDs identify
+ * the same object. But an object that a merge created has a different OID than in its source, and unrelated objects can
+ * share an OID by chance. Each merge therefore records the mapping for the next merge, whose base is the source state
+ * that it merged.
  */
 import type { Counterparts } from '../../api/row-comparison.ts';
 import type { Named } from './named.ts';
 
-/** A base may be older than the state that a merge took, and have what was dropped by then. Earlier releases left out what has the same number on both sides. */
+/**
+ * Marks a mapping in which unlisted objects have no counterpart. A base can be older than the merged state and have
+ * objects that were dropped by then. Earlier releases lack this marker, and omitted objects with equal IDs.
+ */
 const ALL_OTHERS = '*';
-/** A merge lists only the objects in its scope. Up to this OID, the others have the same ID on both sides. */
+/**
+ * A merge lists only the objects in its scope. The value under this key is the OID up to which unlisted objects have
+ * the same ID on both sides.
+ */
 const SAME_UP_TO = '<=';
 
-/** How the objects of the base are found in another database: by each merge on the way, or `past` where one is the other's past; undefined: by name. */
+/**
+ * How to find the base's objects in another database: through the mapping of each merge in between, by OID (`past`), or
+ * by name (undefined).
+ */
 export type Correspondence = readonly Counterparts[] | 'past' | undefined;
 
 /**
- * To each of the first, what it is in the second. What is not known, or was made anew since, goes by its name.
- * Whatever is a part of something comes after it.
+ * Maps each object of `first` to its counterpart in `second`. An unknown or recreated object is matched by name. Each
+ * object must follow the one that contains it.
  */
 export function pairNamed(
   first: readonly Named[],
@@ -38,7 +49,7 @@ export function pairNamed(
     const parent = firstById!.get(object.parent);
     const otherParent = parent === undefined ? '' : found.get(parent)?.id;
     const numbered = byNumber(object);
-    // Only what lies in a schema can move.
+    // Only direct members of a schema can move, so a part with a different parent is not the same object.
     const isInOther = parent !== undefined && parent.kind !== 'schema' && numbered?.parent !== otherParent;
     const other = (isInOther ? undefined : numbered) ?? byPlace.get(placeOf(otherParent, object));
     if (other !== undefined) found.set(object, other);
@@ -46,7 +57,7 @@ export function pairNamed(
   return found;
 }
 
-/** At the end of a merge, when what is the same has the same name. */
+/** Computes the mapping at the end of a merge, when corresponding objects have the same name. */
 export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[]): Counterparts {
   const found = pairNamed(theirs, ours, undefined);
   const ids = theirs.map((object) => [object.id, found.get(object)?.id ?? null] as const);
@@ -54,8 +65,8 @@ export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[])
 }
 
 /**
- * Completes the counterparts of a merge that had a scope. The source's other objects are those of the base, so they
- * keep the counterparts that they had. `base`: its objects in scope, and its highest OID.
+ * Completes the mapping of a merge that had a scope. The source's objects outside the scope are unchanged from the
+ * base, so they retain their earlier counterparts. `base` has the base's objects in scope and its highest OID.
  */
 export function withUnchanged(
   inScope: Counterparts,
@@ -71,7 +82,7 @@ export function withUnchanged(
   };
 }
 
-/** The ID that an object of the base has in the other database. Null if it is unknown. */
+/** Returns the ID that an object of the base has in the other database, or null if it is unknown. */
 export function idInSide(known: Correspondence, id: string): string | null {
   return known === undefined ? null : known === 'past' ? id : known.reduce(counterpartOf, id);
 }
@@ -87,7 +98,7 @@ function counterpartOf(id: string | null, known: Counterparts): string | null {
   if (id === null) return null;
   if (id in known) return known[id]!;
   if (!(ALL_OTHERS in known)) return id;
-  // The columns of a listed table are listed too.
+  // If a table is listed, all its columns are listed too, so an unlisted column of that table has no counterpart.
   const [catalog, oid] = id.split('/');
   return Number(oid) <= sameUpTo(known) && !(`${catalog}/${oid}` in known) ? id : null;
 }

@@ -1,10 +1,12 @@
 /**
- * What pg_dump writes of passwords, with the placeholders that a comparison by objects has. Nobody knows which options of a foreign-data wrapper are secret, so all are
- * but those that are known not to be.
+ * Replaces the secrets in pg_dump's output with the placeholders that the object diff uses. Any option of a
+ * foreign-data wrapper may be secret, so all are redacted except those known to be safe.
  */
 import { isOpenInMapping, placeholderOf } from './secrets.ts';
 
-/** The list of pg-delta (extract/sensitive-options.js), which does not export it. */
+/**
+ * The options that are not secret, copied from pg-delta (extract/sensitive-options.js), which does not export the list.
+ */
 const OPEN_OPTIONS: ReadonlySet<string> = new Set(
   `host hostaddr port dbname user sslmode sslcompression sslcert sslkey sslrootcert sslcrl sslcrldir sslsni requirepeer krbsrvname gsslib sspi gssencmode gssdelegation
   channel_binding target_session_attrs service application_name fallback_application_name connect_timeout client_encoding options keepalives keepalives_idle
@@ -14,12 +16,12 @@ const OPEN_OPTIONS: ReadonlySet<string> = new Set(
   dataset_id dataset workspace organization api_version`.split(/\s+/),
 );
 
-/** Options of a column come by an ALTER. */
+/** Matches the statements that can contain secrets. pg_dump sets a foreign column's options with ALTER. */
 const HAS_SECRETS = /^(?:CREATE|ALTER) (FOREIGN DATA WRAPPER|SERVER|USER MAPPING|FOREIGN TABLE) /;
-/** A string, a quoted name or a word. Postgres doubles the quotes in a string, with an E too. */
+/** Matches a string, a quoted name or a word. pg_dump doubles the quotes in a string, even in an E'' string. */
 const TOKEN = /E?(?:'[^']*')+|(?:"[^"]*")+|\w+/g;
 
-/** Of one statement of pg_dump. */
+/** Redacts the secrets in one pg_dump statement. */
 export function withoutSecrets(statement: string): string {
   const [, kind] = HAS_SECRETS.exec(statement) ?? [];
   if (kind === undefined) return statement;

@@ -1,4 +1,7 @@
-/** Extensions that theirs has updated since the base are updated in ours too, unless its version is newer already. */
+/**
+ * Updates an extension in the target if the source updated it since the base, unless the target's version is already
+ * newer.
+ */
 import type { Client } from 'pg';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
@@ -12,13 +15,13 @@ interface Extension {
 
 const EXTENSIONS = 'SELECT extname AS name, extversion AS version FROM pg_extension ORDER BY extname';
 
-/** By name. */
+/** Returns the installed version of each extension, by name. */
 export async function extensionVersions(client: Client): Promise<ReadonlyMap<string, string>> {
   const { rows } = await client.query<Extension>(EXTENSIONS);
   return new Map(rows.map(({ name, version }) => [name, version]));
 }
 
-/** Statements for ours. */
+/** Returns the ALTER EXTENSION statements for the target. */
 export async function extensionUpdates({ base, theirs, ours }: MergedSides, conflicts: Conflicts): Promise<string[]> {
   const [was, is, here] = await Promise.all([base, theirs, ours].map(extensionVersions));
   const statements: string[] = [];
@@ -29,7 +32,7 @@ export async function extensionUpdates({ base, theirs, ours }: MergedSides, conf
       `SELECT source FROM pg_extension_update_paths(${literal(name)})
        WHERE path IS NOT NULL AND (source, target) IN ((${literal(own)}, ${literal(version)}), (${literal(version)}, ${literal(own)}))`,
     );
-    // There may be a way back too.
+    // Prefer the path from the target's version, because a path may also exist in the opposite direction.
     if (rows.some(({ source }) => source === own)) {
       statements.push(`ALTER EXTENSION ${quoteName(name)} UPDATE TO ${literal(version)}`);
     } else if (rows.length === 0) {

@@ -1,6 +1,7 @@
 /**
- * Which large objects differ between two databases. Each is compared as a row, by its OID. Those that can differ are found in the pages of their catalogs that were written,
- * and each is summed up where it lies: no content goes through this process.
+ * Finds the large objects that differ between two databases. Each is compared as a row, keyed by its OID. Candidates
+ * are found from the changed pages of the large object catalogs. Postgres hashes each object, so no content passes
+ * through this process.
  */
 import type { Client } from 'pg';
 import { type Cells, type ComparedTable, fileKey, LARGE_OBJECTS, type RowChange } from '../../api/row-comparison.ts';
@@ -9,22 +10,23 @@ import { compareRows } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side } from './table-pairs.ts';
 import { readCells, readNamed } from '../core/tables.ts';
 
-/** `content`: how much there is, and a hash of it. */
+/** The columns of a large object's row. `content` has its size and a hash. */
 export const COLUMNS = ['loid', 'content', 'owner', 'grants', 'comment'] as const;
 
-/** What is known of them, each with the column that names the object. */
+/** The catalogs that describe large objects, each with the column that has the object's OID. */
 const OID_IN: Readonly<Record<string, string>> = {
   ...{ pg_largeobject: 'loid', pg_largeobject_metadata: 'oid', pg_description: 'objoid' },
 };
 const CATALOGS = Object.keys(OID_IN).map((name) => ({ schema: 'pg_catalog', name }));
 const FILES = `SELECT ${CATALOGS.map(({ name }) => `pg_relation_filenode('pg_catalog.${name}')`).join(', ')}`;
-/** LargeObjectRelationId, of which a comment is. */
+/** LargeObjectRelationId: the `classoid` of a comment on a large object. */
 export const CLASS = '2613';
 const OBJECTS_AT_A_TIME = 1000;
 
 /**
- * Of a page (LOBLKSIZE is 2048) only the hash is sorted, and no text grows with the object. Grants: those of others, as JSON; Postgres gives an owner all rights. PUBLIC is
- * null.
+ * Selects the state of large objects. Only the hash of each chunk (LOBLKSIZE, 2048 bytes) is sorted, and hashes are
+ * combined in groups, so that no string grows with the object. Grants are JSON, with null for PUBLIC. They omit the
+ * owner, which has all privileges.
  */
 const STATES = `SELECT m.oid,
     (SELECT concat_ws(', ', COALESCE(max(ending), 0) || ' bytes', md5(string_agg(hash, '' ORDER BY part))) FROM (
@@ -39,7 +41,10 @@ const STATES = `SELECT m.oid,
 
 export type LargeObjectComparison = Pick<PairOptions, 'changed' | 'isBase' | 'databaseOids'>;
 
-/** Those that can differ. In sessions of superusers, each in a transaction in which nothing changes. */
+/**
+ * Returns the OIDs of the large objects that may differ. Both sessions must be superuser sessions in a snapshot
+ * transaction.
+ */
 export async function findLargeObjects(
   before: Client,
   after: Client,
@@ -71,7 +76,7 @@ export async function findLargeObjects(
   return { table, oids };
 }
 
-/** Both have the same files of the catalogs, and none was written. */
+/** Returns true if both sides have the same catalog files and none of them was written. */
 async function isUntouched(
   before: Client,
   after: Client,
@@ -82,7 +87,7 @@ async function isUntouched(
   return was!.every((file, at) => file === is![at] && !changed.files.has(fileKey(databaseOids[0], file!)));
 }
 
-/** Of some objects. */
+/** Compares the large objects with the given OIDs. */
 export async function compareLargeObjects(
   before: Client,
   after: Client,
@@ -98,14 +103,16 @@ function changeBetween(before: Cells | undefined, after: Cells | undefined): Row
   return after.every((cell, at) => cell === before[at]) ? [] : [{ kind: 'update', before, after }];
 }
 
-/** By OID. */
+/** Returns the rows of the given large objects, by OID. */
 export async function readLargeObjects(client: Client, oids: readonly string[]): Promise<ReadonlyMap<string, Cells>> {
   return new Map((await readCells(client, STATES, [oids])).map((row) => [row[0]!, row]));
 }
 
-/** Many of them: they are mostly neighbours, and 32 neighbours take as much memory as one. */
+/**
+ * A compact set of OIDs, stored as bitmaps. OIDs are mostly consecutive, and 32 neighbours take as much memory as one.
+ */
 export class Oids {
-  /** Which of the 32 whose number, but for the last 5 bits, is this. */
+  /** Maps an OID's upper 27 bits to a bitmap of the 32 OIDs that share them. */
   readonly #bits = new Map<number, number>();
 
   add(oid: number): void {
@@ -113,7 +120,7 @@ export class Oids {
     this.#bits.set(upper, (this.#bits.get(upper) ?? 0) | (1 << (oid & 31)));
   }
 
-  /** Some at a time, in order. */
+  /** Yields the OIDs in batches, in ascending order. */
   *[Symbol.iterator](): Generator<readonly string[]> {
     let some: string[] = [];
     for (const upper of [...this.#bits.keys()].toSorted((a, b) => a - b)) {
@@ -127,7 +134,7 @@ export class Oids {
   }
 }
 
-/** In place of the content. */
+/** Makes the comparison read a hash of the `data` column instead of its content. */
 function withHashes(side: Side): Side {
   const data = quoteName('data');
   return { ...side, read: new Map([...(side.read ?? []), [data, `md5(${data})`]]) };

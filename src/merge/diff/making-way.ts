@@ -1,24 +1,28 @@
-/** A name that one side has freed by a drop and given to something else, as when a new column takes the place of an old one: what has it still makes way, until it is dropped too. */
+/**
+ * Handles a name that one side freed by a drop and then reused, as when a new column replaces an old one. The old
+ * object is renamed out of the way until the merge drops it.
+ */
 import type { Named } from './named.ts';
 
-/** Where something of the base is to be in all databases. */
+/** The name and schema that an object of the base will have in all three databases. */
 export interface Place {
   readonly object: Named;
   readonly name: string;
-  /** In which it lies, or its table does. */
+  /** The schema of the object, or of its table. */
   readonly schema: string | undefined;
-  /** One of the sides has it no more. */
+  /** True if one of the sides has dropped the object. */
   readonly isDropped: boolean;
 }
 
-/** NAMEDATALEN - 1 */
+/** The maximum length of an identifier: NAMEDATALEN - 1. */
 const NAME_BYTES_MAX = 63;
-/** `Named.args` of a constraint with an index, which has its name. */
+/** The `Named.args` of a constraint that has an index of the same name. */
 export const INDEXED = 'indexed';
 
 /**
- * With other names for what is in the way. `taken`: all that there are. `created`: the objects that only a side has. A
- * dropped type makes way for them, because columns need it until they have their new type.
+ * Returns `places` with temporary names for the objects that are in the way. `taken` has all existing names, and
+ * `created` the objects that only one side has. A dropped type is renamed for those too, because columns need it until
+ * they have their new type.
  */
 export function makeWay(places: readonly Place[], taken: ReadonlySet<string>, created: readonly Place[]): Place[] {
   const rivals = Map.groupBy(
@@ -38,7 +42,7 @@ export function makeWay(places: readonly Place[], taken: ReadonlySet<string>, cr
   });
 }
 
-/** As `total_dropped`, or `total_dropped2`. */
+/** Returns an unused name with a suffix, such as `total_dropped` or `total_dropped2`. */
 export function freeName(name: string, word: string, taken: ReadonlySet<string>): string {
   for (let count = 1; ; count++) {
     const suffix = `_${word}${count === 1 ? '' : count}`;
@@ -48,7 +52,10 @@ export function freeName(name: string, word: string, taken: ReadonlySet<string>)
   }
 }
 
-/** Each can have one thing. Tables, indexes and types share their names. */
+/**
+ * Returns the namespace slots that an object occupies, each of which holds one object. Tables, indexes and types share
+ * a namespace.
+ */
 function spotsOf({ object: { kind, parent, args }, name, schema }: Place): string[] {
   const asRelation = JSON.stringify([schema, name]);
   if (kind === 'relation' || kind === 'type') return [asRelation];

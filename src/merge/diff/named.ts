@@ -1,17 +1,20 @@
 /** A database object that can be renamed, and the statement that renames each kind. */
 
 export interface Named {
-  /** `catalog/oid`, and for a column its number. */
+  /** The object's ID, as `catalog/oid`. A column's ID also has its attribute number. */
   readonly id: string;
-  /** Id of what it is a part of, or of the schema in which it lies. */
+  /** The ID of the containing object or schema. */
   readonly parent: string;
   readonly kind: keyof typeof RENAMES;
   readonly name: string;
-  /** Tells overloaded functions apart, and kinds of relations, types and constraints. */
+  /** Distinguishes overloaded functions, and the kinds of relations, types and constraints. */
   readonly args: string;
 }
 
-/** format() gets the object, or what it is a part of, then both names. */
+/**
+ * The `format()` template that renames each kind. Its arguments are the object or its container, the old name and the
+ * new name.
+ */
 export const RENAMES = {
   schema: ['ALTER SCHEMA %s RENAME TO %3$I', 'regnamespace'],
   relation: ['ALTER TABLE %s RENAME TO %3$I', 'regclass'],

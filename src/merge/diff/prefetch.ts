@@ -1,4 +1,7 @@
-/** Has a compute fetch many pages at a time (compute/shim/pages/prefetch.c). A statement would ask for each when it comes to it, and wait. */
+/**
+ * Makes a compute prefetch pages in batches (compute/shim/pages/prefetch.c). A statement would otherwise fetch each
+ * page on demand and wait for it.
+ */
 import type { Client, QueryResult } from 'pg';
 import type { Cells, ChangedPages } from '../../api/row-comparison.ts';
 import type { Range } from '../../base/ranges.ts';
@@ -9,18 +12,20 @@ import type { TablePair } from './table-pairs.ts';
 import type { Table } from '../core/tables.ts';
 
 export interface FileBlocks {
-  /** As fileKey() names it. */
+  /** The relation file, in `fileKey()` format. */
   readonly file: string;
   readonly ranges: readonly Range[];
 }
 
-/** In one statement, which nothing cancels. */
+/** Maximum number of ranges per prefetch statement, which cannot be cancelled. */
 const RANGES_MAX = 1000;
-/** For fewer pages, or rows, it is not worth a statement. */
+/** Prefetching fewer pages or rows than this is not worth a statement. */
 export const PREFETCH_MIN = 16;
-/** A changed row has an old place and a new one. Where more pages were written, that was a vacuum or a new index. */
+/**
+ * An updated row touches two pages: its old and its new position. More pages per row indicate a vacuum or a new index.
+ */
 const PAGES_PER_ROW = 2;
-/** Of more, nobody knows yet that they are not too many. */
+/** Do not prefetch ahead for more rows than this, because the merge may still be rejected as too large. */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
 const FILES = `WITH parts (oid) AS (SELECT $1::pg_catalog.oid UNION SELECT relid FROM pg_catalog.pg_partition_tree($1::pg_catalog.oid))
@@ -36,7 +41,10 @@ export async function prefetch(client: Client, all: readonly FileBlocks[]): Prom
   }
 }
 
-/** To change `rowCount` rows here as the other has takes, for the most part, the pages of the table and its indexes that it wrote there. Gives the files of which these are fetched. */
+/**
+ * Prefetches the table and index pages that the source wrote, because applying its `rowCount` changes here needs mostly
+ * the same pages. Returns the files that were prefetched.
+ */
 export async function prefetchAsChanged(
   client: Client,
   table: Table,
@@ -51,7 +59,9 @@ export async function prefetchAsChanged(
   return few.map(({ file }) => file);
 }
 
-/** While the rows are still being read, where storage has named their places. */
+/**
+ * Prefetches the target's pages while the source's rows are still being read, if storage has listed their positions.
+ */
 export async function prefetchAhead(
   client: Client,
   table: Table,
@@ -63,7 +73,10 @@ export async function prefetchAhead(
   if (rowCount >= PREFETCH_MIN && rowCount <= AHEAD_ROWS_MAX) await prefetchAsChanged(client, table, changed, rowCount);
 }
 
-/** Wherever they are by now. A bitmap scan fetches many pages at a time; an update, each when its row comes. `keys`: neighbours side by side. */
+/**
+ * Prefetches the rows with these keys, wherever they are now. It uses a bitmap scan, which fetches pages in batches,
+ * whereas an UPDATE fetches them one by one. `keys` must be sorted.
+ */
 export async function prefetchRows(client: Client, { table, key }: KeyedTable, keys: readonly Cells[]): Promise<void> {
   const fetch = async (some: readonly Cells[]): Promise<number> => {
     const pages = `SELECT count(DISTINCT (ctid::text::point)[0])::int AS pages FROM ${ownRows(table)} WHERE ${hasKeyIn(key, some)}`;
@@ -73,7 +86,7 @@ export async function prefetchRows(client: Client, { table, key }: KeyedTable, k
     return (results as unknown as QueryResult<{ pages: number }>[])[1]!.rows[0]!.pages;
   };
   if (keys.length === 0) return;
-  // Where many of a sample share their pages, it has come upon those of the others too.
+  // If many of the sampled rows share pages, the sample has already fetched the pages of the other rows.
   const sample = keys.filter((_, at) => at % SAMPLED_EACH === 0);
   if ((await fetch(sample)) > sample.length / 2) await fetch(keys);
 }

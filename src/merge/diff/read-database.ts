@@ -1,11 +1,17 @@
-/** The settings, privileges and comment of the current database, and the settings of roles. They are in shared catalogs. */
+/**
+ * Reads the settings, privileges and comment of the current database, and the settings of roles. These are stored in
+ * shared catalogs.
+ */
 import type { Client } from 'pg';
 import { literal, quoteName, settingStatement } from '../../postgres/sql-text.ts';
 import { readJson } from '../core/tables.ts';
 
 export interface DatabaseProperty {
   readonly value: string;
-  /** Absent if the property is not merged. `database` is `DATABASE name`. */
+  /**
+   * Builds the statements that set and reset the property. Absent if the property is not merged. `database` has the
+   * form `DATABASE name`.
+   */
   readonly statements?: (database: string) => { readonly give: string; readonly takeAway: string };
   readonly grantee?: string;
 }
@@ -25,7 +31,7 @@ type Row =
     }
   | { readonly kind: 'comment' | 'connection limit' | 'owner'; readonly value: string | null };
 
-/** A role's setting for this database follows its setting for all databases, as at a login. */
+/** A role's setting for this database is listed after its setting for all databases, so that it wins, as at login. */
 const PROPERTIES = `SELECT found::text FROM pg_database d, LATERAL (
     (SELECT json_build_object('kind', 'setting', 'config', config, 'role', rolname,
         'isUserSettable', EXISTS (SELECT FROM pg_settings WHERE name = split_part(config, '=', 1) AND context = 'user' AND name !~ '\\.'))
@@ -38,12 +44,12 @@ const PROPERTIES = `SELECT found::text FROM pg_database d, LATERAL (
       ('connection limit', datconnlimit::text), ('owner', pg_get_userbyid(datdba)::text)) AS others (kind, value)
   ) AS properties (found) WHERE datname = current_database()`;
 
-/** By a description for users, such as `setting search_path`. */
+/** Returns the database's properties, keyed by a description for users such as `setting search_path`. */
 export async function readDatabaseProperties(client: Client): Promise<Map<string, DatabaseProperty>> {
   return new Map((await readJson<Row>(client, PROPERTIES)).flatMap(propertyOf));
 }
 
-/** The descriptions of those that differ. */
+/** Returns the descriptions of the properties that differ between two databases. */
 export async function differingDatabaseProperties(clients: readonly [Client, Client]): Promise<string[]> {
   const [before, after] = await Promise.all(clients.map(readDatabaseProperties));
   const names = new Set([...before!.keys(), ...after!.keys()]);
@@ -59,7 +65,8 @@ function propertyOf(row: Row): [string, DatabaseProperty][] {
       give: settingStatement(database, row.config).sql,
       takeAway: `ALTER ${database} RESET ${quoteName(name)}`,
     });
-    // Custom settings often hold what must differ between branches, such as secrets.
+    // Custom settings are not merged, because they often hold values that must differ between branches, such as
+    // secrets.
     return [[`setting ${name}`, row.isUserSettable ? { value, statements } : { value }]];
   }
   if (row.kind === 'privilege') {

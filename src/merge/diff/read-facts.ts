@@ -1,4 +1,4 @@
-/** The schema of a database as facts, as pg-delta has them: a table, a column's default, a grant. */
+/** Extracts a database's schema as pg-delta facts. A fact is a unit such as a table, a column's default or a grant. */
 import type { Fact, StableId } from '@supabase/pg-delta/core';
 import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
@@ -11,7 +11,7 @@ export type SchemaFacts = Pick<ExtractResult, 'factBase' | 'diagnostics'>;
 
 interface WithOptions {
   readonly id: StableId;
-  /** `key=value` */
+  /** The options, each as `key=value`. */
   readonly options: readonly string[];
 }
 
@@ -24,24 +24,24 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
     FROM pg_user_mapping JOIN pg_foreign_server s ON s.oid = umserver LEFT JOIN pg_roles r ON r.oid = umuser
 ) AS found (id, options)`;
 
-/** pg-delta knows stored ones alone. Of a virtual column the expression ends so. */
+/** pg-delta supports only stored generated columns. This suffix on the expression marks a virtual one. */
 const VIRTUAL = ' /* virtual */';
 
-/** A table in the EXCEPT list of a publication is a member with this row filter. */
+/** A table in the EXCEPT list of a publication is represented as a member with this row filter. */
 export const EXCLUDED = 'false /* EXCEPT */';
-/** A publication FOR ALL SEQUENCES has this among the operations that it publishes. */
+/** A publication FOR ALL SEQUENCES is represented by this entry among its published operations. */
 export const ALL_SEQUENCES = 'all sequences';
 const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication p WHERE to_jsonb(p) ->> 'puballsequences' = 'true'`;
 
 const FIRST_NORMAL_OID = 16384;
 
-/** In the queries of pg-delta: what they have, and what is asked in its place. */
+/** Patches for pg-delta's catalog queries, as pairs of original text and replacement. */
 const MENDED: readonly (readonly [string, string])[] = [
   [
     'pg_get_expr(ad.adbin, ad.adrelid) AS default_expr',
     `pg_get_expr(ad.adbin, ad.adrelid) || CASE a.attgenerated WHEN 'v' THEN '${VIRTUAL}' ELSE '' END AS default_expr`,
   ],
-  // The stored text has names as the search path of its author resolved them.
+  // Reprint a type's default, because the stored text has names as its author's search path resolved them.
   ['t.typdefault AS default_expr', 'pg_get_expr(t.typdefaultbin, 0) AS default_expr'],
   // A replica identity whose index was dropped behaves as NOTHING. pg-delta cannot write a statement for it.
   [
@@ -53,24 +53,24 @@ const MENDED: readonly (readonly [string, string])[] = [
     'pg_get_expr(pr.prqual, pr.prrelid)',
     `CASE WHEN p.puballtables THEN '${EXCLUDED}' ELSE pg_get_expr(pr.prqual, pr.prrelid) END`,
   ],
-  // What needs a multirange, or an array of it, needs its range.
+  // An object that depends on a multirange, or on an array of one, also depends on its range type.
   [
     'THEN tt.typelem ELSE tt.oid END',
     `THEN COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.typelem), tt.typelem)
       ELSE COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.oid), tt.oid) END`,
   ],
-  // Built-in objects are not facts. Resolving their dependencies takes longer than reading a small schema.
+  // Skip built-in objects, which are not facts. Resolving their dependencies takes longer than reading a small schema.
   ["WHERE d.deptype IN ('n', 'a')", `WHERE d.deptype IN ('n', 'a') AND d.objid >= ${FIRST_NORMAL_OID}`],
   ["WHERE pp.prokind IN ('f','p','a','w')", `WHERE pp.oid >= ${FIRST_NORMAL_OID}`],
   ['cln.oid = cl.collnamespace', `cln.oid = cl.collnamespace AND cl.oid >= ${FIRST_NORMAL_OID}`],
 ];
 
-/** Of a statement that pg-delta has made of these facts. */
+/** Turns the `VIRTUAL` marker back into a virtual column, in a statement that pg-delta generated. */
 export function withVirtualColumns(sql: string): string {
   return sql.replaceAll(`${VIRTUAL}) STORED`, ') VIRTUAL');
 }
 
-/** With stand-ins for what is secret. */
+/** Reads the schema's facts, with placeholders for secrets. */
 export async function readFacts(
   client: Client,
   secrets: Secrets,
@@ -90,7 +90,8 @@ export async function readFacts(
     const publish = [...(fact.payload['publish'] as readonly string[]), ALL_SEQUENCES];
     facts.set(encodeId(fact.id), { ...fact, payload: { ...fact.payload, publish } });
   }
-  // pg-delta has one placeholder for all values, and leaves out the mappings of other roles, which no user may read.
+  // Read the options separately. pg-delta uses one placeholder for all secret values, and omits other roles' user
+  // mappings, which users cannot read.
   for (const { id, options } of await asPlatformWith(rights, [client], () => readJson<WithOptions>(client, OPTIONS))) {
     const fact: Fact | undefined =
       id.kind === 'userMapping'
@@ -107,12 +108,15 @@ export async function readFacts(
   return { factBase: buildFactBase([...facts.values()], [...factBase.edges]), diagnostics };
 }
 
-/** Of a user mapping. Of other objects pg-delta knows which are no secrets. */
+/** Returns true if a user mapping's option is not secret. For other objects, pg-delta decides that. */
 function isOpen(option: string): boolean {
   return isOpenInMapping(option.slice(0, option.indexOf('=')));
 }
 
-/** A pool of one client, which is in a transaction and stays there. */
+/**
+ * Wraps one client as a pool for pg-delta. Its transactions become savepoints, so the client's own transaction stays
+ * open.
+ */
 function poolOf(client: Client): Pool {
   const query = async (text: string, values?: unknown[]): Promise<unknown> => {
     if (text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');

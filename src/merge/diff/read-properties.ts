@@ -1,23 +1,24 @@
 /**
- * What the facts of pg-delta lack: how columns and tables are stored and analysed, in what a partition or a table that inherits differs from its parent, comments and grants of
- * what is no fact, and what depends on an extension. Each is read with the statements that give it and take it away.
+ * Reads the properties that pg-delta's facts lack: storage and statistics settings, differences between a child table
+ * and its parent, comments and grants on objects that are not facts, and dependencies on extensions. Each property
+ * comes with the statements that set and reset it.
  */
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import { IS_USERS, readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
 
-/** A relation, a part of one, or a routine. */
+/** An object that has properties: a relation, a part of a relation, or a routine. */
 export interface Holder {
   readonly id: StableId;
-  /** Of which it is a part. */
+  /** The object that contains this one, if any. */
   readonly whole: StableId | null;
-  /** Of the relation; 0 for a routine. */
+  /** The relation's OID, or 0 for a routine. */
   readonly oid: number;
-  /** Of the relation or routine, as the statements have it. */
+  /** The SQL name of the relation or routine, as it appears in the statements. */
   readonly sqlName: string;
   readonly isInherited: boolean;
-  /** By name. */
+  /** The object's properties, by name. */
   readonly properties: Readonly<Record<string, Property>>;
 }
 
@@ -33,31 +34,39 @@ export interface Grant {
   readonly isGrantable: boolean;
 }
 
-/** By a key that is the same in databases whose names are aligned. `condition`: for relations, as `c`. */
+/**
+ * Reads the properties, under keys that match across databases whose names are aligned. `condition` filters the
+ * relations, which have the alias `c`.
+ */
 export async function readProperties(client: Client, condition = 'true'): Promise<ReadonlyMap<string, Holder>> {
-  // Compiling takes longer than reading.
+  // Disable JIT, because compiling this query takes longer than running it.
   await client.query('SET LOCAL jit = off');
   const all = await readJson<Holder & { key: unknown }>(client, inScope(client, holdersWhere(condition)));
   return new Map(all.map(({ key, ...holder }) => [JSON.stringify(key), holder]));
 }
 
-/** Begins the name of a foreign column's option. To change one, drop it and add it again. */
+/**
+ * The prefix of the property name for a foreign column's option. Such an option is changed by dropping and adding it.
+ */
 export const FOREIGN_OPTION = 'option ';
 
 export function grantOf({ value }: Property): Grant | undefined {
   return typeof value === 'object' ? value : undefined;
 }
 
-/** Each part is a query for name, value, and both statements. */
+/**
+ * Combines queries into one JSON object of properties. Each query returns a name, a value, and the statements that set
+ * and reset it.
+ */
 const properties = (...parts: readonly string[]): string =>
   `(SELECT json_object_agg(name, json_build_object('value', value, 'give', give, 'takeAway', take_away) ORDER BY name, value)
     FROM (${parts.join(' UNION ALL ')}) AS found (name, value, give, take_away))`;
 
-/** Of parts whose statements all begin alike. */
+/** Combines property queries whose statements all start with `head`. */
 const altering = (head: string, ...parts: readonly string[]): string =>
   `SELECT name, value, head || give, head || take_away FROM ${head} AS head, LATERAL (${parts.join(' UNION ALL ')}) AS parts (name, value, give, take_away)`;
 
-/** `text`: SQL for the comment; `on`: for what COMMENT ON is followed by. */
+/** Builds the query for a comment. `text` is SQL for the comment, and `on` is SQL for the object after COMMENT ON. */
 const comment = (text: string, on: string, condition: string): string =>
   `SELECT 'comment', to_jsonb(comment), head || quote_literal(comment), head || 'NULL'
     FROM ${text} AS comment, format('COMMENT ON %s IS ', ${on}) AS head WHERE comment IS NOT NULL AND (${condition})`;
@@ -79,7 +88,10 @@ const stateOf = (trigger: string): string =>
   `format('ALTER TABLE %s %s TRIGGER %I', sql_name, CASE ${trigger}.tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE' END, g.tgname)`;
 const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
-/** An identity that a table adds to an inherited column. Postgres rejects a second ADD, so a change of it is a conflict. */
+/**
+ * Selects an identity that a table adds to an inherited column. Postgres rejects a second ADD, so changing it is a
+ * conflict.
+ */
 const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
     format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'
   FROM pg_depend JOIN pg_sequence ON seqrelid = objid, CAST(CASE attidentity WHEN 'a' THEN 'ALWAYS' ELSE 'BY DEFAULT' END AS text) AS kind,
@@ -88,7 +100,10 @@ const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
   WHERE attidentity <> '' AND NOT attislocal AND NOT c.relispartition
     AND classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'`;
 
-/** The option `pg_attver` is Postgres' own version of a column. It differs between equal columns. */
+/**
+ * The properties of a column. The option `pg_attver` is ignored: it is Postgres' own version of the column, and differs
+ * between equal columns.
+ */
 const OF_COLUMN = properties(
   altering(
     `format('ALTER %s %s ALTER %I ', CASE c.relkind WHEN 'v' THEN 'VIEW' ELSE 'TABLE ONLY' END, sql_name, attname)`,
@@ -116,7 +131,9 @@ const OF_COLUMN = properties(
   grants('attacl', `format('(%I) ON %s', attname, sql_name)`, IS_NO_COLUMN_FACT),
 );
 
-/** The sequence of an identity, the index of a constraint, and a partition's part of an index. */
+/**
+ * Matches the relations that are not facts: an identity's sequence, a constraint's index, and a partition of an index.
+ */
 const IS_NO_FACT = `identity IS NOT NULL OR c.relkind IN ('i', 'I') AND (c.relispartition OR EXISTS (
   SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'i'))`;
 const WORD = `CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' WHEN 'm' THEN 'MATERIALIZED VIEW ' ELSE 'INDEX ' END`;
@@ -162,7 +179,7 @@ const relationId = (relation: string): string => `jsonb_build_object('kind', '{
 const partId = (kind: string, name: string, whole = 'table'): string =>
   `jsonb_build_object('kind', '${kind}', 'schema', n.nspname, '${whole}', c.relname, 'name', ${name})`;
 
-/** The sequence of an identity is known by its column: nobody aligns its name. */
+/** An identity's sequence is identified by its column, because its name is not aligned between the databases. */
 const IDENTITY = `SELECT jsonb_build_array(n.nspname, t.relname, attname) AS identity
   FROM pg_depend JOIN pg_class t ON t.oid = refobjid JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
   WHERE c.relkind = 'S' AND classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid AND deptype = 'i'`;

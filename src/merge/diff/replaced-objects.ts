@@ -1,13 +1,13 @@
 /**
- * Tables and columns that one side renamed in order to give their name to a new one, as a migration does that works on a
- * copy. The other side's changes follow the rename, so the copy does not get them.
+ * Finds tables and columns that one side renamed in order to give their name to a new one, as a copy-and-swap migration
+ * does. The other side's changes follow the rename, so they do not reach the new copy.
  */
 import type { MergedTable, MergeSide } from '../../api/row-comparison.ts';
 import type { Place } from './making-way.ts';
 import type { Named } from './named.ts';
 
 export interface Replaced {
-  /** The side that renamed it. */
+  /** The side that renamed the table or column. */
   readonly side: MergeSide;
   /** The table, or the column's table, after the merge. */
   readonly table: Place;
@@ -16,7 +16,7 @@ export interface Replaced {
   readonly name: string;
 }
 
-/** `paired`: the side's object for each object of the base. `placed`: by the ID in the base. */
+/** `paired` maps each object of the base to the side's object. `placed` is keyed by the object's ID in the base. */
 export function findReplaced(
   side: MergeSide,
   objects: readonly Named[],
@@ -33,7 +33,10 @@ export function findReplaced(
   });
 }
 
-/** The merge knows which tables the source wrote, but not which tables the target wrote. */
+/**
+ * Returns notes on replaced objects. The merge knows which tables the source wrote, but must assume that the target
+ * wrote all of them.
+ */
 export function notesOnReplaced(replaced: readonly Replaced[], written: readonly MergedTable[]): string[] {
   return replaced.flatMap(({ side, table, kind, formerName, name }) => {
     if (side === 'ours' && !written.some((each) => each.schema === table.schema && each.name === table.name)) return [];

@@ -1,6 +1,6 @@
 /**
  * Compares definitions that Postgres printed. An object that is created from a printed definition does not always print
- * the same way again. So the target's copy of a merged object can differ in its text from the source's.
+ * the same way again. The target's copy of a merged object can therefore differ textually from the source's.
  */
 
 /** Attributes of facts whose values Postgres prints from an expression tree. */
@@ -16,7 +16,8 @@ const TYPE = `${NAME}(?:\\.${NAME})?(?: varying| precision)?(?:\\([^()]*\\))?(?:
 const TOKEN = new RegExp(`'(?:[^']|'')*'|(\\$\\w*\\$).*?\\1|::${TYPE}|${NAME}|, |.`, 'gs');
 
 /**
- * The text as Postgres prints it after parsing it again. Equal results have the same meaning. The parser changes two forms:
+ * Returns the text as Postgres would print it after parsing it again. Equal results have the same meaning. The parser
+ * changes two forms:
  *
  * - `(ARRAY[a, b])::text[]`, as from `varchar IN (a, b)`, becomes `ARRAY[(a)::text, (b)::text]`.
  * - `((a AND b) AND c)`, as from `BETWEEN`, becomes `(a AND b AND c)`. The same applies to OR.
@@ -35,14 +36,18 @@ export function stableDefinition(text: string): string {
 }
 
 /**
- * Whether two definitions differ only in casts, parentheses, spaces and the quotes of constants. Postgres changes those
- * when it rebuilds a constraint or an index for a new column type. Such definitions can differ in their meaning.
+ * Returns true if two definitions differ only in casts, parentheses, spaces and the quotes of constants. Postgres
+ * changes those when it rebuilds a constraint or an index for a new column type. Such definitions can still differ in
+ * meaning.
  */
 export function isSimilarDefinition(first: string, second: string): boolean {
   return first === second || outlineOf(first) === outlineOf(second);
 }
 
-/** Splits at the spaces and commas outside parentheses. A text that is one pair of parentheses gives its contents. */
+/**
+ * Splits a definition at the spaces and commas outside parentheses. If one pair of parentheses encloses the whole text,
+ * splits its contents.
+ */
 export function piecesOf(text: string): string[] {
   const pieces = [''];
   let depth = 0;
@@ -56,7 +61,7 @@ export function piecesOf(text: string): string[] {
   return outerTokenCount === 1 && text.startsWith('(') ? [text.slice(1, -1)] : pieces.filter((piece) => piece !== '');
 }
 
-/** Of `(ARRAY[…])`. */
+/** Returns the elements of `(ARRAY[…])`, or undefined for any other part. */
 function elementsOf(part: Part | undefined): string[] | undefined {
   const [opening, word, list, closing] = typeof part === 'object' ? part : [];
   if (opening !== '(' || word !== 'ARRAY' || closing !== ')' || typeof list !== 'object' || list[0] !== '[') return;

@@ -1,4 +1,7 @@
-/** Whether nothing has changed a schema, without reading it: whatever does writes rows of catalogs. VACUUM and ANALYZE change them in place, and leave who wrote them. */
+/**
+ * Checks that a schema is unchanged without reading it, by comparing the `xmin` values of catalog rows. Every schema
+ * change writes catalog rows. VACUUM and ANALYZE update them in place and preserve `xmin`.
+ */
 import type { Client } from 'pg';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
 import { differingDatabaseProperties } from './read-database.ts';
@@ -12,12 +15,15 @@ export const DATA_CATALOGS: readonly string[] = [
   'pg_subscription_rel',
 ];
 
-/** All of the database's own, but for those of rows and statistics. */
+/** Selects the database's own catalogs, except those that hold data or statistics. */
 const CATALOGS = `SELECT relname::text FROM pg_class
   WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND (NOT relisshared OR relname = 'pg_subscription')
     AND relname <> ALL ('{${DATA_CATALOGS.join()}}')`;
 
-/** Of two databases, one of which is the other's past. `written`: the files that were written in between; undefined: nobody knows. */
+/**
+ * Returns true if two databases, one of which descends from the other, have the same schema. `written` lists the files
+ * written in between, or is undefined if they are unknown.
+ */
 export async function isSameSchema(
   clients: readonly [Client, Client],
   written: readonly string[] | undefined,
@@ -29,18 +35,21 @@ export async function isSameSchema(
     const found = await Promise.all(clients.map((client) => client.query<[string]>({ text, rowMode: 'array' })));
     return found.flatMap(({ rows }) => rows.flat());
   };
-  // Each may have made the file of a catalog anew.
+  // Query both sides, because either may have rewritten a catalog into a new file.
   const isWritten = written === undefined ? 'true' : `pg_relation_filenode(oid) = ANY ('{${written.join()}}'::oid[])`;
   const catalogs = [...new Set(await ofBoth(`${CATALOGS} AND ${isWritten}`))];
   if (catalogs.length === 0) return true;
   const writers = catalogs.map(writersOf);
   const text = `SELECT string_agg(writers, ' ') FROM (${writers.join(' UNION ALL ')}) AS catalogs`;
-  // No user may read those that have passwords.
+  // Read as superuser, because users cannot read the catalogs that contain passwords.
   const [was, is] = await asPlatformWith(rights, clients, () => ofBoth(text));
   return was === is;
 }
 
-/** A query for one text, `writers`, that is another when rows of the relation were written. VACUUM leaves it. */
+/**
+ * Returns a query for a fingerprint, `writers`, that changes whenever rows of the relation are written. VACUUM does not
+ * change it.
+ */
 export function writersOf(relation: string): string {
   return `SELECT count(*) || '/' || COALESCE(sum(xmin::text::int8), 0) AS writers FROM ${relation}`;
 }

@@ -1,4 +1,6 @@
-/** How the rows of a table that can differ are read: by their places, and in whole blocks where most have changed. */
+/**
+ * Builds the scans for the rows of a table that can differ: by `ctid`, or by block range where most rows have changed.
+ */
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { joinRanges, type Range } from '../../base/ranges.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
@@ -7,17 +9,17 @@ import type { FileBlocks } from './prefetch.ts';
 import type { ReadPart, Side } from './table-pairs.ts';
 
 export interface Scans {
-  /** Of a part of the table, nobody knows where rows differ. */
+  /** True if some part of the table needs a full scan, because its changed rows are unknown. */
   readonly isWhole: boolean;
-  /** SELECTs of the side's columns. */
+  /** SELECT statements that return the side's columns. */
   readonly texts: readonly string[];
-  /** Of the rows that are read by their places. */
+  /** The blocks of the rows that are read by `ctid`. */
   readonly blocks: readonly FileBlocks[];
 }
 
-/** Nearer ranges are read as one: a scan of its own costs more than a few pages. */
+/** Block ranges closer than this are merged, because a separate scan costs more than reading a few extra pages. */
 const GAP_BLOCKS = 8;
-/** In one query. */
+/** Maximum number of block ranges in one query. */
 const RANGES_MAX = 500;
 
 export async function scansOf({ columns, read, parts }: Side): Promise<Scans> {
@@ -49,7 +51,7 @@ async function scan(cells: string, { part, changed, filter }: ReadPart): Promise
   };
 }
 
-/** Nothing is read twice. */
+/** Returns the row positions that lie outside `ranges`, so that no row is read twice. */
 function outside(ranges: readonly Range[], places: ChangedRows['places']): ChangedRows['places'] {
   let at = 0;
   return places

@@ -1,16 +1,19 @@
 /**
- * Passwords and the like in options of servers, user mappings and foreign tables. Facts have stand-ins for them, which are equal where the values are; a value is only in the
- * statement that Postgres gets. Nobody can guess a stand-in, so no comment or function that a user has written becomes a password.
+ * Protects secrets such as passwords in the options of servers, user mappings and foreign tables. Facts contain
+ * placeholders, which are equal if the values are equal. The real value appears only in the statement sent to Postgres.
+ * Placeholders cannot be guessed, so a user cannot obtain a secret by writing one into a comment or function.
  */
 import { createHmac, randomBytes } from 'node:crypto';
 import { literal } from '../../postgres/sql-text.ts';
 
 const MARKED = /(__OPTION_\w*?__)[0-9a-f]{32}/g;
 
-/** For a session whose statements have them, until the end of its transaction. A superuser's settings. */
+/**
+ * Prevents statements that contain secrets from being logged, until the end of the transaction. Requires a superuser.
+ */
 export const NOT_LOGGED = `SET LOCAL log_min_error_statement = panic; SET LOCAL log_min_duration_sample = -1; SET LOCAL pg_stat_statements.track_utility = off`;
 
-/** Of all databases that are compared with each other. */
+/** The placeholders for secrets. All databases in one comparison share an instance. */
 export class Secrets {
   readonly #key = randomBytes(32);
   readonly #values = new Map<string, string>();
@@ -22,7 +25,7 @@ export class Secrets {
     return standIn;
   }
 
-  /** To be run, and not shown. */
+  /** Replaces the placeholders with the real secrets. The result is for execution only, and must never be shown. */
   reveal(statement: string): string {
     return statement.replaceAll(/'(__OPTION_\w+)'/g, (quoted, standIn: string) => {
       const value = this.#values.get(standIn);
@@ -31,7 +34,7 @@ export class Secrets {
   }
 }
 
-/** As it is shown: `__OPTION_PASSWORD__` for any password. */
+/** Shortens the placeholders for display: any password becomes `__OPTION_PASSWORD__`. */
 export function redacted(text: string): string {
   return text.replaceAll(MARKED, '$1');
 }
@@ -40,7 +43,7 @@ export function placeholderOf(option: string): string {
   return `__OPTION_${option.toUpperCase().replaceAll(/\W/g, '_')}__`;
 }
 
-/** Whether that option of a user mapping is no secret. */
+/** Returns true if this option of a user mapping is not secret. */
 export function isOpenInMapping(option: string): boolean {
   return option === 'user' || option === 'password_required';
 }

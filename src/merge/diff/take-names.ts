@@ -1,17 +1,18 @@
 /**
- * Gives what two databases have in common the names in the first that it has in the second, and says what it was called. So whoever compares the two afterwards
- * goes by names alone, and definitions that name something are the same. What only the first has, under a name that is wanted, makes way.
+ * Renames objects in the first database to the names that they have in the second, and reports their former names. The
+ * two can then be compared by name alone, and definitions that mention a renamed object are equal. An object that only
+ * the first has is renamed aside if its name is needed.
  *
- * The first is in a transaction that is rolled back.
+ * The first database must be in a transaction that will be rolled back.
  */
 import type { Client } from 'pg';
 import { isMoved, makeSchema, readNamed, renameOne } from './align-names.ts';
 import type { Named } from './named.ts';
 
 export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
-  /** Empty for a schema. */
+  /** The object's schema. Empty if the object is itself a schema. */
   readonly schema: string;
-  /** Name of what it is a part of; empty: of nothing. */
+  /** The name of the containing object. Empty if there is none. */
   readonly whole: string;
   readonly formerSchema: string;
   readonly formerName: string;
@@ -19,16 +20,16 @@ export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
 
 export interface TakenNames {
   readonly renamed: readonly RenamedObject[];
-  /** That the first got for what has moved there. */
+  /** The schemas that were created in the first database for objects that moved into them. */
   readonly newSchemas: ReadonlySet<string>;
-  /** Puts the names back of what made way. */
+  /** Replaces the temporary names in `value` with the original names. */
   restore<T>(value: T): T;
 }
 
-/** A name that needs no quotes. */
+/** Matches the temporary name of an object that was renamed aside. It never needs quoting. */
 const ASIDE = /strata_aside_(\d+)_/g;
 
-/** `isCommon`: whether what has this id in both is the same. */
+/** `isCommon` returns true if the objects with this ID in the two databases are the same object. */
 export async function takeNames(
   { before, after }: { readonly before: Client; readonly after: Client },
   isCommon: (id: string) => boolean,
@@ -79,7 +80,7 @@ export async function takeNames(
   return { renamed, newSchemas, restore };
 }
 
-/** Where nothing else can have the name. Tables and types share theirs. */
+/** Returns the object's namespace slot, which no other object can occupy. Tables and types share a namespace. */
 function placeOf({ kind, parent, name, args }: Named): string {
   const space = kind === 'type' ? 'relation' : kind;
   return JSON.stringify([space, parent, name, kind === 'routine' ? args : '']);

@@ -1,6 +1,8 @@
 /**
- * Rows without a key that have come already, by a merge since the base: of single tables, or one that is no base as it took along what was undone later. Rows with a
- * key are the same rows then; of others only their number tells. By the rule `once`, so has whatever ours has done alike.
+ * Detects rows of a table without a key that an earlier merge since the base has already copied. That merge was a
+ * cherry-pick, or cannot be a base because it included changes that were undone later. Without a key, such rows can be
+ * recognized only by counting equal rows. Under the `once` rule, any identical change in the target counts as already
+ * applied.
  */
 import type { Client } from 'pg';
 import type { RowChange } from '../../api/row-comparison.ts';
@@ -9,7 +11,10 @@ import { lineOf } from '../core/row-statements.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Table } from '../core/tables.ts';
 
-/** Counting equal rows scans the table, so a merge does it for a note only up to this size. */
+/**
+ * Counting equal rows scans the table. If the count is needed only for a note, it is skipped for tables above this
+ * size.
+ */
 const NOTED_BYTES_MAX = 2 * 1024 * 1024;
 const SIZE = `SELECT COALESCE(sum(pg_relation_size(relid)), pg_relation_size($1::oid)) <= ${NOTED_BYTES_MAX} AS "isSmall" FROM pg_partition_tree($1::oid)`;
 
@@ -23,12 +28,12 @@ export class AlreadyCome {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #translate: (change: RowChange) => RowChange;
-  /** Of each compared column, whether both sides have it: others tell no rows apart. */
+  /** For each compared column, whether both sides have it. Only shared columns distinguish rows. */
   readonly #isShared: readonly boolean[];
-  /** Of each row, as JSON, how many more ours has than the base. */
+  /** For each row, as JSON, how many more copies the target has than the base. */
   readonly #more = new Map<string, number>();
 
-  /** `translate`: into the numbers that rows have in ours. */
+  /** `translate` converts a change to the IDs that its rows have in the target. */
   constructor(
     { base, ours }: { readonly base: Client; readonly ours: Client },
     pair: TablePair,
@@ -76,7 +81,7 @@ export class AlreadyCome {
   }
 }
 
-/** `columns`: SQL. */
+/** Counts the copies of the given rows in a table. `columns` are SQL expressions. */
 async function countRows(
   client: Client,
   table: Table,

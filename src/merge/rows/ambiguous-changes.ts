@@ -1,5 +1,5 @@
 /**
- * Notes on changes that merge without a conflict, but whose result can be wrong. A merge sees rows and not the
+ * Builds notes on changes that merge without a conflict but may give a wrong result. A merge sees rows, not the
  * statements that wrote them. For example, two increments by the same amount look like one change.
  */
 import { isDeepStrictEqual } from 'node:util';
@@ -13,11 +13,11 @@ import { AS_PICKED, type Settling, SUMMED_AS } from '../core/three-way.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findMoves } from './moved-rows.ts';
 
-/** By place in the compared columns. */
+/** Describes the compared columns. Each array is indexed by column position. */
 export interface ComparedColumns {
   /** The column in the target, if it has one. */
   readonly inTarget: readonly (Column | undefined)[];
-  /** The side that alone has the column. */
+  /** The side that has the column, if only one does. */
   readonly onlyIn: readonly (MergeSide | undefined)[];
   readonly rules: Settling['rules'];
 }
@@ -32,7 +32,7 @@ type Subject = keyof typeof NOTES;
 type Deletion = Extract<RowChange, { kind: 'delete' }>;
 
 const DELETIONS_MAX = 1000;
-/** A number that is a whole field of a composite value, or a whole value of an hstore. */
+/** Matches a number that is a whole field of a composite value, or a whole value of an hstore. */
 const NUMBER_FIELD = /(?<=[(,{]|=>\\*")-?\d+(?:\.\d+)?(?=[),}]|\\*")/g;
 
 const NOTES = {
@@ -60,9 +60,9 @@ export class AmbiguousChanges {
   readonly #pair: TablePair;
   readonly #keyed: KeyedTable;
   readonly #columns: ComparedColumns;
-  /** The places of the columns that both sides added. */
+  /** The indexes of the columns that both sides added. */
   readonly #addedByBoth: readonly number[];
-  /** By subject, then by column name. The name is empty for a note on whole rows. */
+  /** The examples by subject and then by column name. The name is empty for a note on whole rows. */
   readonly #found = new Map<Subject, Map<string, Examples>>();
   readonly #deletions: Deletion[] = [];
 
@@ -82,7 +82,7 @@ export class AmbiguousChanges {
     });
   }
 
-  /** Takes all changes of the source. */
+  /** Must be called with all of the source's changes. */
   seeChanges(changes: readonly RowChange[]): void {
     for (const at of this.#addedByBoth) {
       const written = changes.find((change) => change.kind === 'update' && change.before[at] !== change.after[at]);
@@ -90,7 +90,7 @@ export class AmbiguousChanges {
     }
   }
 
-  /** Takes a change with the row that the target has now. `source` is the change before renumbering. */
+  /** Examines a change together with the target's current row. `source` is the change before renumbering. */
   seeRow(change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     if (change.kind === 'delete') {
       if (ours === undefined && this.#deletions.length < DELETIONS_MAX) this.#deletions.push(change);
@@ -107,10 +107,10 @@ export class AmbiguousChanges {
     theirs.forEach((cell, at) => {
       const [was, is, type] = [before[at]!, ours[at]!, inTarget[at]?.bareType ?? ''];
       if (cell === null || is === null || cell === was || is === was) return;
-      // No rule merges a cell whose base is unknown.
+      // Rules do not apply to a cell whose base value is unknown.
       const rule = was === AS_PICKED ? undefined : rules.get(at)?.rule;
       if (rule !== 'json' && (rule !== undefined || cell !== is)) return;
-      // A migration that fills its new column is not a counter.
+      // Equal values in a column that both sides added come from a shared backfill, not from a counter.
       if (was === null && this.#addedByBoth.includes(at)) return;
       if (SUMMED_AS.has(type)) return this.#add('counter', before, at);
       const isNested = /^jsonb?$/.test(type)
@@ -131,7 +131,10 @@ export class AmbiguousChanges {
     });
   }
 
-  /** `inserted` returns the rows that the merge inserts. With an uncertain base, identical changes are expected. */
+  /**
+   * Returns the notes. `inserted` returns the rows that the merge inserts. With an uncertain base, identical changes
+   * are expected.
+   */
   async notes(inserted: () => readonly Cells[], isBaseUnsure: boolean): Promise<string[]> {
     const { table, key } = this.#keyed;
     const name = `${table.schema}.${table.name}`;

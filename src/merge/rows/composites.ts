@@ -1,4 +1,7 @@
-/** A value of a composite type, or of a table's row type, comes as a list without names. Where the sides do not mean the same by it, that is a conflict. */
+/**
+ * A value of a composite or row type is transferred as a list of fields without names. It is a conflict if the two
+ * sides would interpret that list differently.
+ */
 import type { Client } from 'pg';
 import type { RowChange } from '../../api/row-comparison.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -10,17 +13,17 @@ import type { TablePair } from '../diff/table-pairs.ts';
 import { readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
 
-/** Of any of the types that are in a column. */
+/** An attribute of any composite type that a column contains. */
 interface Attribute {
-  /** With its type's. */
+  /** The attribute's name, qualified by its type's name. */
   readonly name: string;
   readonly typeOid: number;
   readonly number: number;
-  /** The highest that its type has given out. */
+  /** The highest attribute number that the type has ever assigned. */
   readonly lastNumber: number;
 }
 
-/** By `quoteName()` of schema, table and column. */
+/** The attributes in each column, keyed by `quoteName()` of schema, table and column. */
 type Attributes = ReadonlyMap<string, readonly Attribute[]>;
 
 const ATTRIBUTES = `WITH RECURSIVE used (relation, name, type) AS (
@@ -42,7 +45,9 @@ export class Composites {
     this.#conflicts = conflicts;
   }
 
-  /** When ours has the schema in which rows come. */
+  /**
+   * Reads the attributes on all three sides. Call it after the target's schema has been changed for the incoming rows.
+   */
   static async read(
     { base, theirs, ours }: MergedSides,
     pairs: readonly TablePair[],
@@ -56,7 +61,10 @@ export class Composites {
     return new Composites(await Promise.all([base, theirs, ours].map(read)), conflicts);
   }
 
-  /** Where theirs comes from the base, or is what was before it: attributes whose values have changed without a row being written. */
+  /**
+   * Reports attributes that were dropped and recreated, whose values changed without any row being written. Requires
+   * the source to be a descendant or an ancestor of the base.
+   */
   lookForRemade(pair: TablePair): void {
     for (const column of pair.table.columns) {
       const [was, there, here] = this.#of(pair, column);
@@ -76,7 +84,10 @@ export class Composites {
     }
   }
 
-  /** Whether no value of them would be misread. */
+  /**
+   * Returns true if the target would interpret every composite value in `changes` correctly. Otherwise reports a
+   * conflict.
+   */
   fit(pair: TablePair, changes: readonly RowChange[]): boolean {
     return pair.table.columns.every((column, at) => {
       const [, there, here] = this.#of(pair, column).map((all) => all.map(({ name }) => name).join(', '));

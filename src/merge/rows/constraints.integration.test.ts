@@ -1,4 +1,7 @@
-/** What a merge looks at itself, as its session enforces no foreign keys and nothing that is deferrable: also while a client has written something and not yet committed. */
+/**
+ * Tests the merge's own checks of foreign keys and deferrable constraints, which its session does not enforce. Includes
+ * cases with a concurrent uncommitted write.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,16 +14,16 @@ interface Case {
   readonly base: string;
   readonly theirs: string;
   readonly ours?: string;
-  /** What a client has done in a transaction, which it commits when the merge waits for it, or has ended. */
+  /** SQL that a client runs in a transaction. The client commits once the merge waits for it or has ended. */
   readonly client?: string;
-  /** Kind and name of each broken constraint; nothing: the merge is done. */
+  /** The kind and name of each violated constraint. Empty if the merge succeeds. */
   readonly breaks: readonly string[];
 }
 
 const FAMILY =
   'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent); INSERT INTO parent VALUES (1), (2)';
 
-/** Rooms are open in two ranges that follow each other. */
+/** Each room is open during two adjacent ranges. */
 const STAYS = `CREATE TABLE rooms (id int4range, open int4range, PRIMARY KEY (id, open WITHOUT OVERLAPS));
   CREATE TABLE stays (id int PRIMARY KEY, room int4range, during int4range, FOREIGN KEY (room, PERIOD during) REFERENCES rooms (id, PERIOD open));
   INSERT INTO rooms VALUES ('[1,2)', '[10,20)'), ('[1,2)', '[20,30)'), ('[2,3)', '[10,20)'), ('[2,3)', '[20,30)')`;
@@ -178,7 +181,7 @@ interface Merging {
   /** A client of the target, in a transaction. */
   readonly other: Client;
   readonly outcome: Promise<MergeOutcome>;
-  /** Or ended. */
+  /** Resolves when the merge is waiting for that client, or has ended. */
   readonly isWaiting: Promise<void>;
 }
 
@@ -197,7 +200,7 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
   const other = await postgres.connect(`${name}_ours`);
   await other.query(`BEGIN; ${client}`);
   let hasEnded = false;
-  // Clients are to meet this try of it, however long they wait.
+  // Use a long `maxWaitMs`, so that the merge does not yield and retry while clients wait.
   const outcome = mergeDatabases(side('ours'), [merged], { isPreview: false, maxWaitMs: 60_000, willCommit: () => {} })
     .then(([first]) => first!)
     .finally(() => {
@@ -256,7 +259,7 @@ test('a client and a merge that wait for each other: the merge gives way', async
   await Promise.all([
     assert.rejects(outcome, /hold locks that the merge needs, so nothing was merged: try again/),
     isWaiting.then(async () => {
-      // Postgres looks for a deadlock once, when a session has waited for a second.
+      // Postgres checks for a deadlock once, after a session has waited for one second.
       await sleep(1200);
       await other.query('INSERT INTO t VALUES (3); COMMIT');
     }),

@@ -1,4 +1,7 @@
-/** What a session in the role of a replica does not enforce: foreign keys, and unique and exclusion constraints that are deferrable. Only rows that were written, and rows that refer to them, are looked at. */
+/**
+ * Checks the constraints that a session in replica mode does not enforce: foreign keys, and deferrable unique and
+ * exclusion constraints. Only the written rows, and the rows that reference them, are checked.
+ */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
@@ -12,19 +15,22 @@ import type { MergeRole } from '../core/users-rights.ts';
 
 export interface WrittenTable {
   readonly table: Table;
-  /** The names of its key's columns; empty: it has none. */
+  /** The names of the table's key columns. Empty if it has no key. */
   readonly key: readonly string[];
-  /** Keys of rows that are new or changed. */
+  /** The keys of the inserted and updated rows. */
   readonly written: Cells[];
-  /** Of those of them that are changed, the columns. */
+  /** The changed columns of each updated row, keyed by its entry in `written`. */
   readonly updated: Map<Cells, readonly Column[]>;
-  /** Rows as they were before they were changed or deleted, in the order of the table's columns. */
+  /** The old versions of updated and deleted rows, in the order of the table's columns. */
   readonly gone: Cells[];
-  /** Rows of theirs that a conflict keeps from here, in the same order: what refers to them is no conflict of its own. */
+  /**
+   * The source's rows that were not written because of a conflict, in the order of the table's columns. References to
+   * them are not reported as further conflicts.
+   */
   readonly heldBack: Cells[];
 }
 
-/** A partition may have constraints of its own; its rows are written as those of its root. */
+/** A table or partition. A partition may have its own constraints, but its rows are written through its root. */
 interface Relation {
   readonly root: number;
   readonly schema: string;
@@ -37,34 +43,37 @@ interface ForeignKey {
   readonly child: Relation;
   readonly parent: Relation;
   readonly columns: readonly string[];
-  /** Of them, as `bareType` of a column. */
+  /** The types of `columns`, as in `Column.bareType`. */
   readonly types: readonly string[];
   readonly references: readonly string[];
   readonly referencedTypes: readonly string[];
-  /** Between a value of the parent and one of the child. The last one of a key over ranges (PERIOD) is that they overlap. */
+  /**
+   * The operators that compare a parent value with a child value. In a temporal key (PERIOD), the last one tests for
+   * overlap.
+   */
   readonly operators: readonly string[];
-  /** The parent's ranges have to cover the child's together. */
+  /** True for a temporal key, where the union of the parent's ranges must cover the child's range. */
   readonly isPeriod: boolean;
   readonly isValid: boolean;
 }
 
-/** No two rows may have values for which all operators are true. */
+/** A unique or exclusion constraint: no two rows may have values for which all operators are true. */
 interface Exclusion {
   readonly name: string;
   readonly kind: 'unique' | 'exclusion';
   readonly table: Relation;
-  /** Columns, or expressions. */
+  /** The constrained columns or expressions, as SQL. */
   readonly values: readonly string[];
   readonly operators: readonly string[];
-  /** Which rows it is about. */
+  /** The SQL condition that selects the rows to which the constraint applies. */
   readonly predicate: string;
   readonly areNullsEqual: boolean;
 }
 
-/** Where the referring column has no index, each is a scan of its table. */
+/** Batches are large, because each one scans the table if the referencing column has no index. */
 const BATCH_ROWS = 25_000;
 const SHOWN = 100;
-/** By this transaction, or by others after it had begun to write. */
+/** Matches rows written by this transaction, or by others after its first write. */
 const WRITTEN_SINCE = 'age(c.xmin) <= age(pg_current_xact_id()::xid)';
 
 const names = (relation: string, numbers: string): string =>
@@ -81,7 +90,9 @@ const relation = (oid: string): string =>
   `(SELECT json_build_object('root', ${rootOf('r.oid')}::int8, 'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
     FROM pg_class r JOIN pg_namespace s ON s.oid = relnamespace WHERE r.oid = ${oid})`;
 
-/** Uses the index of pg_depend. A foreign key depends on both of its tables. */
+/**
+ * Selects the constraints on the tables through the index of pg_depend. A foreign key depends on both of its tables.
+ */
 const constraintsOn = (oids: string): string => `ARRAY(SELECT objid FROM pg_depend
   WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_constraint'::regclass
     AND refobjid = ANY (${oids} || ARRAY(SELECT relid::oid FROM unnest(${oids}) AS root, pg_partition_tree(root))))`;
@@ -98,7 +109,10 @@ const foreignKeys = (oids: string): string => `
     AND f.oid = ANY (${constraintsOn(oids)})
   ORDER BY f.conname`;
 
-/** A key has no operators of its own, unless it is one WITHOUT OVERLAPS: then its index says what is equal. */
+/**
+ * Selects the deferrable constraints. A unique key stores no operators unless it is WITHOUT OVERLAPS, so its index
+ * defines equality.
+ */
 const deferrable = (oids: string): string => `
   SELECT json_build_object('name', conname, 'kind', CASE WHEN conexclop IS NULL THEN 'unique' ELSE 'exclusion' END, 'table', ${relation('conrelid')},
     'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
@@ -108,7 +122,10 @@ const deferrable = (oids: string): string => `
   WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${rootOf('conrelid')} = ANY (${oids})
   GROUP BY c.oid, indexrelid ORDER BY conname`;
 
-/** Each statement that runs functions of users is about one table, and has the rights of its owner. */
+/**
+ * Reports constraint violations as conflicts. Each statement that can run user functions concerns one table, and runs
+ * as that table's owner.
+ */
 export async function findBroken(
   client: Client,
   tables: readonly WrittenTable[],
@@ -143,7 +160,8 @@ export async function findBroken(
     tell(key.name, await orphans(client, key, rows, missing, new Set(gone.map((row) => JSON.stringify(row)))));
   }
   if (exclusions.length > 0) {
-    // Postgres lets two sessions write what excludes the other, and looks when each commits. Whoever writes from here on waits, and then sees what was merged.
+    // Lock the tables. Postgres lets two sessions write conflicting rows and checks at each commit, so later writers
+    // must wait and see the merged rows.
     const locked = new Set(exclusions.map(({ table }) => ownRows(table)));
     await role?.actForAll();
     await lockTables(client, [...locked], 'SHARE');
@@ -154,7 +172,7 @@ export async function findBroken(
   }
 }
 
-/** The same for tables whose written rows are known only by their transaction. */
+/** Like `findBroken`, for tables whose written rows can be identified only by their transaction ID. */
 export async function findBrokenInTables(
   { client, role }: { readonly client: Client; readonly role: MergeRole | undefined },
   names: readonly Pick<Table, 'schema' | 'name'>[],
@@ -168,14 +186,17 @@ export async function findBrokenInTables(
   await findBroken(client, written, role, conflicts);
 }
 
-/** New and changed rows, of a table that is called `c`. */
+/** Returns SQL conditions that select the inserted and updated rows. The table's alias is `c`. */
 export function writtenRows(table: WrittenTable): string[] {
   if (table.key.length === 0) return [WRITTEN_SINCE];
   const key = keyColumns(table.table, table.key);
   return inBatches(table.written).map((keys) => hasKeyIn(key, keys));
 }
 
-/** Of the written rows. One that is older than a key that is NOT VALID may break it, as long as it refers to the same. */
+/**
+ * Returns conditions for the written rows that must satisfy the foreign key. An old row may violate a NOT VALID key as
+ * long as its reference is unchanged.
+ */
 function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] {
   if (child === undefined) return [];
   const places = key.columns.map((name) => child.table.columns.findIndex((column) => column.name === name));
@@ -185,15 +206,17 @@ function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] 
       child.updated.get(row)?.some(({ name }) => key.columns.includes(name)) ?? true;
     return writtenRows({ ...child, written: child.written.filter(refersAnew) });
   }
-  // Without a key a changed row is one that is gone and another that is new.
+  // In a table without a key, an update appears as a delete and an insert.
   const old = child.gone.map((row) => places.map((place) => row[place]!));
   return [`${WRITTEN_SINCE} AND (${hasKeyIn(referringColumns(key), old)}) IS NOT TRUE`];
 }
 
-/** What referred to a row that is gone, or changed, has to find another. */
+/**
+ * Returns conditions for the child rows that referenced a deleted or updated parent row, and must still have a parent.
+ */
 function referringRows(key: ForeignKey, parent: WrittenTable | undefined): string[] {
   if (parent === undefined) return [];
-  // Of a generated column nobody knows what it was.
+  // The old values of a generated column are unknown, so all child rows must be checked.
   if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) return ['true'];
   const values = referencedValues(key, parent, 'gone');
   const isReferring = (gone: readonly string[]): string =>
@@ -220,7 +243,7 @@ function inBatches(rows: readonly Cells[]): (readonly Cells[])[] {
   return found;
 }
 
-/** Of the rows for which one of the conditions is true. */
+/** Returns the distinct foreign key values of the child rows that match any of the conditions. */
 async function referredValues(client: Client, key: ForeignKey, conditions: readonly string[]): Promise<Cells[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`);
   const found = new Map<string, Cells>();
@@ -232,7 +255,10 @@ async function referredValues(client: Client, key: ForeignKey, conditions: reado
   return [...found.values()];
 }
 
-/** The others' parents are locked, as Postgres does it: nobody deletes them any more, and who has done so is waited for. Only a new statement sees which are there then. */
+/**
+ * Returns the values that have no parent row. Existing parents are locked FOR KEY SHARE, as Postgres does, which waits
+ * for concurrent deletes. A second statement is needed to see the result.
+ */
 async function withoutParents(client: Client, key: ForeignKey, values: readonly Cells[]): Promise<Cells[]> {
   const wanted = key.columns.map((_, at) => `w${at}`);
   const from = `unnest(${wanted.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS wanted (${wanted.join(', ')}, number)`;
@@ -252,7 +278,10 @@ async function withoutParents(client: Client, key: ForeignKey, values: readonly 
   return missing.rows.map(([at]) => values[at]!);
 }
 
-/** `gone`: the referenced values that the merge has deleted or changed, as JSON. */
+/**
+ * Builds the conflicts for rows without a parent. `gone` has the referenced values that the merge deleted or changed,
+ * as JSON.
+ */
 async function orphans(
   client: Client,
   key: ForeignKey,

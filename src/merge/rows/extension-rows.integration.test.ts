@@ -1,4 +1,4 @@
-/** The rows that an extension's script writes are no changes of the user. */
+/** Tests that rows written by an extension's script do not count as user changes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianPostgis } from '../../../test/clients/programs.ts';
@@ -65,10 +65,10 @@ test(
       { schema: 'public', name: 'spatial_ref_sys', inserted: 1, updated: 0, deleted: 0 },
     ]);
 
-    // No script has run between these two, so a user has changed that row.
+    // No extension script ran between these two states, so a user changed that row.
     assert.deepEqual(await diff('created', 'target'), ['update 4326']);
 
-    // Debian has one version of PostGIS. This is what an update does.
+    // Simulate an extension update, because Debian has only one version of PostGIS.
     await branch(
       'updated',
       'created',

@@ -1,6 +1,6 @@
 /**
- * Changes about in the order of their keys: neighbours share the pages of their index, and mostly those of the table. Commits of others pass through this process, so
- * nothing long is done at once: changes are dealt into ranges by a sample, and each range is sorted by itself.
+ * Sorts changes approximately by key, because adjacent keys share index pages and usually table pages. To avoid
+ * blocking the event loop, changes are split into ranges by a sample, and each range is sorted separately.
  */
 import { setImmediate as letOthersRun } from 'node:timers/promises';
 import type { RowChange } from '../../api/row-comparison.ts';
@@ -10,7 +10,9 @@ const SAMPLED_ROWS = 2000;
 
 type Place = number | string;
 
-/** In pieces. `at`: the place of the key's first column; below 0: there is none. */
+/**
+ * Returns the changes in sorted batches. `at` is the index of the key's first column, or negative if there is no key.
+ */
 export async function inKeyOrder<T extends RowChange>(
   batches: readonly (readonly T[])[],
   at: number,

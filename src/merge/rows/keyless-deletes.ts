@@ -1,4 +1,7 @@
-/** Deletes rows of a table without a key, each by its text: not every type can be compared. No index finds them, so one scan looks for all, and ends when it has them. */
+/**
+ * Deletes rows from a table without a key. Rows are matched as text, because not every type has equality. No index can
+ * find them, so one scan looks for all of them and stops when it has found them.
+ */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -8,24 +11,24 @@ import { readCells, type Table } from '../core/tables.ts';
 
 const FETCHED_ROWS = 5000;
 
-/** `T`: what the caller knows of a row. */
+/** `T` is the caller's data for a row. */
 export class KeylessDeletes<T> {
   readonly #table: string;
   readonly #columns: readonly string[];
-  /** By their cells, as JSON. */
+  /** The rows still to delete, keyed by their cells as JSON. */
   readonly #wanted = new Map<string, T[]>();
   #wantedCount = 0;
-  /** Of each column, the texts that wanted rows have there. format() makes an empty one of NULL. */
+  /** For each column, the text values of the rows to delete. NULL is an empty string, as `format()` prints it. */
   readonly #texts: readonly Set<string>[];
 
-  /** `columns`: those that tell rows apart. */
+  /** `columns` are the columns that distinguish rows. */
   constructor(table: Table, columns: readonly string[]) {
     this.#table = ownRows(table);
     this.#columns = columns.map((name) => quoteName(name));
     this.#texts = columns.map(() => new Set());
   }
 
-  /** One of those that have these cells. */
+  /** Requests the deletion of one row that has these cells. */
   add(cells: Cells, row: T): void {
     const line = JSON.stringify(cells);
     if (!this.#wanted.has(line)) this.#wanted.set(line, []);
@@ -46,7 +49,7 @@ export class KeylessDeletes<T> {
        FROM ${this.#table} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
       this.#texts.map((texts) => [...texts]),
     );
-    // While the cursor is open, no vacuum gives their places to other rows.
+    // While the cursor is open, vacuum cannot reuse the `ctid`s of the fetched rows.
     for (let count = 1; this.#wantedCount > 0; count *= 2) {
       const rows = await readCells(
         client,
@@ -61,7 +64,10 @@ export class KeylessDeletes<T> {
     return { deleted, missing: [...this.#wanted.values()].flat() };
   }
 
-  /** `part`: the oid of the table or partition that has the rows. For one that somebody has changed meanwhile, a later one may do. */
+  /**
+   * Deletes the wanted rows among `rows`. `part` is the OID of their table or partition. If a row was changed
+   * concurrently, a later identical row may be deleted instead.
+   */
   async #deleteWanted(client: Client, withPath: WithPath, part: string, rows: readonly Cells[]): Promise<T[]> {
     const taken = new Map<string, readonly [alike: T[], row: T]>();
     for (const [, place, ...cells] of rows) {

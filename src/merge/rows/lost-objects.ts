@@ -1,6 +1,6 @@
 /**
- * Finds rows that will reference a large object that one side has unlinked. Postgres does not track such references.
- * Like vacuumlo, this module takes each value of a column of type `oid` or `lo` for one.
+ * Finds rows that would reference a large object that one side has unlinked. Postgres does not track such references.
+ * Like vacuumlo, this module treats every value of an `oid` or `lo` column as one.
  */
 import type { Client } from 'pg';
 import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -23,7 +23,10 @@ const OID_COLUMNS = `SELECT json_build_object('schema', nspname, 'name', relname
     AND relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND nspname NOT IN ('pg_catalog', 'information_schema')
   ORDER BY nspname, relname, attnum`;
 
-/** Runs after the rows are merged and before the large objects are. `changed` has the objects that the source may have changed. */
+/**
+ * Call this after the rows are merged and before the large objects are. `changed` has the objects that the source may
+ * have changed.
+ */
 export async function notesOnLostObjects(
   { base, theirs, ours }: MergedSides,
   changed: Oids,

@@ -1,6 +1,7 @@
 /**
- * Brings the rows of all tables into the target. Whoever wants a row that was written waits until the merge ends, so what takes time and writes nothing comes first:
- * theirs' changes are read, as far as there is room for them, and the pages fetched that have these rows here.
+ * Merges the rows of all tables into the target. Written rows stay locked until the merge ends, so slow read-only work
+ * comes first. The source's changes are read ahead up to a memory limit, and the target's pages for those rows are
+ * prefetched.
  */
 import { DatabaseError } from 'pg';
 import type {
@@ -54,10 +55,13 @@ import { type Column, readTables, type Table, withKey } from '../core/tables.ts'
 import type { MergeRole } from '../core/users-rights.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
-/** That one scan looks for. */
+/** Limits on the rows that one scan of a table without a key looks for. */
 const SCANNED_ROWS = 50_000;
 const SCANNED_CHARACTERS = 8 * 1024 * 1024;
-/** What users' functions raise, and what they or a rule do not find or may not do. */
+/**
+ * The SQLSTATE classes of errors that user functions or merge rules cause, such as raised exceptions and missing
+ * objects or privileges.
+ */
 const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
 const PICKED_UNSURE =
@@ -76,40 +80,40 @@ export interface ChangesToMerge {
   readonly sides: MergedSides;
   readonly merge: RowMerge;
   readonly conflicts: Conflicts;
-  /** Of all three sessions. */
+  /** The time zone of all three sessions. */
   readonly timeZone: string;
-  /** Of ours. */
+  /** Switches the role of the target's session. */
   readonly role: MergeRole | undefined;
-  /** `SchemaStep.newColumns` */
+  /** The columns that the schema merge adds (`SchemaStep.newColumns`). */
   readonly newColumns: ReadonlySet<string>;
   readonly retyped: RetypedColumns;
   readonly conversions: Conversions;
-  /** `PairOptions.own` */
+  /** The target's tables before the merge (`PairOptions.own`). */
   readonly own: ReadonlyMap<string, Table>;
 }
 
-/** Some changes of a table. */
+/** A batch of one table's changes. */
 interface Batch {
   readonly pair: TablePair;
   readonly merging: TableMerge;
-  /** Undefined: there are no more. */
+  /** Undefined marks the end of the table's changes. */
   readonly changes: readonly MergedChange[] | undefined;
 }
 
-/** Theirs' new rows of a table whose key is renumbered. */
+/** The source's inserted rows in a table whose key is renumbered. */
 interface NewRows {
   readonly pair: TablePair;
   readonly target: Table;
   readonly column: Column;
-  /** Their numbers, but for those that a pick has brought. */
+  /** The IDs of the inserted rows, except those that a cherry-pick already copied. */
   readonly inserted: readonly string[];
-  /** Given by earlier merges. */
+  /** Maps source IDs to the target IDs that earlier merges assigned. */
   readonly ids: Map<string, string>;
-  /** This merge has the rule. */
+  /** True if this merge has the `renumber` rule for the table. */
   readonly isRuled: boolean;
-  /** Nobody knows which of them have come. */
+  /** True if it is unknown which of the rows were already merged. */
   readonly isUnsure: boolean;
-  /** Rows that ours has inserted too get ours' keys (same-rows.ts). */
+  /** If true, rows that the target also inserted get the target's keys (same-rows.ts). */
   readonly pairsRows: boolean;
 }
 
@@ -117,15 +121,15 @@ export class ChangeMerge {
   readonly tables: MergedTable[] = [];
   readonly written: WrittenTable[] = [];
   readonly remembered: RememberedTable[] = [];
-  /** `MergeOutcome.remaining` */
+  /** The number of differences that verification still found (`MergeOutcome.remaining`). */
   remaining = 0;
-  /** `OpenMerge.idleRules` */
+  /** The merge rules that match nothing in this database (`OpenMerge.idleRules`). */
   idleRules: readonly string[] | undefined;
   readonly #context: ChangesToMerge;
   readonly #tools: ToolTables;
   #targets = new Map<string, Table>();
   #earlier: readonly EarlierTable[] = [];
-  /** That is being read or written. */
+  /** The table that is being read or written, for error messages. */
   #pair: TablePair | undefined;
   #changeCount = 0;
   readonly #changesMax: number;
@@ -136,7 +140,7 @@ export class ChangeMerge {
     this.#changesMax = context.merge.changesMax ?? CHANGES_MAX;
   }
 
-  /** `before` and `after`: the tables of the base and of theirs. */
+  /** Merges the rows. `before` and `after` are the tables of the base and of the source. */
   async run(before: readonly Table[], after: readonly Table[], databaseOids: readonly [number, number]): Promise<void> {
     const { sides, merge, conflicts, role } = this.#context;
     this.#targets = new Map(
@@ -144,7 +148,7 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // The next base is no past of the merge that gave these numbers.
+    // Record these renumberings again, because the next merge base does not precede the merge that made them.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -203,8 +207,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Rows are matched by key only if the target enforces that key. Otherwise they are matched by all their cells, and a
-   * changed row is deleted and inserted. That would lose cells that only the target has, so such a table is refused.
+   * Rows are matched by key only if the target enforces that key. Otherwise they are matched by all their cells, and an
+   * update becomes a delete and an insert. That would lose cells that only the target has, so such a table is rejected.
    */
   #withCommonKey(pair: TablePair): TablePair {
     const target = this.#targetOf(pair.afterTable);
@@ -262,7 +266,8 @@ export class ChangeMerge {
       await role?.actAsOwnerOf(merging.written.table);
       const files = await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
       const isFetched = ({ part }: ReadPart) => files.some((file) => file.endsWith(`/${part.relfilenode}`));
-      // The rows lie where the base has them, but for those that were written here since.
+      // Skip the prefetch by key: apart from rows that the target has written since, the rows are on the base's pages,
+      // which are already fetched.
       if (merge.isTargetOfBase && pair.before.parts.every((each) => each.changed && isFetched(each))) continue;
       for (const piece of pieces) await merging.fetchPages(piece);
     }
@@ -298,8 +303,8 @@ export class ChangeMerge {
     const found = await this.#compare(pair);
     const isIdle = target !== undefined && picks === undefined && come === undefined;
     const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
-    fetched?.catch(() => {}); // Whoever waits for it below gets it.
-    // Each batch is a scan of the table on two sides.
+    fetched?.catch(() => {}); // The `await` below reports the error.
+    // Use large batches when counting equal rows, because each batch scans the table in the base and the target.
     const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
@@ -349,7 +354,10 @@ export class ChangeMerge {
     return new PickedBefore(pair, target, this.#earlier, this.#context.timeZone, this.#tools.translatesKeyOf(pair));
   }
 
-  /** Whether the changes only delete rows of a table that the target dropped. An unlogged table or a partition has them still. */
+  /**
+   * Returns true if the changes only delete rows of a table that the target dropped. If the target has it as an
+   * unlogged table or a partition, the rows still exist.
+   */
   async #areGone({ table }: TablePair, changes: readonly RowChange[]): Promise<boolean> {
     const { sides, conflicts } = this.#context;
     if (changes.some(({ kind }) => kind !== 'delete')) return false;
@@ -367,7 +375,10 @@ export class ChangeMerge {
     if (conflicts.sideOf(conflict) !== 'ours') conflicts.add(conflict, ['ours']);
   }
 
-  /** Of the tables with a key that is renumbered, now or by an earlier merge. All are read before a number is drawn, which no rollback gives back. */
+  /**
+   * Reads the inserted rows of all tables whose key this or an earlier merge renumbers. This precedes any `nextval`,
+   * which a rollback cannot undo.
+   */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
     const { sides, merge, role } = this.#context;
     const found: NewRows[] = [];
@@ -386,7 +397,7 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // Of a pick nobody knows yet which rows come, and any new one may be referred to.
+        // In a cherry-pick, count only inserts: the selected rows are not known yet, and may reference any new row.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message = `more than ${this.#changesMax} rows have changed in ${target.schema}.${target.name} and other renumbered tables: change the ids of the rows in their branch, and cherry-pick fewer rows at a time`;
@@ -399,7 +410,10 @@ export class ChangeMerge {
     return found;
   }
 
-  /** Only on request, because a later merge in the other direction changes the keys of these rows there. */
+  /**
+   * Returns true if identical inserted rows may be paired. This needs an explicit request, because a later reverse
+   * merge changes those rows' keys in the source.
+   */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
     return (
@@ -407,7 +421,10 @@ export class ChangeMerge {
     );
   }
 
-  /** `keys`: the new ids of the tables before this one, among them those that it references. */
+  /**
+   * Finds the rows that both sides inserted. `keys` has the new IDs of the preceding tables, including those that this
+   * table references.
+   */
   async #sameRows({ pair, target, ids }: NewRows, keys: readonly RenumberedTable[]): Promise<Ids> {
     const { sides, role } = this.#context;
     const translate = (await Numbering.of(keys, [sides.theirs, sides.ours])).translatorOf(pair);
@@ -425,7 +442,10 @@ export class ChangeMerge {
     return same;
   }
 
-  /** Of all tables before any is written, as those that refer to one may come before it. */
+  /**
+   * Assigns the new IDs for all tables before any is written, because a referencing table may be written before the
+   * referenced one.
+   */
   async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
     const { sides, conflicts, role } = this.#context;
     const keys: RenumberedTable[] = [];
@@ -436,7 +456,7 @@ export class ChangeMerge {
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
-      // A number that another row of theirs was given is taken with the rule or without.
+      // An ID that was assigned to another source row counts as taken, even without the `renumber` rule.
       const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
       for (const id of [...ids.values(), ...same.values()]) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
@@ -463,7 +483,10 @@ export class ChangeMerge {
     return Numbering.of(keys, [sides.theirs, sides.ours]);
   }
 
-  /** Whether ours has written under numbers that this merge gives to other rows (renumber.ts). That is a conflict. */
+  /**
+   * Reports a conflict and returns true if the target has written rows under IDs that this merge gives to other rows
+   * (renumber.ts).
+   */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;
     const tables = [...this.#targets.values()].filter((table) => toolTableOf(table) === undefined);
@@ -507,7 +530,10 @@ export class ChangeMerge {
   }
 }
 
-/** Of the columns that ours had as the merge began (`own`) and has still: SQL for ours, and SQL for what the base's rows have there if nobody has written them. */
+/**
+ * Covers the columns that the target had before the merge (`own`) and still has. Maps the SQL for each to the SQL for
+ * its value in an unwritten row of the base.
+ */
 function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
   const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);
   return new Map(

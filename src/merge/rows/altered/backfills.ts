@@ -1,6 +1,6 @@
 /**
- * Notes on a column that one side added and filled in all its rows. The merge cannot repeat the statement that filled it,
- * so the other side's new rows keep the column's initial value.
+ * Builds notes on a column that one side added and backfilled. The merge cannot repeat the backfill statement, so the
+ * other side's new rows have the column's initial value.
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../../api/row-comparison.ts';
@@ -10,7 +10,7 @@ import { readCells, type Table } from '../../core/tables.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 import type { ComparedColumns } from '../ambiguous-changes.ts';
 
-/** Of the target, whose table is not read in full. */
+/** The number of target rows to sample, because the target's table is not read in full. */
 const SAMPLED_ROWS = 1000;
 
 /** A column that the source added. */
@@ -25,7 +25,7 @@ export class Backfills {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #ofSource: SourceColumn[] = [];
-  /** The places of the target's new columns that have not been sampled. */
+  /** The indexes of the target's new columns that have not been sampled yet. */
   readonly #ofTarget: number[] = [];
   readonly #notes: string[] = [];
   #deletedCount = 0;
@@ -46,7 +46,7 @@ export class Backfills {
     }
   }
 
-  /** Takes all changes of the source, before they are written. */
+  /** Must be called with all of the source's changes, before they are written. */
   async see(changes: readonly RowChange[]): Promise<void> {
     this.#deletedCount += changes.filter(({ kind }) => kind === 'delete').length;
     for (const column of this.#ofSource) {
@@ -66,7 +66,7 @@ export class Backfills {
     }
   }
 
-  /** Call it when all changes are written. `inserted` returns the rows that the merge inserted. */
+  /** Returns the notes. Call it after all changes are written. `inserted` returns the rows that the merge inserted. */
   async notes(inserted: () => readonly Cells[]): Promise<string[]> {
     for (const { at, initial = null, filledCount } of this.#ofSource) {
       if (filledCount === 0) continue;

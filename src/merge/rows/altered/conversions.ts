@@ -1,12 +1,12 @@
 /**
- * Type changes for which the plain cast fails. Postgres does not record the USING clause that the source used, so the
- * merge tries these instead, in order:
+ * Handles type changes for which the plain cast fails. Postgres does not record the source's USING clause, so the merge
+ * tries these conversions instead, in order:
  *
  * - `text`: a cast through text.
  * - `null`: the column is set to NULL, and the source's rows supply all values.
- * - `empty`: the same for a column that identifies rows. All rows are deleted, and the source's rows are inserted.
+ * - `empty`: for a column that identifies rows. All rows are deleted, and the source's rows are inserted.
  *
- * The last two lose nothing only if the target has not written the values (`RetypedColumns.unwritten`).
+ * The last two are lossless only if the target has not written the values (`RetypedColumns.unwritten`).
  */
 import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../../postgres/sql-text.ts';
@@ -18,12 +18,12 @@ import { NO_CAST, type RetypedColumns } from '../retyped-columns.ts';
 
 type Conversion = 'text' | 'null' | 'empty';
 
-/** Returns the error, after it has rolled the statement back. */
+/** Runs a statement. If it fails, rolls it back and returns the error. */
 type Attempt = (statement: string) => Promise<DatabaseError | undefined>;
 
 interface Target {
   readonly client: Client;
-  /** Acts for all roles, without functions. */
+  /** The session acts as the merge role, with user functions disallowed. */
   readonly role: MergeRole | undefined;
   readonly attempt: Attempt;
   readonly retyped: RetypedColumns;
@@ -32,7 +32,7 @@ interface Target {
 interface ColumnState {
   readonly isNotNull: boolean;
   readonly isPartitioned: boolean;
-  /** The type change would reach their rows too. */
+  /** Checks for inheriting tables, whose rows the type change would also affect. */
   readonly hasChildren: boolean;
   readonly isReferenced: boolean;
 }
@@ -43,13 +43,13 @@ const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned
   FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
 
 export class Conversions {
-  /** To run after the rows are merged. */
+  /** The statements to run after the rows are merged. */
   readonly restoring: string[] = [];
-  /** By `columnKey()`. */
+  /** The conversion that was used for each column, by `columnKey()`. */
   readonly #used = new Map<string, Conversion>();
   readonly #replaced = new Map<string, readonly string[]>();
 
-  /** Returns whether another conversion succeeded in place of the statement. */
+  /** Tries the fallback conversions for a failed statement. Returns true if one succeeded. */
   async retry(
     { statement, error }: { readonly statement: string; readonly error: DatabaseError },
     target: Target,
@@ -76,18 +76,21 @@ export class Conversions {
     return false;
   }
 
-  /** The statements that ran for the planned ones. */
+  /** Returns the statements that actually ran in place of the planned ones. */
   executed(planned: readonly string[]): string[] {
     return planned.flatMap((statement) => this.#replaced.get(statement) ?? statement);
   }
 
-  /** Reads the base's rows as the target has them after the conversions. The source has rewritten every row. */
+  /**
+   * Makes the pair read the base's rows as the target has them after the conversions. The source has rewritten every
+   * row.
+   */
   applyTo(pair: TablePair): TablePair {
     const { schema, name: table, columns } = pair.afterTable;
     let { before } = pair;
     for (const { name, type } of columns) {
       const conversion = this.#used.get(quoteName(schema, table, name));
-      // A type with a schema is a user's, which the base may not have.
+      // Avoid schema-qualified types: they are user-defined, and the base may lack them.
       if (conversion === undefined || (conversion === 'text' && type.includes('.'))) continue;
       const cell = conversion === 'text' ? `${quoteName(name)}::text::${type}` : NO_VALUE;
       const read = new Map([...(before.read ?? []), [quoteName(name), cell]]);

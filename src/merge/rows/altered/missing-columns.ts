@@ -8,7 +8,7 @@ import type { Column, Table } from '../../core/tables.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 
 export class MissingColumns {
-  /** The compared columns of which the merge has left out a value. */
+  /** The compared columns for which the merge has omitted a value. */
   readonly skipped = new Set<string>();
   readonly #base: Client;
   readonly #pair: TablePair;
@@ -23,7 +23,7 @@ export class MissingColumns {
     );
   }
 
-  /** Takes all changes of the source. */
+  /** Must be called with all of the source's changes. */
   async see(changes: readonly RowChange[]): Promise<void> {
     for (const column of this.#dropped) {
       const { name } = column;

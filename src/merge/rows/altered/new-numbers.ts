@@ -1,6 +1,7 @@
 /**
- * New serial and identity columns of existing tables. Adding one numbers the target's rows, and the source's rows then
- * bring their own numbers. A row that only the target has gets another number if one of those is the same.
+ * Handles new serial and identity columns of existing tables. Adding one numbers the target's rows, and the source's
+ * rows then bring their own numbers. A row that only the target has is renumbered if its number collides with one of
+ * those.
  */
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
 import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequence.ts';
@@ -18,7 +19,7 @@ export interface NewNumbers {
   readonly xmin: string;
 }
 
-/** Before any row is merged. `newColumns`: `SchemaStep.newColumns` */
+/** Call this before any row is merged. `newColumns` is `SchemaStep.newColumns`. */
 export async function readNewNumbers(
   { ours }: MergedSides,
   newColumns: ReadonlySet<string>,
@@ -36,7 +37,7 @@ export async function readNewNumbers(
   return found;
 }
 
-/** After all rows are merged. */
+/** Renumbers the target's colliding rows. Call it after all rows are merged. */
 export async function separateNewNumbers(
   { theirs, ours }: MergedSides,
   all: readonly NewNumbers[],
@@ -50,7 +51,7 @@ export async function separateNewNumbers(
     const sequence = inSource.get(key)?.sequence;
     if (sequence === undefined) continue;
     await role?.actAsOwnerOf(column.table);
-    // A batch of keys is found by index, but this join needs a hash.
+    // The merge disables hash joins for its key lookups, but this join needs one.
     await ours.query('SET LOCAL enable_hashjoin TO DEFAULT');
     if ((await ours.query(`SELECT FROM ${table} WHERE ${isTaken} LIMIT 1`)).rowCount === 0) continue;
     const [state] = (await readStates(theirs, [sequence])).values();

@@ -1,9 +1,9 @@
 /**
- * Tables whose key one side has added, dropped or replaced, as when a join table gains an id. Their rows are matched by
- * any key of the three states that is unique in all of them, preferably the base's. Matching by all cells would fail
- * where both sides changed a row, or one side added a column.
+ * Handles tables whose key one side added, dropped or replaced, as when a join table gains an ID. Rows are matched by
+ * any key that is unique in the base, the source and the target, preferably the base's key. Matching by all cells would
+ * fail if both sides changed a row, or if one side added a column.
  *
- * The target needs an index on that key while rows are merged. If it has none, the merge builds one and drops it again.
+ * The target needs an index on that key while rows are merged. If it has none, the merge builds a temporary one.
  */
 import { type Client, DatabaseError } from 'pg';
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
@@ -12,7 +12,10 @@ import { type Column, readNamed, type Table, withKey } from '../../core/tables.t
 import { FUNCTION_REFUSED, type MergeRole } from '../../core/users-rights.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 
-/** Duplicates, a type without equality, a partition key that is not part of the key, missing privileges. */
+/**
+ * The SQLSTATEs for which a unique index cannot be built: duplicates, a type without equality, a key that omits the
+ * partition key, and missing privileges.
+ */
 const NO_UNIQUE_INDEX: ReadonlySet<string> = new Set(['23505', '42704', '0A000', '42501', FUNCTION_REFUSED]);
 
 export class SharedKeys {
@@ -25,7 +28,9 @@ export class SharedKeys {
     this.#role = role;
   }
 
-  /** The three tables with one key. Undefined if the pair's own key serves, or if there is none. */
+  /**
+   * Returns the three tables with a common key. Undefined if the pair's own key works, or if there is no common key.
+   */
   async find(pair: TablePair, target: Table): Promise<Record<keyof MergedSides, Table> | undefined> {
     const { beforeTable, afterTable } = pair;
     if (beforeTable === undefined || pair.before.parts.length + pair.after.parts.length === 0) return undefined;
@@ -67,7 +72,10 @@ export class SharedKeys {
   }
 }
 
-/** The table with `columns` as its key, if they identify its rows. They are another side's, whose types have equality. */
+/**
+ * Returns the table with `columns` as its key, if they are unique and not null. The columns are another side's key, so
+ * their types have equality.
+ */
 async function withUnique(client: Client, table: Table, columns: readonly Column[]): Promise<Table | undefined> {
   const key = columns.map(({ name }) => name);
   const indexed = withKey(table, key);
