@@ -1056,7 +1056,7 @@ async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('what is merged', () => {
+describe('changes that merge without a conflict', () => {
   const cases = Object.entries(MERGED);
   let outcome: MergeOutcome;
   before(async () => {
@@ -1075,7 +1075,7 @@ describe('what is merged', () => {
   }
 });
 
-test('what does not come is named', async () => {
+test("a merge's notes list the relations whose contents are not merged", async () => {
   const base =
     'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT VALUES; CREATE TABLE empty ()';
   const { notes } = await merge('named', [{ base }]);
@@ -1094,7 +1094,7 @@ for (const [group, refused] of Object.entries({
   values: REFUSED_VALUES,
   writes: REFUSED_WRITES,
 })) {
-  describe(`what is a conflict of ${group}`, () => {
+  describe(`conflicts involving ${group}`, () => {
     const cases = Object.entries(refused);
     let outcome: MergeOutcome;
     before(async () => {
@@ -1118,7 +1118,7 @@ for (const [group, refused] of Object.entries({
   });
 }
 
-test('theirs made types shorter, and ours has what is too long for them: nothing is cut off', async () => {
+test('narrowing a type in the source never truncates longer values in the target', async () => {
   const types = {
     'varchar(9)': 'varchar(3)',
     text: 'char(3)',
@@ -1141,7 +1141,7 @@ test('theirs made types shorter, and ours has what is too long for them: nothing
   }
 });
 
-test('a second diff finds rows that are not as they were written, and they are merged only when that is settled', async () => {
+test('verification finds rows that a trigger altered, which block the merge until resolved', async () => {
   const meddling = (table: string, when: string, does: string): string =>
     `CREATE FUNCTION ${table}_meddle() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
        IF current_setting('session_replication_role') = 'replica' THEN ${does}; END IF; RETURN NEW; END $$;
@@ -1169,7 +1169,7 @@ test('a second diff finds rows that are not as they were written, and they are m
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
 });
 
-describe('rows are found by the index of their key, and so are their parents', () => {
+describe('index lookups of rows and their parents, by key type', () => {
   const keys = [
     { name: 'text that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
     {
@@ -1219,7 +1219,7 @@ describe('rows are found by the index of their key, and so are their parents', (
   }
 });
 
-test('the rules renumber and once are refused where they cannot be right', async () => {
+test('the renumber and once rules are rejected for tables that they cannot apply to', async () => {
   const both = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { theirs: 'DELETE FROM t' },
@@ -1236,7 +1236,7 @@ test('the rules renumber and once are refused where they cannot be right', async
   await assert.rejects(by('t', 'once'), /has the key \(id\): the once rule applies only to tables without a key/);
 });
 
-test('too many rows to be renumbered are refused before a number is drawn, for any table', async () => {
+test('a merge with too many rows to renumber is rejected before any sequence advances', async () => {
   const each = {
     base: SERIAL,
     theirs: "INSERT INTO t (a) VALUES ('x'), ('y')",
@@ -1248,7 +1248,7 @@ test('too many rows to be renumbered are refused before a number is drawn, for a
   assert.equal(await run('many_ours', 'SELECT last_value FROM pg_sequences'), '2\n2');
 });
 
-test('a rule says what is done with a cell that both have changed', async () => {
+test('a merge rule decides the value of a cell that both sides changed', async () => {
   const change = {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 10)',
     theirs: 'UPDATE t SET a = 15',
@@ -1270,7 +1270,7 @@ test('a rule says what is done with a cell that both have changed', async () => 
     assert.equal(await run('ruled_ours', `SELECT a FROM ${schemaOf(at)}.t`), RULES[rule], rule);
 });
 
-test('by the rule json, changes of different keys come together, and numbers stay as they are', async () => {
+test('the json rule merges changes to different keys and preserves the text of numbers', async () => {
   const change = (type: string, theirs: string, ours: string): Case => ({
     base: `CREATE TABLE t (id int PRIMARY KEY, a ${type}); INSERT INTO t VALUES (1, '{"a": 1.10, "b": {"c": 12345678901234567890, "d": [1]}, "gone": 1}')`,
     theirs: `UPDATE t SET a = '${theirs}'`,
@@ -1317,7 +1317,7 @@ test('by the rule json, changes of different keys come together, and numbers sta
   );
 });
 
-describe('both sides ran a migration that inserts rows', () => {
+describe('a row-inserting migration that ran on both sides', () => {
   const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE, created timestamptz DEFAULT clock_timestamp());
     CREATE TABLE perm (id serial PRIMARY KEY, kind int NOT NULL REFERENCES kind, code text, UNIQUE (kind, code));
     CREATE TABLE given (perm int REFERENCES perm, who text)`;
@@ -1338,7 +1338,7 @@ describe('both sides ran a migration that inserts rows', () => {
   ];
 
   for (const prefer of ['ours', 'theirs'] as const) {
-    test(`with --${prefer}, equal rows become one, and references follow`, async () => {
+    test(`with --${prefer}, identical inserted rows are merged into one, with their references`, async () => {
       assert.notDeepEqual((await merge(`twice_${prefer}`, cases)).conflicts, []);
       const { conflicts, notes } = await mergeAgain(`twice_${prefer}`, { prefer });
       assert.deepEqual(conflicts, []);
@@ -1350,7 +1350,7 @@ describe('both sides ran a migration that inserts rows', () => {
     });
   }
 
-  test('a row that differs in another cell, or that the base has too, is not the same', async () => {
+  test('a row that differs in another cell, or that exists in the base, is not deduplicated', async () => {
     const table = 'CREATE TABLE t (id serial PRIMARY KEY, email text UNIQUE, name text)';
     await merge('apart', [
       { base: table, ours: `INSERT INTO t VALUES (1, 'a', 'Ann')`, theirs: `INSERT INTO t VALUES (2, 'a', 'Al')` },
@@ -1361,7 +1361,7 @@ describe('both sides ran a migration that inserts rows', () => {
   });
 });
 
-test('each conflict about rows is resolved by one of its sides, or by the step that it names', async () => {
+test('each row conflict is resolved by one of its sides or by the step in its message', async () => {
   const keyless = {
     base: "CREATE TABLE t (a text UNIQUE, b text); INSERT INTO t VALUES ('old')",
     theirs: "UPDATE t SET a = 'x', b = 'theirs'",
@@ -1381,7 +1381,7 @@ test('each conflict about rows is resolved by one of its sides, or by the step t
   assert.deepEqual((await mergeAgain('ways', { prefer: 'ours' })).conflicts, []);
 });
 
-test('a side that resolves colliding IDs, and an uncertain base, leave a note that names the table', async () => {
+test('resolving colliding IDs by side, or using an uncertain base, adds a note on the table', async () => {
   const insert = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { base: SERIAL, theirs: insert, ours: insert.replace("'x'", "'y'") },
@@ -1399,7 +1399,7 @@ test('a side that resolves colliding IDs, and an uncertain base, leave a note th
   );
 });
 
-test('a migration that ran on both sides, and new enum labels, have a note', async () => {
+test('a merge adds notes for a migration that ran on both sides and for new enum labels', async () => {
   const migration = 'CREATE TABLE u (id int); ALTER TABLE t ADD c int, ADD d int';
   const { notes } = await merge('twice', [
     { theirs: migration, ours: `${migration}; ALTER TABLE t DROP d` },
@@ -1413,7 +1413,7 @@ test('a migration that ran on both sides, and new enum labels, have a note', asy
   );
 });
 
-test('a merge names a table without a key whose rows were cherry-picked', async () => {
+test('a merge adds a note for a table without a key whose rows were cherry-picked', async () => {
   await merge('picked', [{ base: 'CREATE TABLE t (a text)' }]);
   await run('picked_theirs', "INSERT INTO case_0.t VALUES ('x')");
   const { remembered = [] } = await mergeAgain('picked', { pick: [{ table: 't' }] });
@@ -1423,7 +1423,7 @@ test('a merge names a table without a key whose rows were cherry-picked', async 
   assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
 });
 
-test('a merge names the columns that reference a large object that either side unlinked', async () => {
+test('a merge notes the columns that reference a large object that either side unlinked', async () => {
   const { notes } = await merge('unlinked', [
     {
       base: 'CREATE DOMAIN lo AS oid; CREATE TABLE t (id int PRIMARY KEY, a lo, b oid); SELECT lo_create(1), lo_create(2), lo_create(3)',
@@ -1440,7 +1440,7 @@ test('a merge names the columns that reference a large object that either side u
   );
 });
 
-test('a conflict shows the renumbered parent of a row, and keeps its id', async () => {
+test("a conflict shows a row's renumbered parent without changing the conflict's ID", async () => {
   const add = `INSERT INTO t (a) VALUES (current_database()); INSERT INTO child (parent) VALUES (currval('t_id_seq'))`;
   const base = `${SERIAL}; CREATE TABLE child (id serial PRIMARY KEY, parent int REFERENCES t)`;
   const [conflict] = (await merge('shown', [{ base, theirs: add, ours: add }], { 't.id': 'renumber' })).conflicts;
@@ -1450,7 +1450,7 @@ test('a conflict shows the renumbered parent of a row, and keeps its id', async 
   assert.equal(again.conflicts[0]!.id, conflict!.id);
 });
 
-test('settings, privileges and the comment of the database are merged, and the rest is reported', async () => {
+test("a database's settings, privileges and comment are merged, and the rest is reported", async () => {
   await merge('own', [{}]);
   const alter = (side: string, sql: string) => run('template1', sql.replaceAll('DATABASE', `DATABASE own_${side}`));
   for (const side of ['base', 'theirs', 'ours'])

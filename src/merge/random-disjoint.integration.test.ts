@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { apartSchema } from './testing/random-apart.test-data.ts';
 import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';
 
-test(`three sides that keep apart come together in any order, without a conflict (seeds from ${SEED})`, () =>
+test(`three branches with disjoint changes merge in any order (seeds from ${SEED})`, () =>
   inBatches(apartSchema, async (schemas) => {
     await make(['template0', 'base'], schemas, ({ base }) => base);
     for (const [side, name] of ['a', 'b', 'c'].entries())

@@ -13,7 +13,7 @@ import {
   SEED,
 } from '../../test/harness/random-merges.ts';
 
-test(`two sides that do what they like come together alike in both directions, and apart again (seeds from ${SEED})`, (t) =>
+test(`random changes merge the same way in both directions and can be undone (seed ${SEED})`, (t) =>
   inBatches(randomSchema, async (all) => {
     await make(['template0', 'base'], all, ({ base }) => base, true);
     for (const [side, name] of ['a', 'b'].entries())

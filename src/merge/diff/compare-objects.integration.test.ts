@@ -64,7 +64,7 @@ const inShort = (objects: readonly ObjectDifference[]) =>
     ].join(' '),
   );
 
-test('each object that was added, removed, changed or renamed is told', async () => {
+test('each added, removed, changed or renamed object is reported', async () => {
   const objects = await differences(
     'all_of_it',
     `ALTER TABLE orders RENAME cost TO price;
@@ -109,7 +109,7 @@ test('each object that was added, removed, changed or renamed is told', async ()
   ]);
 });
 
-test('what went to another schema is known, and told with what changed about it', async () => {
+test('an object that moved to another schema is reported as renamed, with its other changes', async () => {
   const objects = await differences(
     'moved',
     `CREATE SCHEMA shop; ALTER TABLE customers SET SCHEMA shop; ALTER TABLE shop.customers RENAME TO people;
@@ -134,7 +134,7 @@ test('what went to another schema is known, and told with what changed about it'
   ]);
 });
 
-test('what a merge brings beside the facts is told too', async () => {
+test('properties that pg-delta does not cover are reported too', async () => {
   const both = `CREATE TABLE parts (n int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
     CREATE TRIGGER noted BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION noted(); GRANT SELECT (a) ON part TO reader; COMMENT ON COLUMN totals.customer IS 'the same'`;
   const objects = await differences(
@@ -159,12 +159,12 @@ test('what a merge brings beside the facts is told too', async () => {
   ]);
 });
 
-test('one that was made anew with the same definition has not changed', async () => {
+test('an object that was recreated with the same definition is not reported', async () => {
   const again = 'DROP VIEW totals; CREATE VIEW totals AS SELECT customer, sum(cost) FROM orders GROUP BY customer';
   assert.deepEqual(await differences('again', again), []);
 });
 
-test('names that two objects swapped, and one that a removed one had, are told as they are', async () => {
+test("swapped names and the reuse of a dropped object's name are reported as renames", async () => {
   const objects = await differences(
     'swapped',
     `ALTER TABLE orders RENAME id TO other; ALTER TABLE orders RENAME customer TO id; ALTER TABLE orders RENAME other TO customer;
@@ -183,7 +183,7 @@ test('names that two objects swapped, and one that a removed one had, are told a
   ]);
 });
 
-test('what both have made since they were one is known by its name, though the numbers are the same', async () => {
+test('objects created on both sides are matched by name, even if their OIDs are equal', async () => {
   const objects = await differences('both', 'CREATE TABLE ours (n int); ALTER TABLE orders RENAME TO sales', {
     main: 'CREATE TABLE theirs (n int)',
   });
@@ -196,12 +196,12 @@ test('what both have made since they were one is known by its name, though the n
   ]);
 });
 
-test('without an origin, what was renamed is one removed and one added', async () => {
+test('without a common origin, a rename is reported as a removal and an addition', async () => {
   const objects = await differences('by_name', 'ALTER VIEW totals RENAME TO sums', { byName: true });
   assert.deepEqual(inShort(objects), ['added view public.sums', 'removed view public.totals']);
 });
 
-test('another password of a user mapping is told, and neither is shown', async () => {
+test('a changed user mapping password is reported without showing either value', async () => {
   const mapping = (password: string): string =>
     `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
      CREATE USER MAPPING FOR reader SERVER far OPTIONS (user 'ann', password '${password}')`;

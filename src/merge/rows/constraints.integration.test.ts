@@ -231,7 +231,7 @@ for (const [at, [name, theirs]] of Object.entries({
     "UPDATE parent SET code = 'x' WHERE id = 1; UPDATE parent SET code = 'a' WHERE id = 2; UPDATE parent SET code = 'b' WHERE id = 1",
   'gives it another number': "DELETE FROM parent WHERE id = 1; INSERT INTO parent VALUES (1, 'a')",
 }).entries()) {
-  test(`a client refers to a row while a merge ${name}: both are done`, async () => {
+  test(`a client that references a row while a merge ${name} succeeds, as does the merge`, async () => {
     const { other, outcome, isWaiting } = await merge(`referred_${at}`, {
       base: `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, number int GENERATED ALWAYS AS IDENTITY); CREATE TABLE child (parent int REFERENCES parent); CREATE TABLE unrelated (id int PRIMARY KEY, a int);
         INSERT INTO parent VALUES (1, 'a'), (2, 'b'); INSERT INTO unrelated VALUES (1, 1)`,
@@ -250,7 +250,7 @@ for (const [at, [name, theirs]] of Object.entries({
   });
 }
 
-test('a client and a merge that wait for each other: the merge gives way', async () => {
+test('in a deadlock between a client and a merge, the merge is aborted', async () => {
   const { other, outcome, isWaiting } = await merge('deadlock', {
     base: 'CREATE TABLE t (id int PRIMARY KEY DEFERRABLE)',
     theirs: 'INSERT INTO t VALUES (3)',
