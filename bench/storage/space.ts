@@ -1,8 +1,9 @@
 /**
- * What does history take? A pgbench load's WAL in layers, bytes for each byte of WAL: all of it in the history window, and when the window has passed. Against a
- * vanilla data directory plus an archive of the WAL that a vanilla Postgres writes for the same transactions (with full page writes).
+ * Measures the disk space of history, as layer bytes per WAL byte of a pgbench load, within the retention period and
+ * after it. The baseline is a plain data directory plus an archive of the WAL that plain Postgres writes for the same
+ * transactions, with full-page writes.
  *
- * Transactions stand for time: at 20 a second the default is an hour's.
+ * Transactions stand in for time: the default count is one hour at 20 per second.
  */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
@@ -94,7 +95,7 @@ export async function space({ quick }: { readonly quick: boolean }): Promise<Row
   }
 }
 
-/** The load on a cluster, which is stopped then; bytes of WAL. */
+/** Runs pgbench on a cluster, stops the cluster, and returns the bytes of WAL written. */
 async function run(cluster: Cluster, transactions: number, settings: string): Promise<number> {
   try {
     inspectDataDirectory(cluster.dataDir);

@@ -1,6 +1,6 @@
 /**
- * WAL for the questions about decoding and redo, written by a throw-away Postgres: single-row statements of many kinds, as an application
- * makes them, and pages that are changed a thousand times.
+ * Generates WAL for the decode and redo benchmarks with a temporary Postgres: many kinds of single-row statements, as
+ * an application runs them, and pages that are changed a thousand times.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,7 +11,7 @@ import { recordWal } from '../../test/redo/recorded-wal.ts';
 export interface BenchedWal {
   readonly version: PgVersion;
   readonly startLsn: Lsn;
-  /** From startLsn on. */
+  /** The WAL from `startLsn` on. */
   readonly bytes: Buffer;
 }
 
