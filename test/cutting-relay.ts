@@ -1,6 +1,9 @@
 /**
- * Between clients and a Postgres, in a thread of its own, as a client may hold up the others: it cuts a session when it comes to a moment, once. Run by tests of the state:
- * `new Worker(…, { workerData: { folder, target, moment } satisfies Relay })` posts a message when it listens in `folder`.
+ * A relay between clients and Postgres that cuts one session at a chosen moment, for tests of the metadata database. It
+ * runs in a worker thread, because the metadata client blocks the main thread.
+ *
+ * `new Worker(…, { workerData: { folder, target, moment } satisfies Relay })` posts a message once it listens in
+ * `folder`.
  */
 import { connect, createServer } from 'node:net';
 import { join } from 'node:path';
@@ -8,14 +11,14 @@ import { parentPort, workerData } from 'node:worker_threads';
 
 export interface Relay {
   readonly folder: string;
-  /** Folder of the Postgres' socket. */
+  /** Directory of the Postgres server's socket. */
   readonly target: string;
-  /** The first number is one of MOMENTS; whoever sets it waits for none. */
+  /** Shared memory whose first element is one of `MOMENTS`. The relay resets it to `none` when it cuts the session. */
   readonly moment: Int32Array;
 }
 
 export const MOMENTS = { none: 0, beforeMarkedStatement: 1, beforeCommit: 2, afterCommit: 3 } as const;
-/** In the statement that is marked. */
+/** The text that marks the statement for `beforeMarkedStatement`. */
 export const MARK = 'cut here';
 
 const SOCKET = '.s.PGSQL.5432';

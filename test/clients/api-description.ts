@@ -1,4 +1,4 @@
-/** An OpenAPI document, to check an API's answers against. */
+/** Validates API responses against an OpenAPI document. */
 import assert from 'node:assert/strict';
 import { Ajv } from 'ajv';
 import formats from 'ajv-formats';
@@ -21,7 +21,7 @@ export class ApiDescription {
   readonly #ajv = new Ajv({ strict: false, allErrors: true, inlineRefs: false });
   readonly #validators = new Map<object, ReturnType<Ajv['compile']>>();
 
-  /** `name`: whose it is, for messages. */
+  /** `name` identifies the document in assertion messages. */
   constructor(name: string, document: ApiDocument) {
     this.#name = name;
     this.#document = document;
@@ -37,12 +37,14 @@ export class ApiDescription {
     this.#ajv.addSchema({ $id: 'document', ...document });
   }
 
-  /** As `GET /projects/{}/branches`: the names of parameters differ. */
+  /** Returns true if the document has the route. Parameter names are ignored, as in `GET /projects/{}/branches`. */
   has(method: string, route: string): boolean {
     return this.#operations.has(`${method} ${withoutNames(route)}`);
   }
 
-  /** Asserts that the answer is one that is described. `route`: the path with its parameters' names. One that is not there passes. */
+  /**
+   * Asserts that a response matches the document. `route` is the path template. A route that the document lacks passes.
+   */
   assertAnswer(method: string, route: string, status: number, body: unknown): void {
     const responses = this.#operations.get(`${method} ${withoutNames(route)}`);
     if (responses === undefined) return;

@@ -1,10 +1,13 @@
-/** Requests to every route of the API that are valid except for one extreme value. They derive from the schemas. */
+/**
+ * Generates requests to every API route that are valid except for one extreme value. They are derived from the route
+ * schemas.
+ */
 import type { Route } from '../../src/api/v2/route.ts';
 import { ROUTES } from '../../src/api/v2/routes.ts';
 
 export interface BadRequest {
   readonly method: string;
-  /** Below /api/v2. */
+  /** The URL, relative to /api/v2. */
   readonly url: string;
   readonly body: string | undefined;
 }
@@ -45,7 +48,7 @@ const MEMBERS = ['allowed_ips', 'pg_settings', 'preload_libraries', 'quota', '__
 export function* badRequests(known: KnownValues): Generator<BadRequest> {
   for (const [name, route] of Object.entries<Route>(ROUTES)) {
     const [method, path] = name.split(' ') as [string, string];
-    if (path === '/events') continue; // Its response never ends.
+    if (path === '/events') continue; // The event stream's response never ends.
     const querySchema = (route.query ?? {}) as Schema;
     const bodySchema = route.body as Schema | undefined;
     const query = validValue(querySchema, '', known) as Record<string, string>;
@@ -87,7 +90,7 @@ function badTexts(name: string): readonly string[] {
   return /timestamp$|_at$|^from$|^to$/.test(name) ? [...TEXTS, ...TIMES] : TEXTS;
 }
 
-/** JSON texts. */
+/** Returns JSON texts that each have one extreme value for `schema`. */
 function badJson(schema: Schema, name: string, known: KnownValues): readonly string[] {
   const choices = schema.anyOf ?? schema.oneOf;
   if (choices !== undefined) return choices.flatMap((choice) => badJson(choice, name, known));

@@ -1,4 +1,7 @@
-/** Calls of the API, with all of its parts, of a control plane whose world is in memory (test/harness/fake-world.ts). Every answer is held against its description, Neon's or ours. */
+/**
+ * A test client for the complete API of an in-memory control plane (test/harness/fake-world.ts). Every response is
+ * validated against Neon's or Strata's OpenAPI document.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -20,7 +23,7 @@ import { assertAsNeon } from './neon-openapi.ts';
 export type Json = Record<string, unknown>;
 
 const PREFIX = '/api/v2';
-/** By the routes that a server has. Compiling a description is slow. */
+/** Caches compiled OpenAPI documents by the server's set of routes, because compiling is slow. */
 const ownDescriptions = new Map<string, ApiDescription>();
 const NOTHING_DESCRIBED = new ApiDescription('nobody', { paths: {}, components: { responses: {} } });
 const definitions = new ApiDescription('api/v2', { paths: definedPaths(), components: { responses: {} } });
@@ -29,7 +32,7 @@ export class Api implements AsyncDisposable {
   readonly world = new World();
   ready = true;
   readonly consumption = this.countConsumption();
-  /** What the next sample has. */
+  /** The metrics that the next history sample records. */
   metrics: readonly Metric[] = [];
   readonly history = new MetricHistory({
     path: join(this.world.dataDirectory, 'metrics.db'),
@@ -39,12 +42,12 @@ export class Api implements AsyncDisposable {
   });
   readonly server: FastifyInstance;
   readonly key = readFileSync(join(this.world.dataDirectory, 'api-key'), 'utf8').trim();
-  /** `GET /projects/:project`; without what is ours alone by its place. */
+  /** The server's routes, such as `GET /projects/:project`, without those whose path makes them specific to Strata. */
   readonly servedRoutes = new Set<string>();
-  /** Those of which a request succeeded. */
+  /** The routes for which a request has succeeded. */
   readonly answeredRoutes = new Set<string>();
 
-  /** `counts`: with the part about consumption. */
+  /** `counts` enables the consumption routes. */
   constructor({ counts = false } = {}) {
     this.server = createApiServer({
       nodes: {
@@ -83,7 +86,7 @@ export class Api implements AsyncDisposable {
     });
   }
 
-  /** Also after a restart of the world. */
+  /** Opens the consumption database. Call it again after restarting the fake control plane. */
   countConsumption(): Consumption {
     return Consumption.open(join(this.world.dataDirectory, 'consumption.db'), this.world.control.context);
   }
@@ -118,7 +121,7 @@ export class Api implements AsyncDisposable {
     return { status, body: answer };
   }
 
-  /** What is ours alone, as the server itself describes it. */
+  /** Returns the server's own OpenAPI document, which covers the routes specific to Strata. */
   async describe(): Promise<ApiDescription> {
     await this.server.ready();
     const routes = [...this.servedRoutes].join();
@@ -126,21 +129,21 @@ export class Api implements AsyncDisposable {
     if (ownDescription === undefined) {
       const url = `${PREFIX}/openapi.json`;
       const response = await this.server.inject({ url, headers: { authorization: `Bearer ${this.key}` } });
-      if (response.statusCode !== 200) return NOTHING_DESCRIBED; // It is starting.
+      if (response.statusCode !== 200) return NOTHING_DESCRIBED; // The server is still starting.
       ownDescription = new ApiDescription('the API', response.json<ApiDocument>());
       ownDescriptions.set(routes, ownDescription);
     }
     return ownDescription;
   }
 
-  /** The body of a call that must succeed with the status. */
+  /** Makes a request, asserts that it succeeds with `status`, and returns the body. */
   async ok(status: number, ...call: Parameters<Api['call']>): Promise<Json> {
     const response = await this.call(...call);
     assert.equal(response.status, status, JSON.stringify(response.body));
     return response.body;
   }
 
-  /** The error of a call that must fail with the status, with the words in its message. */
+  /** Asserts that a request fails with `status` and a message that contains all of `words`. Returns the error body. */
   async refused(status: number, words: string[], ...call: Parameters<Api['call']>): Promise<Json> {
     const { status: actual, body } = await this.call(...call);
     assert.equal(actual, status, JSON.stringify(body));

@@ -1,9 +1,9 @@
-/** COPY … FROM STDIN over `pg`, whose own queries answer the server's request for data with a refusal. */
+/** Adds COPY … FROM STDIN to `pg`, whose plain queries reject the server's request for data. */
 import { once } from 'node:events';
 import type { Writable } from 'node:stream';
 import { type Client, Query } from 'pg';
 
-/** What is used of the driver's connection, which its types leave out. */
+/** The members of `pg`'s connection that are used here. Its type declarations omit them. */
 interface CopyConnection {
   readonly stream: Writable;
   sendCopyFromChunk(chunk: Buffer): void;
@@ -28,7 +28,7 @@ class CopyIn extends Query {
   }
 }
 
-/** `lines` have their ends. */
+/** Copies `lines` into a table. Each line must include its newline. */
 export async function copyIn(client: Client, table: string, lines: Iterable<string>): Promise<void> {
   await once(client.query(new CopyIn(`COPY ${table} FROM STDIN`, lines)), 'end');
 }

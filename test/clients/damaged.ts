@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 
-/** The bytes cut off, with others in some places, or with more between them. */
+/** Generates corruptions of `bytes`: truncated, partly overwritten, or with bytes inserted. */
 export function damaged(bytes: Buffer): fc.Arbitrary<Buffer> {
   const place = fc.nat({ max: bytes.length - 1 });
   const piece = fc.uint8Array({ minLength: 1, maxLength: 8 });

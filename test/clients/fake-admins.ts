@@ -1,4 +1,4 @@
-/** Safekeepers, backups and imports for tests of the API alone: each question has an answer with everything that an answer may have. */
+/** Fake safekeeper, backup and import services for API tests. Each response has every optional field set. */
 import type { BackupStatus } from '../../src/api/backups.ts';
 import type { ServedBackups } from '../../src/api/cluster/backups.ts';
 import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../src/api/database-imports.ts';

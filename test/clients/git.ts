@@ -1,4 +1,4 @@
-/** Asks git what it would do with a directory. */
+/** Checks which files of a directory git would stage. */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,4 +1,7 @@
-/** Neon's description of its API, as its own client has it, to check answers against: docs/reference/api.md promises the same paths, fields and status codes. */
+/**
+ * Validates responses against the OpenAPI document in Neon's client package. docs/reference/api.md promises the same
+ * paths, fields and status codes.
+ */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parse } from 'yaml';
@@ -11,7 +14,10 @@ export function isNeonRoute(method: string, route: string): boolean {
   return neon.has(method, route);
 }
 
-/** Asserts that Neon may answer so. `route`: the path with its parameters' names. What is only ours passes. */
+/**
+ * Asserts that a response matches Neon's OpenAPI document. `route` is the path template. Routes specific to Strata
+ * pass.
+ */
 export function assertAsNeon(method: string, route: string, status: number, body: unknown): void {
   neon.assertAnswer(method, route, status, body);
 }

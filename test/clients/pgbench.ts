@@ -1,6 +1,6 @@
 /**
- * The load that pgbench makes, without pgbench: its tables, and clients that run its TPC-B-like transaction statement by statement. It measures nothing;
- * `npm run bench` has the real one for that.
+ * Generates pgbench's load without pgbench: its tables, and clients that run its TPC-B-like transaction statement by
+ * statement. It measures nothing, and `npm run bench` uses the real pgbench.
  */
 import { type Client, DatabaseError } from 'pg';
 
@@ -9,9 +9,9 @@ export type Connect = () => Promise<Client>;
 
 export interface LoadOptions {
   readonly clients: number;
-  /** Each client begins no transaction after so long, */
+  /** Each client starts no new transaction after this many seconds. */
   readonly seconds?: number;
-  /** or when it has made so many. */
+  /** Each client stops after this many transactions. */
   readonly transactions?: number;
   readonly signal?: AbortSignal;
 }
@@ -19,7 +19,7 @@ export interface LoadOptions {
 export interface LoadReport {
   /** Transactions whose commit was acknowledged. */
   readonly processed: number;
-  /** Those that met a deadlock or a serialization failure. They end no client. */
+  /** Transactions that hit a deadlock or a serialization failure. Their clients continue. */
   readonly failed: number;
 }
 
@@ -29,7 +29,7 @@ const MAX_DELTA = 5_000;
 const SERIALIZATION_FAILURE = '40001';
 const DEADLOCK_DETECTED = '40P01';
 
-/** `pgbench -i -I dtGvp`: `scale` branches, each with ten tellers and 100,000 accounts. */
+/** Creates the tables of `pgbench -i -I dtGvp`: `scale` branches, each with ten tellers and 100,000 accounts. */
 export async function fillTables(connect: Connect, scale: number): Promise<void> {
   const client = await connect();
   await client.query(`
@@ -50,14 +50,17 @@ export async function fillTables(connect: Connect, scale: number): Promise<void>
   await client.end();
 }
 
-/** Throws when a client has lost its session or met another error, after the others have come to their end. */
+/**
+ * Runs the load. If a client loses its session or gets an unexpected error, throws after the other clients have
+ * finished.
+ */
 export async function runLoad(connect: Connect, options: LoadOptions): Promise<LoadReport> {
   const { clients, seconds = Infinity, transactions = Infinity, signal } = options;
   const deadline = Date.now() + seconds * 1000;
   const report = { processed: 0, failed: 0 };
   const run = async (): Promise<void> => {
     const client = await connect();
-    client.on('error', () => {}); // The query under way says it.
+    client.on('error', () => {}); // The running query reports the error.
     try {
       const { rows } = await client.query<{ scale: number }>('SELECT count(*)::int AS scale FROM pgbench_branches');
       for (let made = 0; made < transactions && Date.now() < deadline && signal?.aborted !== true; made++) {
@@ -98,7 +101,7 @@ function transaction(scale: number): string[] {
   ];
 }
 
-/** A whole number from 1 to `most`. */
+/** Returns a random integer from 1 to `most`. */
 function upTo(most: number): number {
   return 1 + Math.floor(Math.random() * most);
 }

@@ -1,5 +1,6 @@
 /**
- * Programs that nothing here brings. A test that is about one of them is left out where it is missing, and says what to install:
+ * Detects external programs that the repository does not install. A test that needs a missing one is skipped, with a
+ * message that says what to install:
  *
  *   test('…', { skip: noPsql }, …)
  */
@@ -11,13 +12,13 @@ export const noPgbench = !isOnPath('pgbench') && 'there is no pgbench: apt insta
 
 export const noGit = !isOnPath('git') && 'there is no git: apt install git';
 
-/** Postgres as Debian 12 has it, with all of its programs. */
+/** Debian 12's Postgres build, which includes all client programs. */
 export const DEBIAN_BIN_DIR = '/usr/lib/postgresql/15/bin';
 
 export const noDebianPostgres =
   !existsSync(`${DEBIAN_BIN_DIR}/postgres`) && `there is no ${DEBIAN_BIN_DIR}/postgres: apt install postgresql-15`;
 
-/** For that Postgres. */
+/** Skip reasons for the extensions of Debian's Postgres. */
 export const noDebianPostgis =
   !existsSync('/usr/share/postgresql/15/extension/postgis.control') &&
   'there is no PostGIS: apt install postgresql-15-postgis-3';
@@ -26,25 +27,25 @@ export const noDebianCron =
   !existsSync('/usr/share/postgresql/15/extension/pg_cron.control') &&
   'there is no pg_cron: apt install postgresql-15-cron';
 
-/** Postgres as conda-forge has it. */
+/** conda-forge's Postgres build. */
 export const CONDA_BIN_DIR = '/opt/postgres-18/bin';
 
 export const noCondaPostgres =
   !existsSync(`${CONDA_BIN_DIR}/postgres`) &&
   `there is no ${CONDA_BIN_DIR}/postgres: micromamba create -p /opt/postgres-18 -c conda-forge postgresql=18`;
 
-/** For that Postgres. */
+/** Skip reason for pgvector in conda-forge's Postgres. */
 export const noCondaPgvector =
   !existsSync('/opt/postgres-18/share/extension/vector.control') &&
   'there is no pgvector: micromamba install -p /opt/postgres-18 -c conda-forge pgvector';
 
-/** An S3 server, as conda-forge has it. */
+/** MinIO, an S3 server, from conda-forge. */
 export const MINIO = '/opt/minio/bin/minio';
 
 export const noMinio =
   !existsSync(MINIO) && `there is no ${MINIO}: micromamba create -p /opt/minio -c conda-forge minio-server`;
 
-/** Helm, as conda-forge has it. STRATA_TEST_HELM selects another, such as Helm 3. */
+/** Helm from conda-forge. STRATA_TEST_HELM selects another binary, such as Helm 3. */
 export const HELM = process.env['STRATA_TEST_HELM'] ?? '/opt/helm/bin/helm';
 
 export const noHelm =
@@ -60,7 +61,7 @@ export const noOldestSysroot =
 export const noKerberos =
   !existsSync('/usr/sbin/krb5kdc') && 'there is no krb5kdc: apt install krb5-kdc krb5-admin-server krb5-user';
 
-/** Debian's, as other Pythons do not find its packages. */
+/** Debian's Python, because other builds do not find Debian's Python packages. */
 export const DEBIAN_PYTHON = '/usr/bin/python3';
 
 export const noPsycopg =
@@ -71,7 +72,7 @@ export const noDjango =
   ['django', 'psycopg2'].some((name) => !existsSync(`/usr/lib/python3/dist-packages/${name}`)) &&
   'there is no Django: apt install python3-django python3-psycopg2';
 
-/** Debian's, as other Rubies do not find its packages. */
+/** Debian's Ruby, because other builds do not find Debian's Ruby packages. */
 export const DEBIAN_RUBY = '/usr/bin/ruby';
 
 export const noActiveRecord =

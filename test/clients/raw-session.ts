@@ -1,4 +1,4 @@
-/** A session in which a test says every message itself, and sees every answer. */
+/** A raw Postgres protocol session, in which a test sends every message and sees every response. */
 import { connect, type Socket } from 'node:net';
 import { ScramClient } from '../../src/postgres/scram.ts';
 import {
@@ -11,7 +11,7 @@ import {
 
 export interface RawAddress {
   readonly port: number;
-  /** A folder: that of a Unix socket. */
+  /** A host name, or the directory of a Unix socket. */
   readonly host: string;
   readonly password: string;
   readonly parameters: Readonly<Record<string, string>>;
@@ -35,7 +35,7 @@ export class RawSession {
           this.#received.push({ type: message.type, payload: Buffer.from(message.payload) });
         }
       } catch {
-        socket.destroy(); // No messages of Postgres.
+        socket.destroy(); // The data is not the Postgres protocol.
       }
       this.#wake();
     });
@@ -78,7 +78,7 @@ export class RawSession {
     this.socket.write(bytes);
   }
 
-  /** Undefined when the connection is closed. */
+  /** Returns the next message, or undefined once the connection is closed. */
   async next(): Promise<WireMessage | undefined> {
     while (this.#received.length === 0) {
       if (this.#isClosed) return undefined;
@@ -87,7 +87,7 @@ export class RawSession {
     return this.#received.shift();
   }
 
-  /** What is answered up to the so-manieth ReadyForQuery, or the connection's end. */
+  /** Returns all messages up to the `readyCount`-th ReadyForQuery, or until the connection closes. */
   async until(readyCount: number): Promise<WireMessage[]> {
     const messages: WireMessage[] = [];
     for (let left = readyCount; left > 0;) {

@@ -1,4 +1,6 @@
-/** A control plane whose world is in memory, behind a real HTTP server, and the terminal of who asks it by single commands. */
+/**
+ * An in-memory control plane behind a real HTTP server, with a CLI context for running individual commands against it.
+ */
 import { writeFileSync } from 'node:fs';
 import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
@@ -10,7 +12,7 @@ import type { CliContext } from '../../src/cli/client/context.ts';
 export class ServedWorld implements AsyncDisposable {
   readonly world = new World();
   readonly #server: FastifyInstance = createApiServer({ control: this.world.control, isReady: () => true });
-  /** By the last command. */
+  /** The output of the last command. */
   printed = '';
   readonly context: CliContext = {
     print: (text) => (this.printed = text),

@@ -7,9 +7,9 @@ import type { Client } from 'pg';
 import { encodeCancelRequest, encodeSslRequest } from '../../src/postgres/wire.ts';
 
 export interface TlsCancelOptions {
-  /** TLS without a preceding SSLRequest. */
+  /** Starts TLS directly, without a preceding SSLRequest. */
   readonly isDirect?: boolean;
-  /** The request is sent in two TLS records. */
+  /** Sends the cancel request in two TLS records. */
   readonly isSplit?: boolean;
 }
 

@@ -1,4 +1,4 @@
-/** Branches share pages and hint bits with their relatives, and each still has exactly its own rows. */
+/** Tests that each branch has exactly its own rows, although it shares pages and hint bits with related branches. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
@@ -22,7 +22,7 @@ before(async () => {
 });
 after(() => world?.destroy());
 
-/** The rows of a scan, and the number of pages that the scan dirtied. */
+/** Scans a table, and returns the row count and the number of pages that the scan dirtied. */
 async function scan(client: Client, table: string): Promise<[rows: number, dirtied: number]> {
   type Explained = { 'QUERY PLAN': [{ Plan: { 'Actual Rows': number; 'Shared Dirtied Blocks': number } }] };
   const { rows } = await client.query<Explained>(`EXPLAIN (ANALYZE, BUFFERS, TIMING OFF, FORMAT JSON) TABLE ${table}`);

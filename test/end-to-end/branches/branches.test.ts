@@ -1,6 +1,4 @@
-/**
- * Branches: from the head, from an LSN and from a time; each writable, each apart from the others.
- */
+/** Tests creating branches at the head, at an LSN and at a time. Each branch is writable and isolated. */
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -70,7 +68,8 @@ describe('branches', () => {
     await platform.psql('UPDATE shared SET n = 0 WHERE n = 20000', second.uri);
     assert.equal(await platform.psql(sums, first.uri), first.found);
 
-    await platform.cli(['endpoints', 'suspend', 'second-reader']); // Every process has added its counts.
+    // Suspending makes every backend publish its counters.
+    await platform.cli(['endpoints', 'suspend', 'second-reader']);
     const { baseId } = readPageMap(second.pageMap);
     assert.equal(baseId, readPageMap(first.pageMap).baseId, platform.logs());
     const { hits, misses } = readCacheUse(second.pageMap)!;

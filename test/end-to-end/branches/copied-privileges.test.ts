@@ -1,4 +1,4 @@
-/** In a schema-only copy and after an upgrade from Postgres 16, each statement has the effect that it had before. */
+/** Tests that roles and privileges are preserved in a schema-only copy and after an upgrade from Postgres 16. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { unlessAll } from '../../extent.ts';

@@ -1,4 +1,7 @@
-/** Deleted branches and projects on real storage: they come back whole, also after a crash or restart, and when their time is over their space is free. */
+/**
+ * Tests deleted branches and projects on real storage. They are recovered intact, even after a crash or restart, and
+ * their space is freed when the recovery period ends.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -26,7 +29,7 @@ async function get<T>(path: string): Promise<T> {
   return body as T;
 }
 
-/** Bytes of all files that belong to one of the timelines, wherever they are. */
+/** Returns the total size of all files under the data directory that belong to these timelines. */
 function spaceOf(timelineIds: readonly string[]): number {
   return readdirSync(platform.dataDir, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
@@ -65,7 +68,7 @@ test('a deleted project comes back with its rows, branches and connection string
   });
   const [dev] = (created.body as { connection_uris: { connection_uri: string }[] }).connection_uris;
   await platform.psql('DELETE FROM kept WHERE n > 5', dev!.connection_uri);
-  await platform.psql('INSERT INTO kept VALUES (0, NULL)'); // just before
+  await platform.psql('INSERT INTO kept VALUES (0, NULL)'); // a commit just before the deletion
   const timelineIds = (await get<Branches>(`${path}/branches`)).branches.map((branch) => branch.timeline_id);
 
   const computes = [platform.dataDir, platform.runDir].map((parent) => join(parent, 'computes')).find(existsSync)!;
@@ -85,13 +88,13 @@ test('a deleted project comes back with its rows, branches and connection string
 
   const before = spaceOf(timelineIds);
   assert(before > 1_000_000, `${before} bytes`);
-  assert.equal((await platform.api('DELETE', path)).status, 200); // for a second, here
+  assert.equal((await platform.api('DELETE', path)).status, 200); // The recovery period is now one second.
   await waitUntil(async () => (await platform.api('GET', `${path}/storage`)).status === 404, 'its time is over');
   const isFree = (): boolean => {
     try {
       return spaceOf(timelineIds) < 10_000;
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return false; // A folder went as it was looked into.
+      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return false; // A directory was deleted during the scan.
       throw error;
     }
   };

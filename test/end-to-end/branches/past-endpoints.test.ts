@@ -1,4 +1,7 @@
-/** A connection string that names a point in the past shows the branch as it was then, on a compute that nobody sees and that goes when it is idle. */
+/**
+ * Tests connection strings that name a point in time. They read the branch's past state on a hidden compute, which is
+ * removed when idle.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
@@ -38,7 +41,8 @@ describe('an endpoint in the past', () => {
     const large = 'x'.repeat(4 * 1024 * 1024);
     assert((await client.query<{ text: string }>('SELECT $1::text AS text', [large])).rows[0]!.text === large);
     await assertCancelsOverTls(client);
-    await client.query('SELECT pg_sleep(5)'); // longer than the suspend timeout and the interval at which it is checked
+    // longer than the suspend timeout plus the interval at which it is checked
+    await client.query('SELECT pg_sleep(5)');
     await client.end();
   });
 
@@ -119,7 +123,7 @@ describe('an endpoint in the past', () => {
     assert.match(operations, /temporary copy of main \(point-in-time read, diff or merge\)/);
     const running = () => platform.postmasters().length;
     await waitUntil(() => running() === 0, 'all computes are idle');
-    if (!testsAll) return; // They stay for a minute.
+    if (!testsAll) return; // Temporary branches are deleted only after a minute.
     const held = async () => (await platform.cli(['storage'])).stdout;
     await waitUntil(
       async () => !/br-\S+ |temporary copy/.test(await held()),

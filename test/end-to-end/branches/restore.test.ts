@@ -1,4 +1,7 @@
-/** Branches restored in place, with the application's connection string: rows come back, nothing is lost, and each can be deleted. */
+/**
+ * Tests restoring branches in place. The same connection string reaches the restored rows, no commit is lost, and every
+ * backup branch can be deleted.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -26,7 +29,7 @@ describe('restore in place', () => {
     await platform.destroy();
   });
 
-  /** Between two commits, to the millisecond. */
+  /** Returns a time that lies clearly between the previous commit and the next. */
   async function moment(uri?: string): Promise<string> {
     await sleep(20);
     const time = await platform.psql('SELECT extract(epoch FROM clock_timestamp())', uri);
@@ -57,7 +60,7 @@ describe('restore in place', () => {
     assert.equal(await platform.psql("SELECT to_regclass('later') IS NULL"), 't');
     await platform.psql('INSERT INTO orders VALUES (0)');
 
-    // What main was in between is asked by time.
+    // The state from before the restore is still readable by time.
     const dump = await platform.cli(['dump', 'main', '--at', late, '--', '--data-only', '--table', 'orders']);
     assert.equal(dump.stdout.split('\n').filter((line) => /^\d+$/.test(line)).length, 10);
 
@@ -114,7 +117,7 @@ describe('restore in place', () => {
         try {
           for (; !isOver; acknowledged.push(count)) await client.query('INSERT INTO written VALUES ($1)', [++count]);
         } catch {
-          // Its connection has ended.
+          // The restore has closed the connection.
         } finally {
           await client.end().catch(() => {});
         }

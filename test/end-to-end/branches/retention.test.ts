@@ -1,6 +1,7 @@
 /**
- * What is kept and what goes, on a whole platform whose pageserver believes that eight days have passed: the history window, branch points and
- * running computes keep what they need, the rest of the bytes leave the disk, and `bin/strata storage` tells the truth about it.
+ * Tests garbage collection on a platform whose pageserver's clock is eight days ahead. The retention period, branch
+ * points and running computes retain what they need. All other history is deleted, and `strata storage` reports
+ * accurate sizes.
  */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
@@ -67,7 +68,7 @@ describe('retention', () => {
     return stored;
   };
 
-  /** Bytes of layers on disk, of all timelines. A timeline may be removed meanwhile. */
+  /** Returns the total size of all layers on disk. Timelines may be deleted concurrently. */
   function bytesOnDisk(): number {
     const root = join(platform!.dataDir, 'pageserver', 'timelines');
     const folders = readdirSync(root).map((folder) => join(root, folder));
@@ -117,7 +118,7 @@ describe('retention', () => {
     const before = of(await collect(), 'main').history_size;
 
     disk.setClockAhead(8 * DAY_SECONDS);
-    // While it runs the pageserver does not believe that.
+    // A running pageserver ignores the clock jump.
     assert.equal(of(await collect(), 'main').oldest_timestamp, undefined);
     const beforeKill = platform.killService('pageserver');
     await waitUntil(
@@ -138,7 +139,7 @@ describe('retention', () => {
         error.message.includes(main.oldest_lsn) &&
         /of branch main at \S+ is no longer kept: oldest .*state of 20\d\d-/.test(error.message),
     );
-    // The compute started before all that, and may ask for any page that it has not read yet, at the LSN of its start.
+    // The compute started before the collected history, and still reads uncached pages at its start LSN.
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected);
     assert.match(await platform.psql('SELECT count(*) FROM pg_proc, pg_attribute LIMIT 1'), /^\d+$/);
     assert.equal(
@@ -180,11 +181,11 @@ describe('retention', () => {
       platform!.psql(`SELECT count(*) FILTER (WHERE get_byte(data, 0) = ascii('I'))
         FROM pg_logical_slot_get_binary_changes('${slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'news')`);
     await platform.psql('CREATE TABLE feed (n int); CREATE PUBLICATION news FOR TABLE feed');
-    await fillSegment(); // No slot needs this one.
+    await fillSegment(); // No slot needs this segment.
     for (const slot of ['consumed', 'behind']) {
       await platform.psql(`SELECT pg_create_logical_replication_slot('${slot}', 'pgoutput')`);
     }
-    // More segments than a safekeeper keeps on its disk.
+    // Write more segments than a safekeeper keeps on its disk.
     for (let n = 0; n < 5; n++) {
       await platform.psql(`INSERT INTO feed VALUES (${n})`);
       await fillSegment();

@@ -1,4 +1,4 @@
-/** Branches that have the schema of another and none of its rows, on real clusters: Postgres' own pg_dump says that they are alike. */
+/** Tests schema-only branches on real clusters. pg_dump is the oracle for schema equality. */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,7 +6,7 @@ import { after, before, test } from 'node:test';
 import { testsAll } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-/** In every row. */
+/** A marker that every source row contains. */
 const SECRET = 'tr0ub4dor';
 
 let platform: TestPlatform;
@@ -74,14 +74,16 @@ test('it has roles, databases and all that is in them, but no rows, and takes it
   await assert.rejects(platform.cli(['branches', 'reset', 'empty']), /no parent/);
 });
 
-/** In what storage has of a timeline; layers are compressed, so their WAL is what tells. */
+/**
+ * Returns true if any file of the timeline contains `SECRET`. Layers are compressed, so it would show up in the WAL.
+ */
 function hasSecret(timelineId: string): boolean {
   return readdirSync(platform.dataDir, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile() && join(entry.parentPath, entry.name).includes(timelineId))
     .some((entry) => readIfPresent(join(entry.parentPath, entry.name))?.includes(SECRET));
 }
 
-/** The pageserver removes an index when it has written the next one. */
+/** Tolerates a missing file, because the pageserver removes an index after writing the next one. */
 function readIfPresent(path: string): Buffer | undefined {
   try {
     return readFileSync(path);

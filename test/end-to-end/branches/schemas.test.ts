@@ -1,4 +1,4 @@
-/** The schema of a branch, today and in the past, and how two differ. */
+/** Tests reading a branch's current and past schema, and comparing two schemas. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -21,7 +21,7 @@ describe('schemas', () => {
     ]);
     dev = created.branch.id;
     await platform.psql('ALTER TABLE orders ADD paid boolean', created.connection_uris[0]!.connection_uri);
-    // Functions like these would be taken before Postgres' own by who looks for names without care.
+    // A function that would shadow Postgres' own if Strata used an unsafe search path.
     await platform.psql(`CREATE FUNCTION public.set_config(text, name, boolean) RETURNS text LANGUAGE plpgsql
       AS $$ BEGIN RAISE EXCEPTION 'called by %', current_user; END $$`);
   });
@@ -136,7 +136,7 @@ describe('schemas', () => {
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])
         .then((answer) => [answer].flat()[0]!.connection_uri);
-    // Both branches go on from the same numbers.
+    // Both branches allocate the same OIDs next.
     await platform.psql('CREATE TABLE ours (n int)');
     await platform.psql('CREATE TABLE theirs (n int); ALTER TABLE orders RENAME note TO remark', await uri('dev'));
     interface Difference {

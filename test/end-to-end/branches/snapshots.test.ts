@@ -1,4 +1,4 @@
-/** Snapshots on real clusters: the rows of then, under the connection string of now. */
+/** Tests snapshots on real clusters: a restored snapshot is reached through the branch's existing connection string. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';

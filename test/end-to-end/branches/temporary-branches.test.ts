@@ -1,4 +1,4 @@
-/** `--at` reads from a temporary branch. These commands run without psql in PATH, so they use the built-in one. */
+/** Tests that `--at` deletes its temporary branch. psql is not on the PATH, so the commands use the built-in shell. */
 import assert from 'node:assert/strict';
 import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,6 +1,7 @@
 /**
- * The state of a time, of a busy branch: many clients commit, roll back, prepare and pause, and note by the machine's clock when; branches made
- * of times in between have every row that was acknowledged by then and none whose commit began later. Through `strata branches create --at`.
+ * Tests `strata branches create --at TIME` on a busy branch. Many clients commit, roll back, prepare and pause, and
+ * record the time of each commit. A branch at any time must have every row acknowledged by then, and no row whose
+ * commit began later.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -9,7 +10,7 @@ import { readTime } from '../../../src/base/written-time.ts';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-/** Of a row, in milliseconds since 1970: when its commit was sent, when it was acknowledged. */
+/** When a row's commit was sent and acknowledged, in milliseconds since the Unix epoch. */
 interface Noted {
   readonly id: number;
   readonly sentMs: number;
@@ -154,7 +155,7 @@ describe('the state of a time', () => {
     assert.match(now, /^requested +20\d\d-.*[+-]\d\d:\d\d \(.+\)$/m, 'the moment is repeated with its zone');
     const again = await at(gap.last_commit_at);
     assert.equal(again.last_commit_at, gap.last_commit_at, 'and back');
-    // Postgres writes records by itself too.
+    // The head can advance without commits, because Postgres writes WAL records by itself.
     const [before, head, after] = [await at(), await at(text(Date.now())), await at()].map(({ lsn }) => parseLsn(lsn));
     assert(before! <= head! && head! <= after!, 'a time after the last commit is the head');
     assert.equal((await at(gap.lsn, '--branch', 'grandchild')).branch_name, 'main');

@@ -7,7 +7,7 @@ import { INDEX_CONDITIONS, PAD, type Table } from './tree-model.ts';
 export const CHECK_FUNCTIONS = `CREATE EXTENSION amcheck; CREATE EXTENSION pg_visibility;
   GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO PUBLIC`;
 
-/** The first column of the last statement's first row. */
+/** Returns the first column of the last statement's first row. */
 export async function valueOf<T = string>(client: Client, sql: string): Promise<T> {
   const results = [await client.query<[T]>({ text: sql, rowMode: 'array' })].flat();
   return results.at(-1)!.rows[0]![0];
@@ -64,7 +64,9 @@ export async function checkPages(client: Client, { name }: Table): Promise<void>
     WHERE relam = 403 AND oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = '${name}'::regclass)`);
 }
 
-/** Includes what the model does not know: the place and the inserting transaction of each row, and the catalog. */
+/**
+ * Returns a digest of what the model does not cover: each row's position and inserting transaction, and the catalog.
+ */
 export async function physicalDigest(client: Client, tables: readonly Table[]): Promise<string> {
   const digests = [...tables.map(({ name }) => name), 'pg_attribute', 'pg_depend', 'pg_index'].map(
     (name) => `'${name}', (SELECT md5(string_agg(concat(ctid, xmin), ' ' ORDER BY ctid)) FROM ${name})`,

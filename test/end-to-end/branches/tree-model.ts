@@ -6,21 +6,21 @@ export interface Table {
   readonly name: string;
   /** `plain` has only a primary key, so its updates can be HOT. */
   readonly kind: 'plain' | 'indexed' | 'unlogged';
-  /** Column `v` by column `id`. */
+  /** Maps each row's `id` to its `v`. */
   rows: Map<number, number>;
 }
 
 /** A transaction that has written to one table and has not ended. */
 export interface Pending {
   readonly table: string;
-  /** The table's rows after a commit. */
+  /** The table's rows if the transaction commits. */
   readonly rows: Map<number, number>;
 }
 
-/** A branch's contents. `structuredClone` of it is the contents of a new branch. */
+/** The model of a branch's contents. A new branch's model is a `structuredClone` of its parent's. */
 export interface Contents {
   readonly tables: Table[];
-  /** At most one per table. Its global identifier is the table's name. */
+  /** Prepared transactions, at most one per table. Each uses the table's name as its global identifier. */
   prepared: Pending[];
   /** The tables of the database `copy`, if that exists. */
   copy: Table[] | undefined;
@@ -45,7 +45,7 @@ export function pick<T>(random: Random, items: readonly T[]): T {
   return items[random(items.length)]!;
 }
 
-/** Autovacuum is off, so that a seed repeats the same pages. */
+/** Returns the SQL that creates a table. Autovacuum is off, so that a seed reproduces the same pages. */
 export function createTable(random: Random, table: Table): string {
   const { name, kind } = table;
   table.rows = new Map();
@@ -59,7 +59,7 @@ export function createTable(random: Random, table: Table): string {
   ].join(';');
 }
 
-/** One statement. */
+/** Applies a random row change to the model, and returns the equivalent single statement. */
 export function changeRows(random: Random, table: Table): string {
   const { name, rows } = table;
   const idCount = table.kind === 'plain' ? IDS : IDS / 4;
@@ -94,7 +94,10 @@ export function truncate(random: Random, table: Table): string {
   return `TRUNCATE ${table.name}; ${upsert(random, table, 1, table.kind === 'plain' ? IDS / 2 : IDS / 4)}`;
 }
 
-/** Begins a transaction with subtransactions and leaves it open. A lock and a later change of a row make a multixact. */
+/**
+ * Returns SQL that begins a transaction with subtransactions and leaves it open. Locking and then changing a row
+ * creates a multixact.
+ */
 export function beginTransaction(random: Random, original: Table): { sql: string; pending: Pending } {
   const table = structuredClone(original);
   const statements = ['BEGIN', changeRows(random, table)];
@@ -109,7 +112,7 @@ export function beginTransaction(random: Random, original: Table): { sql: string
   return { sql: statements.join(';'), pending: { table: table.name, rows: table.rows } };
 }
 
-/** Returns `COMMIT` or `ROLLBACK`. */
+/** Randomly ends a pending transaction in the model, and returns `COMMIT` or `ROLLBACK`. */
 export function endTransaction(random: Random, contents: Contents, pending: Pending): string {
   if (random(3) === 0) return 'ROLLBACK';
   contents.tables.find(({ name }) => name === pending.table)!.rows = pending.rows;

@@ -14,7 +14,7 @@ import type { Table } from './tree-model.ts';
 export interface Endpoint {
   readonly id: string;
   readonly uri: string;
-  /** Known after the first suspend. */
+  /** The endpoint's cache directory, which is known after the first suspend. */
   cacheDir?: string;
 }
 
@@ -90,7 +90,7 @@ export class TreePlatform {
     );
   }
 
-  /** `lsn` selects a point-in-time endpoint of the branch. */
+  /** Runs work in a session on an endpoint. `lsn` selects a point-in-time endpoint of the branch. */
   async session<T>(
     endpoint: Endpoint,
     work: (client: Client) => Promise<T>,
@@ -128,7 +128,7 @@ export class TreePlatform {
     }
   }
 
-  /** kill -9 of one backend, or of the postmaster. Either ends the compute. */
+  /** Sends SIGKILL to one backend, or to the postmaster. Either ends the compute. */
   async killCompute(endpoint: Endpoint, backendPid?: number): Promise<void> {
     const running = this.#postmaster(endpoint);
     assert(running !== undefined, `${endpoint.id} is running`);
@@ -145,7 +145,10 @@ export class TreePlatform {
     await waitUntil(isBack, 'the pageserver is back', WAIT_MS);
   }
 
-  /** Removes all history except branch points and leased LSNs. The pageserver accepts a later clock only at its start. */
+  /**
+   * Removes all history except branch points and leased LSNs. The pageserver is restarted, because it accepts a clock
+   * jump only at startup.
+   */
   async collectGarbage(): Promise<void> {
     this.#clock.setClockAhead(RETENTION_SECONDS + 600);
     await this.killPageserver();

@@ -19,9 +19,9 @@ interface Branch {
   readonly primary: Endpoint;
   readonly contents: Contents;
   replica?: Endpoint;
-  /** Of the postmaster that the last session saw. */
+  /** Start time of the postmaster that the last session connected to. */
   startedAt?: string;
-  /** The next compute starts without a cache, so its unlogged table must be empty. */
+  /** True if the next compute starts without a cache, so that its unlogged table must be empty. */
   isCold: boolean;
 }
 
@@ -34,13 +34,13 @@ interface Point {
 type Step = (branch: Branch) => Promise<void>;
 
 const BRANCHES_MAX = 6;
-/** Each copy of the database has this OID, so its relations reuse the file names of the copy before. */
+/** Every copy of the database gets this OID, so its relations reuse the file names of the previous copy. */
 const COPY_OID = 77777;
-/** Fewer than a check reads. */
+/** A base size limit that is smaller than what one check reads. */
 const BASE_LIMIT_PAGES = 256;
 
 export class RandomTree {
-  /** What the test did, for its failure message. */
+  /** A log of the steps taken, for the failure message. */
   readonly history: string[] = [];
   /** Table pages that the final checks read from bases. */
   sharedPages = 0;
@@ -70,7 +70,7 @@ export class RandomTree {
       for (const table of tables) await client.query(changeRows(this.#random, table));
       await client.query('VACUUM plain0');
     });
-    // The first base does not have these tables.
+    // Drop the cache, because the first base predates these tables.
     await this.#suspend(root, 'drop cache');
     this.#world.deleteBases();
     await this.#check(root);
@@ -88,7 +88,7 @@ export class RandomTree {
     }
   }
 
-  /** Checks each branch as it is, and after a start without the cache with and without a base. */
+  /** Checks each branch in its current state, and after cold starts with and without a base. */
   async end(): Promise<void> {
     for (const branch of this.#branches) {
       this.history.push(`${branch.name}: final check`);
@@ -181,7 +181,7 @@ export class RandomTree {
       }
       await this.#advanceSequence(branch, client);
       await this.#mark(branch, client);
-      // Often the pages stay unread, so that a later branch inherits them without hints.
+      // Often leave the pages unread, so that a later branch inherits them without hint bits.
       if (this.#random(2) === 0) await checkRows(client, table);
     });
   }
@@ -248,7 +248,10 @@ export class RandomTree {
     this.#points = this.#points.filter(({ branch }) => branch !== leaf);
   }
 
-  /** One transaction is prepared at the branch point, and one is open. The parent reads the rows after ending the open one. */
+  /**
+   * Creates a branch while one transaction is prepared and another is open. The parent then ends the open one and reads
+   * its rows.
+   */
   async #branchAtHead(parent: Branch): Promise<void> {
     const { contents } = parent;
     const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
@@ -271,7 +274,7 @@ export class RandomTree {
     await this.#pruneTree();
   }
 
-  /** First the branch gets a new base at its head, which a compute at the earlier point must not use. */
+  /** Chooses a past point, after giving the branch a newer base that a compute at that point must not use. */
   async #pointBeforeNewBase(): Promise<Point> {
     if (this.#points.length === 0) await this.#transaction(pick(this.#random, this.#branches));
     const point = pick(this.#random, this.#points);
@@ -295,7 +298,7 @@ export class RandomTree {
     await this.#world.session(branch.primary, (client) => this.#checkLogged(client, contents.tables), { lsn });
   }
 
-  /** The replica stays, and replays the later steps of its branch. */
+  /** Adds a read replica, which keeps replaying the later steps of its branch. */
   async #addReplica(branch: Branch): Promise<void> {
     if (branch.replica !== undefined) await this.#world.suspend(branch.replica, 'keep cache');
     branch.replica ??= await this.#world.createReplica(branch.id);
@@ -321,7 +324,7 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** The next compute continues to fill the same base. */
+  /** Kills a compute while it fills a base. The next compute continues to fill the same base. */
   async #killDuringFill(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
     this.#world.deleteBases();
@@ -336,7 +339,7 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** The compute is fetching pages when the pageserver dies. */
+  /** Kills the pageserver while the compute is fetching pages. */
   async #killPageserver(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
     if (this.#random(2) === 0) this.#world.deleteBases();
@@ -345,7 +348,7 @@ export class RandomTree {
     );
   }
 
-  /** The running compute has not read its base's pages yet. */
+  /** Deletes the bases before the running compute has read their pages. */
   async #deleteBases(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'keep cache');
     if (this.#random(2) === 0) await this.#session(branch, async () => {});
@@ -353,21 +356,24 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** Two computes read more than their bases may hold. */
+  /** Forces eviction by having two computes read more than their bases may hold. */
   async #evict(branch: Branch): Promise<void> {
     const readers = [...new Set([branch, pick(this.#random, this.#branches)])];
     for (const reader of readers) await this.#suspend(reader, 'drop cache');
     this.#world.deleteBases();
     for (const reader of readers) await this.#session(reader, async () => {});
     const bases = this.#world.baseDirectories().filter((directory) => existsSync(join(directory, DESCRIPTION_FILE)));
-    // The disk budget resets the limits every second.
+    // Keep reapplying the limit, because the disk budget resets it every second.
     const limit = (): void => bases.forEach((directory) => limitBase(directory, BASE_LIMIT_PAGES));
     const limiting = setInterval(limit, 20);
     limit();
     await Promise.all(readers.map((reader) => this.#check(reader))).finally(() => clearInterval(limiting));
   }
 
-  /** Takes the steps of compute/pgdata/page-cleaning.ts. After the restart, the changed pages must come from storage. */
+  /**
+   * Evicts modified pages with the steps of compute/pgdata/page-cleaning.ts. After a restart, those pages must come
+   * from storage.
+   */
   async #evictWritten(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
     await this.#session(branch, async (client) => {
@@ -390,7 +396,10 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** The running compute has not read its pages yet, and the other branches may have bases that are no longer retained. */
+  /**
+   * Collects garbage before the running compute has read its pages. Other branches may have bases at LSNs that are no
+   * longer retained.
+   */
   async #collectGarbage(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
     await this.#session(branch, async () => {});

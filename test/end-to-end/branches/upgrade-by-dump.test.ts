@@ -1,4 +1,4 @@
-/** The short upgrade of the quick suite. A dump needs no pg_upgrade, which would come from conda-forge. */
+/** The upgrade test of the quick suite. It uses a dump, which avoids downloading pg_upgrade from conda-forge. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';

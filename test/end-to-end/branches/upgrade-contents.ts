@@ -1,6 +1,9 @@
 /** The database that the upgrade oracles compare. Every statement gives the same rows on any server. */
 
-/** Each element is one message, because VACUUM cannot run in a transaction. The owner runs them. */
+/**
+ * The statements that fill the database, run by its owner. Each element is sent separately, because VACUUM cannot run
+ * in a transaction.
+ */
 export const CONTENTS: readonly string[] = [
   `CREATE EXTENSION citext;
    CREATE TYPE mood AS ENUM ('low', 'high');
@@ -55,7 +58,7 @@ export const CONTENTS: readonly string[] = [
   fixSequence(),
 ];
 
-/** A superuser runs these after CONTENTS. They include mapped, shared and large object catalogs. */
+/** Catalog rewrites that a superuser runs after `CONTENTS`. They include mapped, shared and large object catalogs. */
 export const CATALOG_REWRITES: readonly string[] = [
   'VACUUM FULL pg_class, pg_attribute, pg_depend, pg_largeobject, pg_largeobject_metadata, pg_database, pg_authid',
   'REINDEX TABLE pg_proc',
@@ -78,7 +81,9 @@ export const FURTHER_WRITES: readonly string[] = [
   `${insertIndexed(100)}; ${fixSequence()}`,
 ];
 
-/** A dump reads neither indexes nor materialized views. The key is the index that the query must use. */
+/**
+ * Queries for what a dump does not read: indexes and materialized views. Each key is the index that its query must use.
+ */
 export const INDEX_QUERIES: Readonly<Record<string, string>> = {
   indexed_btree: 'SELECT count(*) FROM indexed WHERE n > 5',
   indexed_hash: `SELECT sum(id) FROM indexed WHERE word = md5('17')`,

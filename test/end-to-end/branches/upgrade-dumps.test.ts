@@ -1,4 +1,7 @@
-/** For each pair of majors, an upgraded branch has the same contents as a plain Postgres after a stock upgrade. */
+/**
+ * Tests that, for each pair of major versions, an upgraded branch has the same contents as a plain Postgres after a
+ * standard upgrade.
+ */
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { rmSync, writeFileSync } from 'node:fs';
@@ -24,7 +27,7 @@ import {
   upgradeStock,
 } from './upgrade-oracles.ts';
 
-/** The last target of each major is an upgrade in place. The others are new branches. */
+/** Target versions by source version. The last target is upgraded in place, and the others as new branches. */
 const TARGETS = new Map([
   [15, [16, 19, 17, 18]],
   [16, [17, 18]],
@@ -65,7 +68,7 @@ function sessionsOf({ endpoints, connection_uris: uris }: Created) {
   return { owner, admin };
 }
 
-/** Replaces the compute by one that must read every page from the pageserver. */
+/** Replaces the compute with one that must read every page from the pageserver. */
 async function startCold(branch: Created): Promise<void> {
   const { id, project_id: projectId } = branch.endpoints[0]!;
   const { dataDir } = platform.postmasters().find((postmaster) => postmaster.dataDir.includes(id))!;
@@ -132,7 +135,7 @@ for (const [from, targets] of TARGETS) {
           assertSameLines(await stateOf(admin, to), expected);
           await assertIntact(admin);
         };
-        // Dump and restore, the method for 19, keeps no multixacts.
+        // Dump and restore, the method for 19, does not preserve multixacts.
         if (to < 19) {
           const count = Number((await runAll(admin, [MULTIXACT_TUPLES]))[0]![0]);
           assert(count >= 2500, `only ${count} tuples have a multixact`);

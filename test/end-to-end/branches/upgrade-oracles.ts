@@ -1,4 +1,4 @@
-/** What the tests of major upgrades compare with: a stock upgrade of a plain Postgres, pg_dump and amcheck. */
+/** Oracles for the major upgrade tests: a standard upgrade of a plain Postgres, pg_dump and amcheck. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
@@ -20,7 +20,7 @@ export const OWNER = 'stratadb_owner';
 const run = promisify(execFile);
 const SETTINGS = { fsync: 'off', autovacuum: 'off', timezone: 'UTC' };
 
-/** A running server with the database and the owner of a new project. */
+/** Starts a plain Postgres with the same database and owner as a new project. */
 export async function startStock(major: number): Promise<VanillaPostgres> {
   const server = await initStock(major);
   await server.start(SETTINGS);
@@ -28,7 +28,10 @@ export async function startStock(major: number): Promise<VanillaPostgres> {
   return server;
 }
 
-/** A running copy of `old`, which must be stopped. Uses dump and restore for a major that has no pg_upgrade. */
+/**
+ * Upgrades a copy of the stopped server `old`, and starts it. Uses dump and restore for a major version without
+ * pg_upgrade.
+ */
 export async function upgradeStock(old: VanillaPostgres, major: number): Promise<VanillaPostgres> {
   if (!hasPostgresTools(major)) return restoreStock(old, major);
   const server = await initStock(major);
@@ -39,7 +42,7 @@ export async function upgradeStock(old: VanillaPostgres, major: number): Promise
   return server;
 }
 
-/** The rows of the last message. */
+/** Runs the messages in one session, and returns the rows of the last. */
 export async function runAll(connect: Connect, messages: readonly string[]): Promise<unknown[][]> {
   const client = await connect();
   try {
@@ -53,7 +56,10 @@ export async function runAll(connect: Connect, messages: readonly string[]): Pro
   }
 }
 
-/** The lines of a dump with schema and data. Rows are sorted, because free space maps decide where new ones go. */
+/**
+ * Returns the lines of a dump with schema and data. Rows are sorted, because their order depends on the free space
+ * maps.
+ */
 export async function dumpLines(connect: Connect, major: number): Promise<string[]> {
   return (await dump(connect, major))
     .replaceAll(/^(-- Dumped from|\\restrict|\\unrestrict) .*\n/gm, '')

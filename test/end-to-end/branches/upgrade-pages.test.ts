@@ -37,7 +37,7 @@ const SCHEMA = `
 const FILES = `SELECT relfilenode FROM pg_class WHERE relname LIKE 'words%'`;
 const ROWS = `SELECT md5(string_agg(concat(ctid, words), '' ORDER BY id)) FROM words`;
 
-/** Prunes, freezes, and deletes index entries: the records whose formats changed in 16 and 17. */
+/** A workload that prunes, freezes and deletes index entries, whose WAL record formats changed in 16 and 17. */
 function workload(round: number): string[] {
   return [
     `INSERT INTO words SELECT i, i % 40, md5(i::text), ARRAY[i % 7, i], point(i % 97, i % 89), 0
@@ -70,7 +70,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
     let timelineId: string;
     let files: ReadonlySet<unknown>;
     let rows: unknown;
-    /** What the upgraded timeline must return. */
+    /** The page images that the upgraded timeline must return. */
     const expected: Image[] = [];
 
     const admin: Connect = async () => {
@@ -95,7 +95,10 @@ function describePages(from: PgVersion, to: PgVersion): void {
       return decodeTimelineIndex(readFileSync(path), path).layers;
     }
 
-    /** Runs a round and stores it in a layer. Returns the images of each page of the table and its indexes. */
+    /**
+     * Runs a round of the workload and flushes it to a layer. Returns the WAL's images of each page of the table and
+     * its indexes.
+     */
     async function write(round: number): Promise<Map<string, Image[]>> {
       const lsnOf = async (name: string): Promise<Lsn> => parseLsn(await platform.psql(`SELECT ${name}()`));
       const startLsn = await lsnOf('pg_current_wal_insert_lsn');
@@ -125,7 +128,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
     async function assertRight(): Promise<void> {
       const differences: string[] = [];
       await withPageserver(async (pageserver) => {
-        // The latest first, so that no read can start from a cached earlier state.
+        // Read the latest LSN first, so that no read can start from a cached earlier version.
         for (const { fork, blk, lsn, rmid, page } of expected.toSorted((a, b) => b.lsn - a.lsn)) {
           const found = await pageserver.getPages(timelineId, fork, blk, 1, lsn);
           const difference = differenceOf(found, page, rmid, fork.fork, blk, to);
@@ -173,7 +176,8 @@ function describePages(from: PgVersion, to: PgVersion): void {
     test('is right after compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
-      // The merge must include the first records of the new major, so that its images build on those of the old one.
+      // The compaction must include the first records of the new major version, so that its images build on those of
+      // the old one.
       for (let round = 2; !isMerged(); round++) {
         assert(round < 4 * RUNS_TO_MERGE, 'the first layers of the new major were not merged');
         expectFirstAndLast(await write(round));

@@ -1,4 +1,7 @@
-/** Postgres 16 changed who can manage roles. After an upgrade from 15, owners still can, or are warned. */
+/**
+ * Postgres 16 changed which roles can manage other roles. Tests that after an upgrade from 15, project owners still
+ * can, or get a warning.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { unlessAll } from '../../extent.ts';
@@ -23,7 +26,10 @@ const STATEMENTS = [
   'ALTER TYPE span_multirange RENAME TO spans',
 ];
 
-/** Whose privileges each role has. From 16 on, owners are members of more roles, but without their privileges. */
+/**
+ * Lists the roles whose privileges each role has. From 16 on, owners are members of more roles, but do not inherit from
+ * them.
+ */
 const STATE = `SELECT member.rolname, role.rolname FROM pg_roles AS member, pg_roles AS role
   WHERE member.oid >= 16384 AND role.rolname NOT IN ('pg_maintain', 'pg_create_subscription')
     AND pg_has_role(member.oid, role.oid, CASE WHEN member.rolinherit THEN 'USAGE' ELSE 'MEMBER' END) ORDER BY 1, 2`;

@@ -1,4 +1,7 @@
-/** Major upgrades as users see them: a rehearsal, the switch, the past, the undo, rejections and kills. */
+/**
+ * Tests major upgrades as users see them: a trial on a new branch, the in-place upgrade, point-in-time reads, undo,
+ * rejections and crashes.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,4 +1,7 @@
-/** The contract of api/agent.ts, for an agent in this process and for the same agent behind the link. */
+/**
+ * Contract tests for api/agent.ts. They run against an in-process agent, and against the same agent behind the cluster
+ * link.
+ */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
@@ -31,7 +34,7 @@ import { TimelineCredentials } from '../../../src/compute/timeline-credentials.t
 import type { TestCluster } from '../../harness/cluster.ts';
 import { startLinkServer } from '../../harness/link-pair.ts';
 
-/** It borrows the cluster's storage. */
+/** Runs the agent contract tests, using the storage of `cluster`. */
 export async function testAgentContract(context: TestContext, cluster: TestCluster): Promise<void> {
   const cleanup = new Cleanup();
   try {
@@ -41,7 +44,8 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
     const { server: link, state, log } = pair;
-    const sealer = new WalSealer(async () => {}, new AbortController().signal, log); // The contract has no replica.
+    // The contract tests start no replica.
+    const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
     const table = new ComputeTable({ link, state, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);
     const own = await pair.dial('agent');

@@ -1,4 +1,4 @@
-/** Every kind of client through two proxies of a real cluster. connect/doors.test.ts is the short form. */
+/** Tests every kind of client through two proxies of a real cluster. connect/doors.test.ts is the quick version. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
@@ -41,7 +41,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
   let caFile: string;
 
   before(async () => {
-    process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // Its OpenSSL is current, so connections are spliced.
+    process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // This build has a current OpenSSL, so connections are spliced.
     cluster = await TestCluster.start({ agents: 2, proxies: 2, initArgs: ['--domain', DOMAIN] });
     created = await cluster.api<CreatedProject>('POST', '/projects', { project: { pg_version: 18 } });
     url = new URL(created.connection_uris[0]!.connection_uri);
@@ -55,7 +55,9 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
   });
   after(() => cluster.destroy());
 
-  /** Verifies the certificate, and requires channel binding. `name` replaces the endpoint in the connection string. */
+  /**
+   * Runs psql with certificate verification and channel binding. `name` replaces the endpoint in the connection string.
+   */
   async function psql(proxy: string, sql: string, name = endpointId, more = ''): Promise<string> {
     const secured = `hostaddr=${proxy}&sslmode=verify-full&sslrootcert=${caFile}&channel_binding=require`;
     const uri = `${url.href.replaceAll(endpointId, name)}&${secured}${more}`;

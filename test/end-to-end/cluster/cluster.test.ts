@@ -1,4 +1,7 @@
-/** One cluster with two agents. The tests build on each other. `npm run test:hosts` runs them on network namespaces. */
+/**
+ * Tests one cluster with two agents. The tests depend on their order. `npm run test:hosts` runs them in network
+ * namespaces.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -33,7 +36,10 @@ void describe('a cluster', { skip: noMinio }, () => {
   const shows = (uri: string, sql: string, rows: string) =>
     until(`${sql} shows ${rows}`, async () => (await cluster.sql(uri, sql).catch(() => undefined)) === rows);
 
-  /** `committing` resolves when more commits have been acknowledged. Afterwards none of them may be missing. */
+  /**
+   * Injects a fault while clients write, and checks that no acknowledged commit is lost. `committing` resolves once
+   * more commits have been acknowledged.
+   */
   async function underLoad(fault: (committing: () => Promise<void>) => Promise<void>): Promise<void> {
     const writers = startWriters(() => connectThrottled(), history, generator(history.acknowledged));
     const committing = (): Promise<void> => {
@@ -53,7 +59,10 @@ void describe('a cluster', { skip: noMinio }, () => {
     });
   }
 
-  /** On a starved machine, control may declare a healthy agent down, which ends its sessions. */
+  /**
+   * Retries `work`, because on an overloaded machine the control plane may declare a healthy agent down and end its
+   * sessions.
+   */
   async function despiteFailovers<T>(work: () => Promise<T>): Promise<T> {
     for (const deadline = Date.now() + PATIENCE_MS; ; await sleep(200)) {
       try {
@@ -67,7 +76,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   const primaryAgent = () =>
     despiteFailovers(async () => (await cluster.agentOf(mainId)) ?? Promise.reject(new Error()));
 
-  /** The faults take seconds, and writers at full speed would spend them on CPU. */
+  /** Connects a throttled writer. Faults last seconds, during which full-speed writers would only waste CPU. */
   async function connectThrottled() {
     const client = await cluster.connect(main);
     if (!isShort) return client;
@@ -208,20 +217,23 @@ void describe('a cluster', { skip: noMinio }, () => {
         await cluster.kill('safekeeper-1');
         await cluster.start('safekeeper-1');
         await cluster.kill('safekeeper-2');
-        await committing(); // with the safekeeper that has restarted without control
+        await committing(); // This commit needs the safekeeper that restarted without the control plane.
         await cluster.start('safekeeper-2');
       }
       await cluster.start('control', REAL_HEARTBEATS);
     });
     await primaryAgent();
     const log = readFileSync(join(cluster.hosts.get('control').realDataDir, 'logs/platform.log'), 'utf8');
-    // On a starved machine, an agent may have missed its heartbeats, and the endpoint may have woken on the other.
+    // On an overloaded machine, an agent may have missed its heartbeats, and the endpoint may have woken on the other
+    // agent.
     if (!/"node":"agent-\d","reason":"it has missed/.test(log)) {
       assert.equal(await despiteFailovers(() => cluster.sql(main, START_TIME)), startedAt);
     }
   });
 
-  /** The old primary has an open transaction, which must never commit once another primary has started. */
+  /**
+   * Fails an agent while its primary has an open transaction, which must never commit once another primary has started.
+   */
   async function loseAgent(lose: (name: string) => unknown, restore: (name: string) => unknown): Promise<void> {
     const { old, stale } = await despiteFailovers(async () => {
       const client = await cluster.connect(main);
@@ -262,10 +274,12 @@ void describe('a cluster', { skip: noMinio }, () => {
   );
 
   test('releases the locks of a lost primary on a replica of another agent', { skip: isShort }, async () => {
-    await cluster.cli(['endpoints', 'suspend', idOf(replica)]); // It wakes apart from the primary.
+    // The replica then wakes on a different agent than the primary.
+    await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
     await locker.query('BEGIN; LOCK TABLE items');
-    await cluster.sql(main, 'UPDATE register SET value = value'); // Its commit sends the lock too.
+    // This commit also sends the lock's WAL record to the replica.
+    await cluster.sql(main, 'UPDATE register SET value = value');
     const locks = `SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock'`;
     await shows(replica, locks, '1');
     const name = await primaryAgent();

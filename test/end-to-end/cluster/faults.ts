@@ -6,10 +6,10 @@ import type { TestCluster } from '../../harness/cluster.ts';
 
 export interface Fault {
   readonly name: string;
-  /** What must work while it lasts: everything, commits on an awake endpoint, or nothing. */
+  /** What must keep working during the fault: everything, commits on an active endpoint, or nothing. */
   readonly leaves: 'all' | 'commits' | 'nothing';
   readonly begin: () => unknown;
-  /** Afterwards the test restarts the roles that have exited. */
+  /** Ends the fault. The test then restarts any roles that have exited. */
   readonly end?: () => unknown;
 }
 

@@ -1,4 +1,4 @@
-/** Projects on several pageservers and groups of safekeepers. The tests build on each other. */
+/** Tests projects on several pageservers and safekeeper groups. The tests depend on their order. */
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -44,8 +44,8 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
   }
 
   /**
-   * Clients write, and one session reads pages that only a pageserver has. `readsOn` resolves after more such reads. The
-   * session must see no error, and a new branch must have every acknowledged commit.
+   * Injects a fault while clients write and one session reads uncached pages. `readsOn` resolves after more such reads.
+   * The session must see no error, and a new branch must have every acknowledged commit.
    */
   async function underLoad(fault: (readsOn: () => Promise<void>) => Promise<unknown>): Promise<void> {
     const table = `cold_${++round}`;
@@ -63,7 +63,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
         assert.deepEqual(rows, [{ n: page * 22 + 1 }]);
       }
     })();
-    reading.catch(() => {}); // It is awaited below.
+    reading.catch(() => {}); // `reading` is awaited below.
     const readsOn = async (): Promise<void> => {
       state.isReading = false;
       await reading;
@@ -229,7 +229,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
       const { endpoint } = await cluster.api<EndpointResponse>('POST', `/projects/${project.id}/endpoints`, body);
       const replica = uri.replaceAll(primary!.id, endpoint.id);
       assert.equal(await cluster.sql(replica, 'SELECT pg_is_in_recovery()'), 'true');
-      await cluster.stop('agent-1'); // Computes of the first group could not suspend without it.
+      await cluster.stop('agent-1'); // The first group's computes could not suspend once that group is down.
       for (const id of [1, 2, 4, 5]) await cluster.kill(`safekeeper-${id}`);
       await cluster.start('agent-1');
       await cluster.sql(uri, 'INSERT INTO items VALUES (2)');

@@ -1,5 +1,7 @@
 /**
- * Random faults under the checker of acknowledged commits. Two writers would give one version of its register twice.
+ * Injects random faults while a checker verifies every acknowledged commit. Two concurrent primaries would produce the
+ * same version of the checker's register twice.
+ *
  * STRATA_TEST_RUNS is the number of rounds. STRATA_TEST_SEED repeats the choice of faults, but not their timing.
  */
 import assert from 'node:assert/strict';
@@ -20,15 +22,15 @@ import { type Fault, randomFault, SAFEKEEPERS } from './faults.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const PATIENCE_MS = 90_000;
 const PROXIES = ['proxy-1', 'proxy-2'];
-/** The other faults end within a second or two, before the cluster has reacted. */
+/** Fraction of faults that last. The others end within a second or two, before the cluster has reacted. */
 const LASTING_SHARE = 0.4;
-/** Longer than it takes to declare a node down. */
+/** Duration of a lasting fault, which is longer than it takes to declare a node down. */
 const OUTAGE_MS = 7000;
 const AMCHECK = `SELECT count(bt_index_check(indexrelid, true)), count(damage.msg)
   FROM pg_index LEFT JOIN LATERAL verify_heapam(indrelid, check_toast => true) AS damage ON true
   WHERE indrelid IN ('lists'::regclass, 'bank'::regclass)`;
 
-/** Repeats `work` until it returns something. */
+/** Retries `work` until it returns a value other than false or undefined. */
 async function eventually<T>(what: string, work: () => Promise<T | false | undefined>): Promise<T> {
   let cause: unknown;
   for (const deadline = Date.now() + PATIENCE_MS; Date.now() < deadline; await sleep(100)) {
@@ -45,7 +47,7 @@ class Run {
   readonly #main: string;
   readonly #project: string;
   readonly #endpointId: string;
-  /** The proxy that the current fault leaves alone. */
+  /** The proxy that the current fault does not affect. */
   #proxy = 'proxy-1';
 
   constructor(cluster: TestCluster, main: string, projectId: string) {
@@ -60,7 +62,7 @@ class Run {
     return this.#cluster.connect(Object.assign(new URL(uri), { hostname }).href, 15_000);
   }
 
-  /** Writers at full speed would starve the eleven hosts of one machine. */
+  /** Connects a throttled writer, because full-speed writers would starve the eleven hosts that share this machine. */
   async connectWriter(): Promise<Client> {
     const client = await this.connect(this.#main, PROXIES[randomInt(2)]);
     const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;
@@ -88,7 +90,7 @@ class Run {
     return `${when}: ${outcome}; ${Math.round(performance.now() - startMs)} ms in all`;
   }
 
-  /** Restarts what has exited, as systemd would, until the cluster is whole. */
+  /** Restarts exited roles, as systemd would, until the cluster is healthy. */
   async heal(when: string): Promise<void> {
     const cluster = this.#cluster;
     await eventually(`the cluster is whole after ${when}`, async () => {
@@ -106,7 +108,7 @@ class Run {
     await this.#commit(when);
   }
 
-  /** Its pages come from the pageserver, and not from the cache of the primary. */
+  /** Checks the commits on a new branch, whose pages come from the pageserver and not from the primary's cache. */
   async checkNewBranch(when: string): Promise<void> {
     const seen = this.history.snapshot();
     const path = `${this.#project}/branches`;
@@ -115,7 +117,8 @@ class Run {
       this.#askLeader(() => this.#cluster.api<BranchCreated>('POST', path, body), 20_000),
     );
     await this.#check(uris![0]!.connection_uri, seen, `${when}, on a new branch`);
-    this.#cluster.api('DELETE', `${path}/${branch.id}`).catch(() => {}); // It may wait for the end of the fault.
+    // Not awaited, because the deletion may block until the fault ends.
+    this.#cluster.api('DELETE', `${path}/${branch.id}`).catch(() => {});
   }
 
   async #choose(): Promise<Fault> {
@@ -137,7 +140,7 @@ class Run {
     return randomFault({ cluster, pick, active, endpointId: this.#endpointId, moveProject });
   }
 
-  /** After a failure, the next request goes to the other control plane. */
+  /** Sends a request to the leader, trying the other control plane after a failure. */
   async #askLeader<T>(ask: () => Promise<T>, timeoutMs = 2000): Promise<T> {
     const cluster = this.#cluster;
     try {
@@ -188,7 +191,7 @@ test(
       await prepare(() => run.connect());
       await cluster.sql(main, `CREATE EXTENSION amcheck; CREATE TABLE probes (); ${AMCHECK}`);
       cluster.addStandby();
-      await cluster.kill('control'); // The first one waits long for heartbeats.
+      await cluster.kill('control'); // Restart the control plane, because the first one has a long heartbeat timeout.
       await cluster.launch('control-2');
       writers = startWriters(() => run.connectWriter(), run.history, generator(SEED));
       await run.heal('the start');

@@ -1,4 +1,4 @@
-/** Two control planes take turns. The tests build on each other. */
+/** Tests failover between two control planes. The tests depend on their order. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -32,7 +32,9 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
   });
   after(() => cluster.destroy());
 
-  /** The awake endpoint must keep its Postgres and its commits, and a suspended one must wake. */
+  /**
+   * Fails the leader. The active endpoint must keep its Postgres and its commits, and a suspended endpoint must wake.
+   */
   async function failOver(context: TestContext, lose: (name: string) => unknown, restore?: (name: string) => unknown) {
     const name = `b${++branchCount}`;
     await cluster.cli(['branches', 'create', name]);
@@ -45,7 +47,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     try {
       const startMs = performance.now();
       await lose(old);
-      assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1'); // The proxy holds the client meanwhile.
+      assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1'); // The proxy holds the client during the failover.
       context.diagnostic(`${Math.round(performance.now() - startMs)} ms to the next wake`);
       await cluster.processes.get(standby)!.printed(/^ready$/m);
       [cluster.leader, standby] = [standby, old];

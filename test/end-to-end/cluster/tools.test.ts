@@ -1,4 +1,7 @@
-/** The tools of one machine, used on a cluster by URL and key. The tests build on each other. */
+/**
+ * Tests the single-machine tools against a cluster that is selected by URL and API key. The tests depend on their
+ * order.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -15,7 +15,7 @@ import { waitUntil } from '../../harness/platform.ts';
 const ROOT = join(import.meta.dirname, '../../..');
 const { newest } = LINK_VERSIONS;
 
-/** Returns the environment that runs it. */
+/** Builds the fake next release, and returns the environment that runs it. */
 function buildNextRelease(directory: string): NodeJS.ProcessEnv {
   const main = process.env['STRATA_MAIN'] ?? 'src/main.ts';
   chmodSync(directory, 0o755);

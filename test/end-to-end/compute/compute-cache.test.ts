@@ -1,4 +1,6 @@
-/** A compute whose local disk holds a part of its database: pages leave and come back, and every row stays as it is. */
+/**
+ * Tests a compute whose cache holds only part of its database. Pages are evicted and fetched again, and no row changes.
+ */
 import assert from 'node:assert/strict';
 import { suite, test } from 'node:test';
 import { waitUntil } from '../../harness/platform.ts';
@@ -12,7 +14,7 @@ suite('the cache of a compute', () => {
     await platform.psql(`CREATE EXTENSION amcheck; CREATE TABLE indexed AS ${rows}; CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
       CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
-    // The page map grows while an index is built, when nothing shows yet that it is unlogged.
+    // Grow the page map during an index build, when the index is not yet recognizable as unlogged.
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);
     await superuser
@@ -39,8 +41,8 @@ suite('the cache of a compute', () => {
     await platform.psql(`INSERT INTO cut ${rows} WHERE n <= 10000`);
     await readsUntilAllHaveLeft();
 
-    await platform.cli(['endpoints', 'suspend', 'main']); // Postgres' own buffers go; the cache is kept.
-    assert.equal(await content(), original); // What can leave does.
+    await platform.cli(['endpoints', 'suspend', 'main']); // This empties shared buffers, but keeps the cache.
+    assert.equal(await content(), original); // Reading evicts every page that can be evicted.
     const found = await platform.psql(`SET enable_seqscan = off; SELECT
       (SELECT count(*) FROM indexed WHERE tags && ARRAY(SELECT generate_series(0, 999))),
       (SELECT count(*) FROM indexed WHERE at <@ box '(0,0),(30000,30000)'),
@@ -68,7 +70,7 @@ suite('the cache of a compute', () => {
 
   test('loses nothing of what is written, though Postgres sleeps, and dies', async () => {
     for (let round = 0; round < 2; round++) {
-      await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0'); // in every page
+      await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0'); // changes every page
       await platform.pgbench({ clients: 4, seconds: 3 });
       await waitUntil(() => isWithinLimit(), 'what was written has left, too');
       const original = await content();

@@ -1,4 +1,7 @@
-/** `neon_local_pg.compute_nodes` shows the computes of the project, and of no other, in any database of any endpoint; and dumps know nothing of it. */
+/**
+ * Tests that `neon_local_pg.compute_nodes` lists only the project's computes, in any database of any endpoint, and does
+ * not appear in dumps.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';

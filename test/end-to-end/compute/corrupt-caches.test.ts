@@ -33,7 +33,7 @@ suite('a corrupt cache', () => {
   });
   after(() => platform.destroy());
 
-  /** Returns the directory of the kept instance. */
+  /** Suspends the endpoint, and returns the directory of its kept cache. */
   async function suspend(): Promise<string> {
     await platform.api('POST', `${project}/endpoints/${basename(cacheDir)}/suspend`);
     await waitUntil(() => readCacheMark(cacheDir) !== undefined, 'the cache is kept');
@@ -46,7 +46,7 @@ suite('a corrupt cache', () => {
     rmSync(join(cacheDir, '../bases'), { recursive: true, force: true, maxRetries: 3 });
   }
 
-  /** Relative to the instance. */
+  /** Returns a relation's file path, relative to the compute's instance directory. */
   const pathOf = async (name: string) => `data/${await platform.psql(`SELECT pg_relation_filepath('${name}')`)}`;
   const runningInstance = (): string =>
     dirname(platform.postmasters().find(({ dataDir }) => dataDir.startsWith(cacheDir))!.dataDir);
@@ -58,7 +58,7 @@ suite('a corrupt cache', () => {
     notes = await platform.psql(NOTES);
   }
 
-  /** These writes would make a loss permanent. */
+  /** Checks that storage still has all rows, after writes that would make any loss permanent. */
   async function assertStorageIsIntact(): Promise<void> {
     await platform.psql('VACUUM note');
     await platform.psql('INSERT INTO note SELECT (SELECT min(n) FROM note) - 1 - n FROM generate_series(1, 500) AS n');
@@ -67,7 +67,7 @@ suite('a corrupt cache', () => {
   }
 
   test('that branches and replicas share is replaced', async () => {
-    // A new base can be placed up to 8 MB of WAL back, and must already have the table there.
+    // A new base can be placed up to 8 MB of WAL back, and the table must already exist at that LSN.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
     await dropCaches();

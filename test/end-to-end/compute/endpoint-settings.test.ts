@@ -1,4 +1,7 @@
-/** Settings of Postgres for an endpoint and for a project: in force at once, restarted only where Postgres needs it. */
+/**
+ * Tests Postgres settings for an endpoint and for a project. They apply immediately, with a restart only where Postgres
+ * needs one.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -53,7 +56,7 @@ test('what is said for all endpoints goes below what one has of its own, and rea
   await set('--all', 'work_mem=9MB');
   await waitUntil(async () => (await platform.psql('SHOW work_mem', uri)) === '9MB', 'the replica has it');
 
-  // A hot standby with less room than its primary would stand still.
+  // A hot standby with a lower `max_connections` than its primary would pause replay.
   await set('main', 'max_connections=200');
   await platform.psql('CREATE TABLE seen AS SELECT 1 AS n');
   await waitUntil(

@@ -1,4 +1,7 @@
-/** Extensions that a distribution has and Postgres' own sources have not, one of each kind: types and functions, an index access method with WAL of its own, and a worker that must be loaded at the start. */
+/**
+ * Tests one third-party extension of each kind: types and functions, an index access method with its own WAL, and a
+ * preloaded background worker.
+ */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -29,7 +32,7 @@ test('types and functions: PostGIS, when the platform is started so', { skip: no
     CREATE TABLE places AS SELECT n AS id, n % 10 AS kind, ST_SetSRID(ST_MakePoint(n % 100, n / 100), 4326) AS at FROM generate_series(0, 9999) AS n;
     CREATE INDEX ON places USING gist (at); CREATE INDEX ON places USING bloom (id, kind)`);
   await assert.rejects(debian.psql('CREATE EXTENSION postgis_raster'), { hint: /--allow-extensions/ });
-  // A branch's compute has nothing but what the page store has.
+  // A new branch's compute reads everything from the pageserver.
   const copy = await branch(debian, 'copy');
   const count = (condition: string) =>
     debian.psql(`SET enable_seqscan = off; SELECT count(*) FROM places WHERE ${condition}`, copy);
@@ -79,7 +82,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
   const isDone = (sql: string, connectionString?: string) => async () =>
     (await platform.psql(`SELECT ${sql}`, connectionString)) === 't';
 
-  /** Jobs with the schedule `@reboot` run when it starts. */
+  /** Restarts the compute, which runs the jobs with the schedule `@reboot`. */
   async function startAnew(): Promise<void> {
     await platform.cli(['endpoints', 'suspend', 'main']);
     await platform.psql('SELECT 1');

@@ -1,4 +1,4 @@
-/** A host with memory for two computes, and 256 MB for their caches. */
+/** Tests a host with memory for two computes, and 256 MB for their caches. */
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';

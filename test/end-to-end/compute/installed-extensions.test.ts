@@ -1,4 +1,7 @@
-/** `strata extensions install` on a running platform. The tests build on each other, and share the host's download cache. */
+/**
+ * Tests `strata extensions install` on a running platform. The tests depend on their order, and share the host's
+ * download cache.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,5 +1,6 @@
 /**
- * What nobody may do: an owner beyond the own project, a stranger on any port, one project's compute with another's pages.
+ * Tests isolation: a project owner cannot reach beyond the project, an unauthenticated client gets nothing on any port,
+ * and a compute cannot read another project's pages.
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -18,7 +19,7 @@ const SSL_REQUEST = 80877103;
 const CANCEL_REQUEST = 80877102;
 const TEMPLATE = '17'.padStart(32, '0');
 
-/** Statements that an owner has no right to; each must fail for want of it. */
+/** Statements that must fail for a project owner with a privilege error. */
 const FORBIDDEN: readonly string[] = [
   // Files and programs of the server.
   "COPY (SELECT 1) TO PROGRAM 'id'",
@@ -40,7 +41,7 @@ const FORBIDDEN: readonly string[] = [
   'CREATE EXTENSION file_fdw',
   'CREATE EXTENSION pageinspect',
   'CREATE EXTENSION pg_surgery',
-  // What makes commits durable, and settings that reach further than a session.
+  // Commit durability, and settings that affect more than one session.
   "ALTER SYSTEM SET synchronous_standby_names = ''",
   "SET synchronous_standby_names = ''",
   "ALTER ROLE CURRENT_USER SET synchronous_standby_names = ''",
@@ -54,7 +55,7 @@ const FORBIDDEN: readonly string[] = [
   "SELECT pg_create_physical_replication_slot('mine')",
   'SELECT pg_terminate_backend(pid) FROM pg_stat_replication',
   'SELECT pg_switch_wal()',
-  // Becoming more than an owner.
+  // Privilege escalation.
   'SET ROLE strata_admin',
   'SET SESSION AUTHORIZATION strata_admin',
   "ALTER ROLE strata_admin PASSWORD 'x'",
@@ -138,7 +139,7 @@ describe('isolation', () => {
     await client.query('BEGIN; LOCK TABLE pg_authid, pg_database IN ACCESS EXCLUSIVE MODE');
     await platform.psql('SELECT 1');
     assert.equal(platform.postmasters().length, 2);
-    // The first project is idle, and is suspended although the second one cannot be asked.
+    // The idle first project is suspended, although the second one's activity cannot be queried.
     await waitUntil(() => platform.postmasters().length === 1, 'the idle endpoint is suspended', 60_000);
     await client.query('COMMIT');
     await client.end();
@@ -155,7 +156,7 @@ describe('isolation', () => {
     }
     assert.equal(await platform.psql('SELECT 1'), '1');
     const [bytes] = (await answered) as [Buffer];
-    assert.equal(bytes.toString('latin1', 0, 1), 'R'); // asks for the password
+    assert.equal(bytes.toString('latin1', 0, 1), 'R'); // an authentication request
     socket.destroy();
   });
 

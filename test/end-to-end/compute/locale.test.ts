@@ -1,5 +1,6 @@
 /**
- * Text sorts, folds and is found as a stock Postgres does it with the same locale: in new projects, and in what was imported.
+ * Tests that sorting, case folding and text search match a plain Postgres with the same locale, in new and in imported
+ * projects.
  */
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
@@ -51,7 +52,7 @@ const QUESTIONS = [
   'SELECT md5(string_agg(upper(chr(c)) || lower(chr(c)), $$$$ ORDER BY c)) FROM generate_series(32, 55295) AS c',
 ];
 
-/** With indexes and without. */
+/** Runs every query with sequential scans enabled and disabled, and returns the results. */
 async function answers(client: Client): Promise<string[]> {
   const given: string[] = [];
   for (const setting of ['on', 'off']) {
@@ -136,7 +137,7 @@ const LOCALE_SOURCES = '/usr/share/i18n/locales/de_DE';
 describe('text that is imported from a server', { skip: noDebianPostgres }, () => {
   let platform: TestPlatform;
   let server: VanillaPostgres;
-  /** Has a locale of its own, which source and platform find there. */
+  /** Directory with an extra locale, which both the source server and the platform use. */
   let localeDir: string;
 
   const importFrom = (database: string, ...args: string[]) => {

@@ -1,4 +1,4 @@
-/** What the owner of a project may do, and that none of it reaches further than the project's own databases. */
+/** Tests a project owner's privileges, and that none reaches beyond the project's own databases. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -111,7 +111,7 @@ test('what is done for an owner with more rights than his finds things as he doe
       CREATE DOMAIN watched AS int CHECK (watch(VALUE));
       CREATE TABLE t (id int PRIMARY KEY);
       CREATE PUBLICATION part FOR TABLES IN SCHEMA public;`);
-    // Postgres reads an array of a domain as it parses, with the domain's checks.
+    // Postgres runs a domain's checks while it parses an array literal of that domain.
     const condition = `('{1}'::watched[] IS NOT NULL)`;
     for (const statement of [
       `CREATE PUBLICATION mixed FOR TABLES IN SCHEMA public, TABLE t WHERE ${condition}`,
@@ -132,7 +132,7 @@ test('what is done for an owner with more rights than his finds things as he doe
     await client.query('CREATE EXTENSION earthdistance SCHEMA b').catch(() => {});
     assert(!ran.includes('ran as strata_admin'));
 
-    // The schema of one's own name comes first in a search path.
+    // A schema named after the current user comes first in the default search path.
     await client.query(`
       CREATE SCHEMA AUTHORIZATION CURRENT_USER;
       CREATE FUNCTION own() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
@@ -189,7 +189,7 @@ test('what only an owner may have is changed and given away by its owner, and by
       { pubname: 'every', owner: 'stratadb_owner', puballtables: true },
       { pubname: 'part', owner: 'stratadb_owner', puballtables: false },
     ]);
-    // Who leaves hands over everything.
+    // REASSIGN OWNED transfers these objects too, but only to another project owner.
     await platform.cli(['roles', 'create', 'successor']);
     await client.query('GRANT successor TO CURRENT_USER');
     await errorOf(client.query('REASSIGN OWNED BY CURRENT_USER TO plain'));
@@ -247,7 +247,7 @@ test('connections out of Postgres reach other branches as every client does, and
         /Permission denied/,
         place,
       );
-    // Nor from a process that is no client's.
+    // The same restriction applies in a parallel worker.
     await client.query(`
       SET ${major >= 16 ? 'debug_parallel_query' : 'force_parallel_mode'} = on;
       CREATE FUNCTION reach(place text) RETURNS text LANGUAGE plpgsql PARALLEL SAFE AS

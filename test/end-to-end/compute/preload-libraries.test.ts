@@ -1,4 +1,4 @@
-/** What a project has preloaded is there for its owner, in every database, from the next start on. */
+/** Tests that a project's preloaded libraries are available to its owner in every database after the next start. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';

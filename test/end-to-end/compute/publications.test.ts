@@ -1,7 +1,8 @@
 /**
- * A stock Postgres that subscribes to a branch gets every row as it was committed, once, whatever dies meanwhile, and though computes keep nothing of their own.
+ * Tests that a plain Postgres that subscribes to a branch gets every committed row exactly once, despite crashes and
+ * lost compute caches.
  *
- * STRATA_TEST_SUBSCRIPTION_ROUNDS is how often everything is killed or suspended in turn, under load.
+ * STRATA_TEST_SUBSCRIPTION_ROUNDS is how often each component is killed or suspended under load.
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -17,7 +18,7 @@ import { VanillaPostgres } from '../../harness/vanilla.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
 const CATCH_UP_MS = 120_000;
-/** What is applied twice is seen in `feed`, which has no key there; `accounts` is changed in place. */
+/** `feed` has no key, so a change that is applied twice shows up as a duplicate. `accounts` is updated in place. */
 const TABLES = 'CREATE TABLE feed (id int, body text); CREATE TABLE accounts (id int PRIMARY KEY, balance int)';
 
 for (const [name, args] of Object.entries({
@@ -42,7 +43,7 @@ for (const [name, args] of Object.entries({
       );
       [{ id: endpointId }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
       await platform.psql('CREATE PUBLICATION news FOR TABLE feed, accounts');
-      // What is larger is put aside in files.
+      // Make larger transactions spill to disk.
       await platform.psql(`ALTER DATABASE stratadb SET logical_decoding_work_mem = '64kB'`);
       subscriber = new VanillaPostgres(17);
       await subscriber.initdb();
@@ -57,7 +58,7 @@ for (const [name, args] of Object.entries({
     });
 
     const postmaster = () => platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId));
-    /** Nobody wakes it before `meanwhile` is done. */
+    /** Suspends the endpoint, and keeps it disabled while `meanwhile` runs. */
     const suspend = async (meanwhile: (instanceDir: string) => void = () => {}) => {
       const { pid, dataDir } = postmaster()!;
       const change = (disabled: boolean) =>
@@ -144,7 +145,10 @@ for (const [name, args] of Object.entries({
       await assertSame();
     });
 
-    /** As Debezium's manual has it: a role for it alone. In 15 only a superuser could make one. */
+    /**
+     * Creates a dedicated replication role, as Debezium's manual describes. In Postgres 15, that needs the API or a
+     * superuser.
+     */
     const streamingRole = async (): Promise<string> => {
       const create = () => platform.psql(`CREATE ROLE debezium REPLICATION LOGIN PASSWORD 'secret'`);
       if (Number(await platform.psql('SHOW server_version_num')) < 160_000) {

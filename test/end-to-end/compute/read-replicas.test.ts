@@ -1,4 +1,7 @@
-/** A read-only endpoint with several computes: clients are spread over those that there are, there are more when clients need them, and nobody loses a connection when one is not needed any more. Without any, they can go to the primary. */
+/**
+ * Tests a read-only endpoint with several computes. Clients are balanced across them, computes are added under load,
+ * and scaling in breaks no connection. Without any replica, clients can fall back to the primary.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -24,7 +27,10 @@ after(async () => {
 });
 
 const set = (...words: string[]) => platform.cli(['endpoints', 'set', endpointId, ...words]);
-/** As libpq does for sslmode=verify-full: the certificate has to be for the endpoint's address, whichever compute shows it. */
+/**
+ * Connects like libpq's `sslmode=verify-full`: whichever compute responds, its certificate must be valid for the
+ * endpoint's address.
+ */
 async function connectVerified(): Promise<Client> {
   const url = Object.assign(new URL(uri), { search: '' });
   const ssl = {
@@ -35,7 +41,7 @@ async function connectVerified(): Promise<Client> {
   await client.connect();
   return client;
 }
-/** Which compute it is. */
+/** Identifies a client's compute by its postmaster's start time. */
 const computeOf = async (client: Client): Promise<string> =>
   (await client.query<{ is: string }>('SELECT pg_postmaster_start_time()::text AS is')).rows[0]!.is;
 const readers = async (): Promise<number> =>
@@ -86,7 +92,7 @@ test('clients go to the primary while no read-only compute comes up, if the endp
   assert.equal(await platform.psql('SELECT pg_is_in_recovery()', uri), 't');
   await platform.cli(['endpoints', 'suspend', endpointId]);
 
-  // No hot standby lets anybody in that begins while a transaction has so many savepoints.
+  // A hot standby cannot accept connections if it starts while a transaction has this many subtransactions.
   const obstacle = await platform.connect();
   await obstacle.query('CREATE TABLE marks (n int)');
   await obstacle.query(`BEGIN; ${'SAVEPOINT one; INSERT INTO marks VALUES (1); '.repeat(70)}`);

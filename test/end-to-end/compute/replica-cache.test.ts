@@ -1,4 +1,4 @@
-/** A read replica evicts pages that it has replayed, and fetches them again at the LSN that it shows. */
+/** Tests that a read replica evicts replayed pages, and fetches them again at its replay LSN. */
 import assert from 'node:assert/strict';
 import { suite, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
@@ -9,7 +9,7 @@ const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await 
 
 suite('the cache of a compute', () => {
   test('holds no more at a read-only endpoint, where every row is as it was at the LSN that it shows', async () => {
-    // Else most of what was replayed stays in Postgres' own buffers.
+    // Without `pg_buffercache_evict`, most replayed pages stay in shared buffers.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);

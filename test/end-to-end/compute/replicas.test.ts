@@ -1,6 +1,6 @@
 /**
- * Read-only endpoints as clients see them: what is committed appears, every row as it was at the LSN that they show, through whatever happens to them, to the
- * compute that writes, and to the branch.
+ * Tests read replicas from a client's view. Committed changes appear, and every row matches the replay LSN, across
+ * failures of the replica, the primary and changes to the branch.
  */
 import assert from 'node:assert/strict';
 import { appendFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs';
@@ -30,7 +30,7 @@ describe('read-only endpoints', () => {
   let branchId: string;
   let writerId: string;
   let replica: Endpoint;
-  /** Of the endpoint that writes, and of `replica`. */
+  /** Connection strings of the primary and of `replica`. */
   let main: string;
   let uri: string;
 
@@ -71,7 +71,7 @@ describe('read-only endpoints', () => {
     return (await get<{ uri: string }>(`${project}/connection_uri?${names}&endpoint_id=${endpointId}${more}`)).uri;
   }
 
-  /** As a program does that reads what it has just written. */
+  /** Waits until the replica has replayed the primary's current WAL, as an application does to read its own writes. */
   async function shown(connectionString = uri): Promise<void> {
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()', main);
     const wait = `WHILE pg_last_wal_replay_lsn() < '${lsn}' LOOP PERFORM pg_sleep(0.01); END LOOP`;
@@ -170,7 +170,7 @@ describe('read-only endpoints', () => {
     };
     for (;;) {
       const { status, body } = await platform.api('POST', `${project}/branches`, request);
-      if (status === 400) continue; // The page store has yet to come there.
+      if (status === 400) continue; // The pageserver has not ingested that LSN yet.
       assert.equal(status, 201, JSON.stringify(body));
       const { branch, connection_uris: uris } = body as {
         branch: { id: string };
@@ -189,7 +189,7 @@ describe('read-only endpoints', () => {
       [await setting('hot_standby_feedback'), await setting('max_standby_streaming_delay')],
       ['off', '30s'],
     );
-    // Until its next start.
+    // Override the setting until the replica's next start.
     appendFileSync(
       join(postmasterOf(replica.id).dataDir, 'postgresql.auto.conf'),
       `max_standby_streaming_delay = '200ms'\n`,
@@ -203,7 +203,7 @@ describe('read-only endpoints', () => {
     await waitUntil(async () => (await valueOf(admin, sleeps)) === 'true', 'the query has its snapshot');
     await platform.psql('DELETE FROM fleeting WHERE n > 1');
     await waitUntil(async () => {
-      await platform.psql('VACUUM fleeting'); // An ANALYZE of autovacuum may still see the rows.
+      await platform.psql('VACUUM fleeting'); // An autovacuum ANALYZE may still see the rows, so retry.
       return (await platform.psql(`SELECT pg_relation_size('fleeting')`)) === '8192';
     }, 'they are removed');
     await platform.psql('INSERT INTO fleeting VALUES (2)');
@@ -271,7 +271,7 @@ describe('read-only endpoints', () => {
          WHERE mode = 'AccessExclusiveLock' AND relname IN ('altered', 'nested', 'held')`,
         uri,
       );
-    /** Resolves to an LSN inside the transaction. */
+    /** Kills the primary during a transaction that holds locks. Resolves to an LSN inside that transaction. */
     async function crashInTransaction(): Promise<string> {
       const open = await platform.connect(main);
       // A standby cannot start from a checkpoint that has more than 64 subtransactions of one transaction.

@@ -1,4 +1,7 @@
-/** Roles and databases by the API: Postgres has them when the call returns, and what SQL makes of them is what the API shows. */
+/**
+ * Tests managing roles and databases through the API. Changes are in Postgres when the call returns, and changes made
+ * with SQL show up in the API.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { escapeIdentifier } from 'pg';
@@ -12,7 +15,7 @@ interface Answer {
   readonly message?: string;
 }
 
-/** What people do with names, at the length that Postgres keeps. */
+/** Names with quotes, SQL and URL metacharacters, and one at Postgres' maximum length. */
 const ODD_NAMES = ['Ann "the" Boss', "o'hara; DROP TABLE x", 'ünï/çødé?#%20 & co', '"'.repeat(63)];
 
 describe('roles and databases', () => {

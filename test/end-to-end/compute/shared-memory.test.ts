@@ -1,5 +1,6 @@
 /**
- * Shared memory outlives processes: what a Postgres leaves there stays until the machine is started anew, unless somebody removes it.
+ * Tests that no shared memory is leaked. It outlives processes, so anything that a Postgres leaves would stay until a
+ * reboot.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
@@ -15,13 +16,14 @@ suite('no shared memory is left', () => {
   });
   after(() => platform.destroy());
 
-  /** What the Postgres has while a parallel query runs on it. */
+  /** Starts a parallel query, and returns the postmaster's pid and the shared memory segments in use. */
   async function inUse(): Promise<{ pid: number; segments: readonly string[] }> {
     const client = await platform.connect();
     await client.query(
       'SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0; SET parallel_leader_participation = off',
     );
-    client.query('SELECT count(*) FROM joined WHERE pg_sleep(0.1) IS NOT NULL').catch(() => {}); // killed with its server
+    // The query is killed with its server.
+    client.query('SELECT count(*) FROM joined WHERE pg_sleep(0.1) IS NOT NULL').catch(() => {});
     const [{ pid } = { pid: 0 }] = platform.postmasters();
     let segments: readonly string[] = [];
     await waitUntil(() => {
@@ -55,7 +57,7 @@ suite('no shared memory is left', () => {
   });
 });
 
-/** Files in memory that the process has mapped, and System V segments that it made. */
+/** Returns the /dev/shm files that the process has mapped, and the System V segments that it created. */
 function segmentsOf(pid: number): string[] {
   const maps = readFileSync(`/proc/${pid}/maps`, 'utf8');
   const files = [...maps.matchAll(/ (\/dev\/shm\/\S+)/g)].map(([, path]) => path!);

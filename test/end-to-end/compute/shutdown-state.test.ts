@@ -1,5 +1,6 @@
 /**
- * What Postgres keeps outside of its WAL lives on in a branch: after a suspend exactly, after a crash as well as in a Postgres by itself.
+ * Tests state that Postgres keeps outside the WAL. It survives a suspend exactly, and survives a crash as well as in a
+ * plain Postgres.
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
@@ -33,7 +34,7 @@ describe('what WAL does not carry', () => {
   }
 
   async function admin(sql: string): Promise<string> {
-    await platform.psql('SELECT 1'); // wakes it
+    await platform.psql('SELECT 1'); // Wakes the endpoint.
     const client = await platform.connectAdmin(endpointId);
     try {
       return JSON.stringify((await client.query<Record<string, unknown>>(sql)).rows);
@@ -66,7 +67,7 @@ describe('what WAL does not carry', () => {
     for (let round = 0; round < 2; round++) {
       await startFromNothing();
       assert.deepEqual(await answers(), expected);
-      await suspend(); // and with the directory kept
+      await suspend(); // Repeat with the kept cache.
       assert.deepEqual(await answers(), expected);
     }
     assert.equal(await platform.psql("SELECT nextval('numbers')"), '2');
@@ -83,10 +84,10 @@ describe('what WAL does not carry', () => {
     await using vanilla = new VanillaPostgres(17);
     await vanilla.initdb();
     await vanilla.start();
-    // More pages than one page of the map has.
+    // Fill more heap pages than one free space map page covers.
     const fill = "INSERT INTO churn SELECT i, repeat('x', 1900) FROM generate_series(1, 20000) AS i";
     const create = 'CREATE TABLE churn (id int, pad text) WITH (autovacuum_enabled = off)';
-    // What remains at the end keeps vacuum from cutting the table.
+    // Leave the last row, so that vacuum cannot truncate the table.
     const rounds = [fill, 'DELETE FROM churn WHERE ctid < (SELECT max(ctid) FROM churn)', 'VACUUM churn'];
     await (await vanilla.connect()).query(create);
     await platform.psql(create);

@@ -6,11 +6,11 @@ import { kill, TestPlatform } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
 const LIMIT_MB = 64;
-/** What a process has under way, and what is evicted at once. */
+/** Allowance above the limit for reads in flight and for one eviction batch. */
 const SLACK_MB = 24;
 const TABLES = ['pgbench_accounts', 'pgbench_branches', 'pgbench_tellers', 'pgbench_history'];
 
-/** The platform runs until the tests of the file have ended. */
+/** Starts a platform with a small compute cache. It runs until the file's tests have ended. */
 export async function startWithSmallCache() {
   const platform = await TestPlatform.start({ args: ['--compute-cache-size', `${LIMIT_MB}MB`] });
   after(() => platform.destroy());
@@ -27,19 +27,19 @@ export async function startWithSmallCache() {
     return (await metric('strata_compute_cache_bytes', endpointId)) <= (LIMIT_MB + SLACK_MB) * MB;
   }
 
-  /** As the file system counts it, of all that are awake. */
+  /** Checks the on-disk size of every running compute's relation files. */
   function areFilesWithinLimit(slackMb = SLACK_MB): boolean {
     return platform.postmasters().every(({ dataDir }) => relationBytes(dataDir) <= (LIMIT_MB + slackMb) * MB);
   }
 
-  /** The next one begins with nothing. */
+  /** Kills the compute, so that the next one starts with an empty cache. */
   function killPostgres(): void {
     const [postmaster] = platform.postmasters();
     assert(postmaster !== undefined);
     kill(postmaster.pid);
   }
 
-  /** Of all rows, and what pgbench keeps equal. */
+  /** Asserts that pgbench's balances are consistent, and returns a digest of all rows. */
   async function content(connectionString = platform.connectionString): Promise<string> {
     const rows = TABLES.map((table) => `SELECT '${table}', count(*), sum(hash_record_extended(t, 0)) FROM ${table} t`);
     const sums = await platform.psql(

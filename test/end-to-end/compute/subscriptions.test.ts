@@ -1,8 +1,9 @@
 /**
- * A subscription on a branch gets every row of its publisher once, whatever dies meanwhile. The publisher is a stock Postgres, reached with TLS; the table here has no
- * key, so that what is applied twice is seen.
+ * Tests that a subscription on a branch gets every row exactly once, despite crashes. The publisher is a plain
+ * Postgres, reached over TLS. The subscriber's table has no key, so a change that is applied twice shows up as a
+ * duplicate.
  *
- * STRATA_TEST_SUBSCRIPTION_ROUNDS is how often everything is killed or suspended in turn, under load.
+ * STRATA_TEST_SUBSCRIPTION_ROUNDS is how often each component is killed or suspended under load.
  */
 import assert from 'node:assert/strict';
 import { readFileSync, rmSync } from 'node:fs';
@@ -15,7 +16,7 @@ import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/pl
 import { folderForExports, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
-/** Of each transaction in turn. Large ones are applied while they come, by workers of their own. */
+/** Row counts of successive transactions. Large transactions are streamed to parallel apply workers. */
 const ROWS = [10, 10, 10, 10, 10, 10, 10, 10, 10, 3000];
 const CATCH_UP_MS = 120_000;
 
@@ -50,7 +51,7 @@ describe('a subscription', () => {
     await platform.psql('CREATE TABLE feed (id int, body text)');
     version = Math.floor(Number(await platform.psql('SHOW server_version_num')) / 10_000);
     [{ id: endpointId }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
-    // In 15 only a superuser may create one.
+    // In Postgres 15, only a superuser can create a subscription.
     const admin = await platform.connectAdmin(endpointId);
     await admin.query(
       `CREATE SUBSCRIPTION news CONNECTION 'host=127.0.0.1 port=${port} sslmode=require user=reader password=secret dbname=postgres' PUBLICATION news
@@ -63,7 +64,7 @@ describe('a subscription', () => {
     await publisher?.[Symbol.asyncDispose]();
   });
 
-  /** A clean suspend whose cache is gone: the next start has what the branch has. */
+  /** Suspends the endpoint cleanly and deletes its cache, so that the next start reads everything from storage. */
   const suspendAndForget = async (id: string) => {
     const { pid, dataDir } = platform.postmasters().find((each) => each.dataDir.includes(id))!;
     await platform.cli(['endpoints', 'suspend', id]);
@@ -101,7 +102,7 @@ describe('a subscription', () => {
         await source.query('INSERT INTO feed (body) SELECT md5(random()::text) FROM generate_series(1, $1::int)', [
           ROWS[i % ROWS.length],
         ]);
-        await sleep(10); // what is published has to be applied by a machine that has more to do
+        await sleep(10); // Throttle, so that a busy machine can keep up with applying.
       }
     })();
     const count = async () => Number(await platform.psql('SELECT count(*) FROM feed'));
@@ -129,7 +130,7 @@ describe('a subscription', () => {
     assert.equal(await platform.psql(digest), rows[0]!.digest);
   });
 
-  /** Resolves when the publisher knows that all it has now has arrived. Connects to nothing else. */
+  /** Resolves when the publisher's slot has confirmed all of its current WAL. Does not connect to the branch. */
   const delivered = async () => {
     const { rows } = await source.query<{ lsn: string }>('SELECT pg_current_wal_lsn()::text AS lsn');
     const confirmed = `SELECT count(*)::int AS n FROM pg_replication_slots WHERE slot_name = 'news' AND confirmed_flush_lsn >= $1`;
@@ -152,7 +153,7 @@ describe('a subscription', () => {
       },
     ]) {
       await delivered();
-      await sleep(2_500); // as long as it takes until the endpoint is looked at
+      await sleep(2_500); // Wait for the next activity check of the endpoint.
       await die();
       await source.query(`INSERT INTO feed (body) VALUES ('while nobody was there')`);
       await delivered();
@@ -245,7 +246,7 @@ describe('a subscription', () => {
     const admin = await platform.connectAdmin(id);
     await admin.query('ALTER SUBSCRIPTION news ENABLE');
     await admin.end();
-    // What the control plane has to change in the cluster waits for the next start, which looks at all of an imported one again.
+    // Queue a role change for the next start, which then checks the whole imported cluster again.
     await platform.cli(['endpoints', 'suspend', id, '--project', project]);
     const role = `/projects/${project}/branches/${branch}/roles/stratadb_owner`;
     assert.equal((await platform.api('POST', `${role}/reset_password`)).status, 200);

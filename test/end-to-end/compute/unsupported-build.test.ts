@@ -1,4 +1,6 @@
-/** A build of Postgres that the shim does not support (compute/shim/internals/probe.c), as its user sees it. */
+/**
+ * Tests the errors that users get for a Postgres build that the shim does not support (compute/shim/internals/probe.c).
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, cpSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -20,7 +22,7 @@ function install(bytes: Buffer): void {
   renameSync(`${program}.new`, program);
 }
 
-/** The program with one string changed to upper case. It still runs without the shim. */
+/** Returns the Postgres binary with one symbol name changed to upper case. It still runs without the shim. */
 function withRenamed(name: string): Buffer {
   return Buffer.from(original.toString('latin1').replaceAll(`${name}\0`, `${name.toUpperCase()}\0`), 'latin1');
 }

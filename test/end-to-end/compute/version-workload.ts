@@ -1,4 +1,4 @@
-/** A workload for any major, whose results must survive a new compute, a suspend and a branch. */
+/** A workload for any major version, whose results must survive a cold start, a suspend and a branch. */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -11,7 +11,7 @@ export interface Place {
   readonly connectionString: string;
 }
 
-/** kill -9 of the project's Postgres and removal of its directory; the next connection wakes a new one. */
+/** Kills the project's Postgres and removes its directory, so that the next connection causes a cold start. */
 export async function restartFromNothing({ platform, endpointId }: Place): Promise<void> {
   const postmaster = platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId));
   assert(postmaster !== undefined, 'no Postgres is running');
@@ -20,7 +20,7 @@ export async function restartFromNothing({ platform, endpointId }: Place): Promi
   await waitUntil(() => !isAlive(postmaster.pid), 'the postmaster is gone');
 }
 
-/** Returns the folder in which what the endpoint had is kept. */
+/** Suspends the endpoint, and returns the directory of its kept cache. */
 async function suspend({ platform, projectId, endpointId }: Place): Promise<string> {
   const postmaster = platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId));
   assert(postmaster !== undefined, 'no Postgres is running');
@@ -31,7 +31,7 @@ async function suspend({ platform, projectId, endpointId }: Place): Promise<stri
   return dirname(dirname(postmaster.dataDir));
 }
 
-/** Statements that leave something behind for each way in which WAL changes pages and statuses. */
+/** Runs statements that cover each way in which WAL changes pages and transaction statuses. */
 async function runWorkload(place: Place): Promise<void> {
   const { platform, connectionString: at } = place;
   await platform.fillPgbench(1, at);
@@ -82,7 +82,7 @@ async function answers({ platform, connectionString }: Place): Promise<string[]>
   return given;
 }
 
-/** The workload's outcome is the same for a new compute, and everything goes on from there. */
+/** Runs the workload, and checks that a new compute returns the same results and can keep writing. */
 export async function checkVersion(place: Place, version: number): Promise<void> {
   const { platform, projectId, connectionString: at } = place;
   assert.equal((await platform.psql('SHOW server_version', at)).split('.')[0], String(version));

@@ -1,6 +1,6 @@
 /**
- * Branches with many transactions behind them, whose Postgres is killed and starts from nothing: right before and right after the ids wrap around, and where most of their statuses are
- * never read.
+ * Tests cold starts of branches with many past transactions: just before and after transaction ID wraparound, and with
+ * transaction statuses that are mostly never read.
  */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
@@ -16,17 +16,20 @@ import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/pl
 import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const TWO_32 = 2 ** 32;
-/** Statuses of so many transactions lie on one page; a cluster that goes on at the first of them needs no file for it. */
+/**
+ * Transaction statuses per `pg_xact` page. A cluster that resumes at the first ID of a page needs no file for that
+ * page.
+ */
 const XIDS_PER_CLOG_PAGE = 32768;
 const FIRST_XID = TWO_32 - XIDS_PER_CLOG_PAGE;
 /** A file of `pg_xact` has 32 pages. */
 const XIDS_PER_CLOG_FILE = 32 * XIDS_PER_CLOG_PAGE;
 const CLOG_FILE_BYTES = 32 * 8192;
 const MEMBERS_PER_PAGE = 1636;
-/** Four transactions that are committed. */
+/** A `pg_xact` byte with four committed transactions. */
 const ALL_COMMITTED = 0x55;
 
-/** As `pg_resetwal` does with a server that is stopped. */
+/** Sets the checkpoint counters of a stopped server, as `pg_resetwal` does. */
 function setCounters(server: VanillaPostgres, counters: Partial<CheckPoint>): void {
   const controlFile = decodeControlFile(readFileSync(join(server.dataDir, CONTROL_FILE_PATH)));
   const lsn = segmentStart(controlFile.checkPoint) + WAL_SEGMENT_SIZE;
@@ -40,7 +43,7 @@ function setCounters(server: VanillaPostgres, counters: Partial<CheckPoint>): vo
   server.write(CONTROL_FILE_PATH, forged.controlFile);
 }
 
-/** A cluster that has few transaction ids left before they wrap around, and is stopped. All of its rows are frozen, which is to say older than any id. */
+/** Creates a stopped cluster that is close to transaction ID wraparound. All of its rows are frozen. */
 async function makeOldCluster(server: VanillaPostgres): Promise<void> {
   await server.initdb();
   await server.start({ fsync: 'off', autovacuum: 'off' });
@@ -50,10 +53,13 @@ async function makeOldCluster(server: VanillaPostgres): Promise<void> {
   }
   await server.stop();
   setCounters(server, { nextXid: FIRST_XID, oldestXid: FIRST_XID });
-  rmSync(join(server.dataDir, 'pg_xact/0000')); // as VACUUM does, long before
+  rmSync(join(server.dataDir, 'pg_xact/0000')); // VACUUM would have truncated this file long ago.
 }
 
-/** A cluster that has rows of its first transactions, which nobody has read since, and so many files of statuses. It is stopped. */
+/**
+ * Creates a stopped cluster with `fileCount` `pg_xact` files, and with rows from its first transactions that have not
+ * been read since.
+ */
 async function makeBusyCluster(server: VanillaPostgres, fileCount: number): Promise<void> {
   await server.initdb();
   await server.start({ fsync: 'off', autovacuum: 'off' });
@@ -76,9 +82,9 @@ async function nextXid(client: Client): Promise<number> {
   return Number(rows[0]!.next);
 }
 
-/** Takes transaction ids, by subtransactions of one transaction, until `xid` is the next. */
+/** Consumes transaction IDs, through subtransactions of one transaction, until `xid` is the next ID. */
 async function useXidsUpTo(client: Client, xid: number): Promise<void> {
-  const count = xid - (await nextXid(client)) - 1; // the transaction's own is one too
+  const count = xid - (await nextXid(client)) - 1; // The top-level transaction takes one ID too.
   await client.query(`DO $$ BEGIN FOR i IN 1 .. ${count} LOOP
     BEGIN INSERT INTO used VALUES (i); EXCEPTION WHEN unique_violation THEN END;
     END LOOP; END $$`);

@@ -1,4 +1,7 @@
-/** Who is let in, and what others are told: the same whichever way a client comes to its Postgres. */
+/**
+ * Tests which clients are admitted and which errors the others get. The behaviour must be the same on every connection
+ * path.
+ */
 import assert from 'node:assert/strict';
 import { Socket } from 'node:net';
 import { after, before, describe, test } from 'node:test';
@@ -48,7 +51,7 @@ describe('access', () => {
     assert.equal((await platform.api('PATCH', `/projects/${project}`, body)).status, 200);
   }
 
-  /** `from`: the client's address. */
+  /** Connects from the client address `from`, runs a query and disconnects. */
   async function comeIn(
     way: Partial<Way>,
     from: string,

@@ -1,4 +1,7 @@
-/** Clients verify each server of the platform, by every name and address that leads to it; and certificates are renewed while everything runs. */
+/**
+ * Tests that clients can verify each server of the platform under every name and address, and that certificates are
+ * renewed without a restart.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -26,7 +29,7 @@ const [outside] = Object.values(networkInterfaces())
 describe('the platform’s own authority', () => {
   let platform: TestPlatform;
   let root: string;
-  /** For clients of other machines, who reach this one by that address or name. */
+  /** Returns the connection string for remote clients that reach this machine at `host`. */
   let stringFor: (host: string) => Promise<URL>;
 
   before(async () => {
@@ -129,7 +132,7 @@ test('an own certificate is shown by all, and renewed while they run', async (co
   await client.connect();
   assert.deepEqual((await client.query('SELECT 1 AS one')).rows, [{ one: 1 }]);
 
-  /** Of the proxy, the Postgres that is running, and the API. */
+  /** Returns the certificate names that the proxy, the running Postgres and the API present. */
   const shown = async (): Promise<(string | undefined)[]> => [
     (await certificateAt(platform.pgPort, '127.0.0.1', true)).subjectaltname,
     (await certificateAt(platform.pgPort, own, true)).subjectaltname,
@@ -156,7 +159,7 @@ function healthAt(host: string, port: number, ca: string): Promise<number | unde
   });
 }
 
-/** `isPostgres`: TLS begins after a request for it. */
+/** Returns a server's certificate. With `isPostgres`, sends an SSLRequest before the TLS handshake. */
 async function certificateAt(port: number, host: string, isPostgres: boolean): Promise<PeerCertificate> {
   const socket: Socket = connect(port, host);
   if (isPostgres) {

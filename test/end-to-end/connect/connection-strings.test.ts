@@ -23,7 +23,7 @@ const BRANCHES = ['main', 'dev'];
 describe('a pasted connection string', () => {
   let platform: TestPlatform;
   let directory: string;
-  /** By branch. */
+  /** Connection strings by branch name. */
   const uris = new Map<string, string>();
   const endpointIds = new Map<string, string>();
 
@@ -56,9 +56,9 @@ describe('a pasted connection string', () => {
     return JSON.parse(stdout);
   };
   const certificate = (): string => join(platform.dataDir, 'tls/cert.pem');
-  /** The name that a client finds there. */
+  /** Returns the name of the branch that `uri` reaches. */
   const nameAt = (uri: string): Promise<string> => platform.psql('SELECT name FROM branch', uri);
-  /** As strings that name the endpoint in `options` have it. */
+  /** Builds a string for the platform's shared address, where `options` selects the endpoint. */
   const atPlatform = (query: string): string => {
     const url = new URL(uris.get('main')!);
     return `postgresql://${url.username}:${url.password}@127.0.0.1:${platform.pgPort}/stratadb${query}`;
@@ -75,7 +75,7 @@ describe('a pasted connection string', () => {
       pooled.push((await platform.cli(['connection-string', name, '--pooled'])).stdout.trim());
     assert.deepEqual(await read('sh', ['-c', `${process.execPath} read.js ${pooled.join(' ')}`]), everywhere(BRANCHES));
     const named = (await platform.cli(['connection-string', 'dev', '--pooled', '--host', 'localhost'])).stdout.trim();
-    // Only the pool knows it.
+    // Only the pool recognizes `strata.pool`.
     for (const uri of [...pooled, named]) await platform.psql('SHOW strata.pool', uri);
     await assert.rejects(platform.psql('SHOW strata.pool', uris.get('dev')), /unrecognized configuration parameter/);
   });

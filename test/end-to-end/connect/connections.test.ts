@@ -1,6 +1,4 @@
-/**
- * How clients come in: passwords, TLS, endpoints, wake and suspend, cancel; and what they are told when they are wrong.
- */
+/** Tests client connections: passwords, TLS, endpoint selection, wake and suspend, cancellation and error messages. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
@@ -98,7 +96,7 @@ describe('connections', () => {
     const query = client.query('SELECT pg_sleep(30)');
     const other = await platform.connect();
     await sleep(200);
-    // What libpq's PQcancel does, as psql does on Ctrl-C.
+    // Send a cancel request as libpq's PQcancel does on Ctrl-C in psql.
     const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
     const { Client } = await import('pg');
     const canceller = new Client({ host: '127.0.0.1', port: platform.pgPort });
@@ -112,7 +110,10 @@ describe('connections', () => {
     await other.end();
   });
 
-  /** At the endpoint's own address clients are handed over to Postgres; elsewhere with TLS, bytes are passed on. */
+  /**
+   * Returns one URL per connection path: socket handoff at the endpoint's own address, and relaying at the shared
+   * address with TLS.
+   */
   async function ways(): Promise<readonly URL[]> {
     const { id } = await endpoint();
     const relayed = new URL(platform.connectionString);
@@ -187,7 +188,7 @@ describe('connections', () => {
     for (const way of await ways()) {
       const client = await platform.connect(way.href);
       const text = 'x'.repeat(8 * 1024 * 1024);
-      // Both at once, and the end of the connection behind them, as a program does that does not wait for an answer.
+      // Send the query and disconnect without waiting for the response.
       const { connection } = client as unknown as { connection: { query(text: string): void; end(): void } };
       connection.query(`INSERT INTO said VALUES ('${way.hostname}', length('${text}'))`);
       connection.end();
@@ -210,12 +211,12 @@ describe('connections', () => {
     const own = new URL(platform.connectionString).hostname;
     assert.equal(await ask('sslmode=disable'), `127.0.0.1|${own}|f`);
     assert.equal(await ask('sslmode=require&channel_binding=require'), `127.0.0.1|${own}|t`);
-    // The server's name says which endpoint is meant where the address does not.
+    // At the shared address, the TLS server name selects the endpoint.
     assert.match(
       await ask(`host=${id}.db.example.com&hostaddr=127.0.0.1&sslmode=require&channel_binding=require`),
       /127\.0\.0\.1\|127\.0\.0\.1\|t$/,
     );
-    // What is meant for the proxy is hidden in TLS.
+    // Endpoint options also work when TLS hides them from the proxy.
     for (const options of [`endpoint=${id}`, `-c endpoint=${id}`, `-cproject=${id}-pooler -c work_mem=1MB`]) {
       assert.match(await ask(`sslmode=require&options=${encodeURIComponent(options)}`), /\|t$/, options);
     }

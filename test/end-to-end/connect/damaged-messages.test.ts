@@ -1,4 +1,7 @@
-/** Whatever bytes come from a client or a server, its connection ends or goes on, and everybody else is served. */
+/**
+ * Fuzzes the proxy. Whatever bytes a client or a server sends, at most that connection ends, and other clients are
+ * still served.
+ */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
@@ -25,7 +28,7 @@ after(async () => pooled[Symbol.asyncDispose]());
 
 const PLACE = { host: '127.0.0.1', port: pooled.port, password: 'secret', parameters: POOLED };
 
-/** By pool and past it. */
+/** Asserts that pooled and direct clients can still run queries. */
 async function othersAreServed(): Promise<void> {
   const uri = pooled.connectionString();
   for (const connectionString of [uri, uri.replace('-pooler', '')]) {
@@ -119,7 +122,7 @@ test('from a server', async () => {
         await session.until(1);
         session.close();
       });
-      // What says that more is to come is waited for.
+      // A corrupt length can make the session wait forever for more bytes.
       await Promise.race([asked.catch(() => {}), sleep(200)]);
     }),
     RUNS,

@@ -1,6 +1,6 @@
 /**
- * Two proxies, the doors of two agents and the control plane, in one process and connected by TLS. Storage is a fake, and
- * one stock Postgres with the shim stands for every compute, so both hosts have the same process IDs.
+ * Runs two proxies, the gateways of two agents and the control plane in one process, connected by TLS. Storage is fake.
+ * One plain Postgres with the shim stands in for every compute, so both hosts have the same process IDs.
  */
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
@@ -31,7 +31,7 @@ const log = createLog({ name: 'test', level: 'warn' });
 export interface TestAgent {
   readonly name: string;
   readonly door: Door;
-  /** Carries the calls of the proxies. */
+  /** A relay that carries the proxies' calls to this agent, and that tests can cut. */
   readonly cable: CutProxy;
 }
 
@@ -44,7 +44,7 @@ export class DoorNetwork implements AsyncDisposable {
   );
   readonly agents: TestAgent[] = [];
   readonly proxies: ClusterProxy[] = [];
-  /** The endpoints whose logins the doors have read. */
+  /** The endpoints whose role logins the gateways have read. */
   readonly logins: string[] = [];
   /** The agent that runs all computes. */
   placement = 'agent-1';
@@ -57,7 +57,7 @@ export class DoorNetwork implements AsyncDisposable {
   readonly #clients: Client[] = [];
   #controlPort = 0;
 
-  /** With the role and database `alice`, whose password is `secret`. */
+  /** Starts the network, with the role and database `alice`, whose password is `secret`. */
   static async start(settings: Readonly<Record<string, string>> = {}): Promise<DoorNetwork> {
     const network = new DoorNetwork();
     const certificates = await CertificateAuthority.of(await makeRoot('clients'));
@@ -69,7 +69,7 @@ export class DoorNetwork implements AsyncDisposable {
     return network;
   }
 
-  /** Every role joins the control plane. */
+  /** Joins every role to the control plane. */
   async link(): Promise<void> {
     const join = async (scope: 'agent' | 'proxy', methods: Readonly<Record<string, RpcMethod>>, params: object) => {
       const token = { token: await this.issuer.token({ scope }), roots: this.issuer.trust.roots };
@@ -85,17 +85,17 @@ export class DoorNetwork implements AsyncDisposable {
       proxy.linked(await join('proxy', proxy.methods, { name: `proxy-${index + 1}`, rpcPort: proxy.rpcPort }));
     }
     await this.doors.settled();
-    await this.doors.settled(); // The updates that the joins have caused.
+    await this.doors.settled(); // Wait for the route updates that the joins have caused.
   }
 
-  /** As when the control plane is killed. It starts again, without knowing any role. */
+  /** Simulates a crash and restart of the control plane, which then knows no role. */
   unlink(): void {
     this.doors.close();
     for (const link of this.#links.splice(0)) link.close();
     this.doors = this.#newDoors();
   }
 
-  /** A session of `alice`, through the first proxy unless `port` says otherwise. */
+  /** Connects as `alice`, through the first proxy unless `port` is given. */
   async connect(config: ClientConfig): Promise<Client> {
     const login = { user: 'alice', password: 'secret', database: 'alice' };
     const client = new Client({ host: HOST, port: this.proxies[0]!.port, ...login, ...config });
@@ -161,7 +161,7 @@ export class DoorNetwork implements AsyncDisposable {
     this.#cleanup.add(() => server.close());
   }
 
-  /** Its computes keep running when they are placed elsewhere, as on a host that the control plane cannot reach. */
+  /** Starts an agent whose computes keep running after they are placed elsewhere, as on a partitioned host. */
   async #startAgent(name: string): Promise<void> {
     const socketPath = join(this.postgres.socketDir, '.s.PGSQL.5432');
     const running = (endpointId: string) =>
@@ -195,7 +195,7 @@ export class DoorNetwork implements AsyncDisposable {
       ...{ host: HOST, port: 0, rpcHost: HOST, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('proxy', name)),
       libraryDirs: [this.postgres.socketDir],
-      refusedRoles: ['postgres'], // Only the door rejects the platform's role here.
+      refusedRoles: ['postgres'], // The proxy's list omits Strata's role, so only the gateway rejects it.
     });
     this.#cleanup.add(() => proxy.close());
     this.proxies.push(proxy);

@@ -1,4 +1,7 @@
-/** How the proxies of a cluster reach computes: routes, the agent's door, tunnels, spliced connections and cancels. */
+/**
+ * Tests how the proxies of a cluster reach computes: routes, the agent's gateway, tunnels, spliced connections and
+ * cancels.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
@@ -133,7 +136,8 @@ describe('doors', () => {
         if (hasTls) {
           socket.write(encodeSslRequest());
           await once(socket, 'data');
-          socket = connectTls({ socket, ...ssl() }); // Postgres gets it, and returns it to the proxy.
+          // Postgres receives the cancel request, and passes it back to the proxy.
+          socket = connectTls({ socket, ...ssl() });
         }
         socket.write(encodeCancelRequest(processID, secret));
         await Promise.all([once(socket.resume(), 'close'), cancelled]);
@@ -182,7 +186,7 @@ describe('doors', () => {
     const { endpoint } = control.endpoints.records.create(control.projects.get(projectId), branch, options);
     await new Autoscaler(control.context, control.endpoints).poll();
     const reached = async (): Promise<Set<string>> => {
-      await network.admin.query('ALTER ROLE alice LOGIN'); // The doors read the login again.
+      await network.admin.query('ALTER ROLE alice LOGIN'); // This makes the gateways read the role's login again.
       network.logins.length = 0;
       for (let count = 0; count < 2; count++) {
         await network.connect({ ...named(endpoint.id), ssl: { rejectUnauthorized: false } });

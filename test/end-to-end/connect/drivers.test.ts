@@ -1,6 +1,7 @@
 /**
- * What applications do, through their drivers with default settings, from the connection string as it is printed, and of an endpoint that sleeps: migrations,
- * transactions, prepared statements, pipelines, COPY, LISTEN, cancelling, errors. What each does is in drivers/.
+ * Runs typical application code through real drivers with default settings, using the printed connection string of a
+ * suspended endpoint. It covers migrations, transactions, prepared statements, pipelines, COPY, LISTEN, cancellation
+ * and errors. Each driver's tests are in drivers/.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -12,16 +13,16 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const driversDir = join(import.meta.dirname, '../drivers');
 const MODULES = ['pg', 'postgres', 'drizzle', 'kysely', 'knex', 'typeorm', 'sequelize', 'prisma'];
-/** It runs too short to be worth much compiling. */
+/** The Java program is too short-lived to benefit from full JIT compilation. */
 const JAVA_OPTIONS = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
 const PROGRAMS = [
   { name: 'psycopg', skip: noPsycopg, command: [DEBIAN_PYTHON, 'psycopg3.py'] },
   { name: 'pgjdbc', skip: noPgjdbc, command: ['java', ...JAVA_OPTIONS, '-cp', PGJDBC, 'Pgjdbc.java'] },
 ] as const;
-/** And how each asks for its connection string, which is as `strata connection-string` prints it. */
+/** The connection modes, each with the API query that returns its connection string. */
 const WAYS = { directly: 'pooled=false', pooled: 'pooled=true' };
 
-/** So long waits one for what is not cancelled. */
+/** Timeout per test, which also ends a test whose query is never cancelled. */
 const TIMEOUT_MS = 60_000;
 
 interface Created {
@@ -45,7 +46,7 @@ describe('drivers', () => {
   });
   after(() => platform?.destroy());
 
-  /** Each has a branch to itself, whose endpoint sleeps when it comes. */
+  /** Runs `use` on a new branch whose endpoint is suspended. */
   const withBranch = async (name: string, way: string, use: (uri: string) => Promise<unknown>): Promise<void> => {
     const endpoint = { type: 'read_write' };
     const made = await api<Created>('POST', '/branches', { branch: { name }, endpoints: [endpoint] });

@@ -1,4 +1,4 @@
-/** Neon's published clients, unmodified, with a platform of Strata in Neon's place. Each has a project of its own. */
+/** Runs Neon's published clients, unmodified, against Strata. Each client has its own project. */
 import { after, before, describe } from 'node:test';
 import { testApiClient } from '../neon-clients/api-client.ts';
 import { testOlderNeonctl } from '../neon-clients/neonctl.ts';

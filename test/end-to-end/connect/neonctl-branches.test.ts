@@ -14,14 +14,14 @@ describe('neonctl', () => {
   });
 
   test('makes branches, and brings them back to what was', async () => {
-    // It insists on channel binding.
+    // neonctl's psql requires channel binding.
     await neonctl.text('psql main -- -c', 'CREATE TABLE items AS SELECT 1 AS n');
     const { branch, connection_uris: uris } = await neonctl.json<Created>('branches create --name dev');
     const uri = uris[0]!.connection_uri;
     const moment = await momentNow((sql) => ask(uri, sql));
     await ask(uri, 'UPDATE items SET n = 2; CREATE TABLE more (n int)');
     assert.equal(await ask(await neonctl.text(`cs dev@${moment} --ssl omit`), 'SELECT n FROM items'), '1');
-    // With TLS and channel binding.
+    // This connection uses TLS and channel binding.
     assert.match(await neonctl.text(`cs dev@${moment} --psql -- -At -c`, `SELECT 'n=' || n FROM items`), /^n=1$/m);
     assert.match(await neonctl.text('branches schema-diff main dev'), /^\+CREATE TABLE public\.more/m);
     await neonctl.text(`branches restore dev ^self@${moment} --preserve-under-name before`);

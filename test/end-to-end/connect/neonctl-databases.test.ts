@@ -35,7 +35,7 @@ describe('neonctl', () => {
         ['notes', true],
       ],
     );
-    // It asks for the schemas of all databases at once, twice each.
+    // neonctl requests the schemas of all databases concurrently, twice each.
     assert.doesNotMatch(await neonctl.text('branches schema-diff then then'), /^[+-]CREATE/m);
   });
 

@@ -38,7 +38,8 @@ describe('neonctl', () => {
     await neonctl.text('env pull');
     const env = parseEnv(readFileSync(join(neonctl.directory, '.env.local'), 'utf8'));
     assert.equal(await ask(env['DATABASE_URL_UNPOOLED']!, 'SELECT n FROM items'), '1');
-    assert.match(await ask(env['DATABASE_URL']!, 'SHOW strata.pool'), /^free/); // Only the pool knows it.
+    // Only the pool recognizes `strata.pool`.
+    assert.match(await ask(env['DATABASE_URL']!, 'SHOW strata.pool'), /^free/);
   });
 
   test('lets in the addresses that it is told, deletes the project and recovers it', async () => {
