@@ -30,7 +30,7 @@ async function scan(client: Client, table: string): Promise<[rows: number, dirti
   return [plan['Actual Rows'], plan['Shared Dirtied Blocks']];
 }
 
-test('a branch reads tables that were never vacuumed without dirtying pages, and decides open transactions itself', async () => {
+test('a branch scans unvacuumed tables without dirtying pages, and resolves open transactions', async () => {
   const [parent, open] = [await platform.connect(), await platform.connect()];
   const tables = ['inserted', 'updated', 'rolled_back', 'still_open', 'prepared'];
   for (const table of tables) {
@@ -70,7 +70,7 @@ test('a branch reads tables that were never vacuumed without dirtying pages, and
   await platform.cli(['branches', 'delete', 'reader', '--now']);
 });
 
-test('every branch of a random tree has the rows of its model, and equals a compute that uses no base', async (context) => {
+test('every branch of a random tree matches its model and a compute that uses no base', async (context) => {
   context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
   const tree = new RandomTree(world, randomFrom(SEED));
   try {

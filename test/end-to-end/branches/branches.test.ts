@@ -25,7 +25,7 @@ describe('branches', () => {
     return (await platform.cli(['connection-string', branch])).stdout.trim();
   }
 
-  test('at the LSN and at the time just before a DELETE the rows are in both, and the parent is untouched', async () => {
+  test('branches at an LSN and a time before a DELETE have the rows, and the parent does not', async () => {
     await platform.psql('CREATE TABLE orders (id int PRIMARY KEY, note text)');
     await platform.psql("INSERT INTO orders SELECT i, 'order ' || i FROM generate_series(1, 1000) AS i");
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
@@ -48,7 +48,7 @@ describe('branches', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM orders'), '0');
   });
 
-  test('a second branch that only reads fetches no pages and takes no disk, and survives the loss of its base', async () => {
+  test('a second read-only branch needs no fetches or disk, and survives losing its base', async () => {
     await platform.psql(`CREATE TABLE shared WITH (autovacuum_enabled = off) AS
       SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 30000) n`); // 2,000 pages without hint bits
     const sums = 'SELECT count(*), sum(n) FROM shared';
@@ -87,7 +87,7 @@ describe('branches', () => {
     for (const name of ['first-reader', 'second-reader']) await platform.cli(['branches', 'delete', name, '--now']);
   });
 
-  test('psql reads a branch as it was, writes nothing there, and leaves nothing behind, however it ends', async () => {
+  test('psql --at reads a past state, rejects writes, and always deletes its branch', async () => {
     await platform.psql('CREATE TABLE moments AS SELECT 1 AS n');
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await platform.psql('UPDATE moments SET n = 2');
@@ -105,7 +105,7 @@ describe('branches', () => {
     assert.equal(await branches(), before);
   });
 
-  test('a branch from the head is writable and isolated, and so is a branch of the branch', async () => {
+  test('a branch of the head, and a branch of that branch, are writable and isolated', async () => {
     await platform.psql('CREATE TABLE notes (n int); INSERT INTO notes VALUES (1)');
     await platform.cli(['branches', 'create', '--name', 'dev']);
     const dev = await connectionString('dev');
@@ -119,7 +119,7 @@ describe('branches', () => {
     assert.equal(await platform.psql('SELECT array_agg(n ORDER BY n) FROM notes', deeper), '{1,2,3}');
   });
 
-  test('a branch of a busy parent holds every commit that was acknowledged before it', async () => {
+  test('a branch of a busy parent has every commit acknowledged before its creation', async () => {
     await platform.psql('CREATE TABLE busy (n int)');
     await platform.fillPgbench(1);
     const load = platform.pgbench({ clients: 2, seconds: 3 });
@@ -131,13 +131,13 @@ describe('branches', () => {
     await load;
   });
 
-  test('an LSN that is not there yet, and one before the beginning, are refused by value', async () => {
+  test('an out-of-range LSN or time is rejected with its value in the error', async () => {
     await assert.rejects(platform.cli(['branches', 'create', '--at', 'FFFF/0']), /FFFF\/0/);
     await assert.rejects(platform.cli(['branches', 'create', '--at', '0/1']), /0\/1/);
     await assert.rejects(platform.cli(['branches', 'create', '--at', 'yesterday']), /yesterday/);
   });
 
-  test('bash completes the names of branches, quoted where they must be', async () => {
+  test('bash completes branch names, with quoting where needed', async () => {
     await platform.cli(['branches', 'create', '--name', "it's new"]);
     const { stdout } = await promisify(execFile)(
       'bash',
@@ -151,7 +151,7 @@ describe('branches', () => {
     assert.equal(stdout, "it\\'s\\ new\n");
   });
 
-  test('a branch with children and the default branch are not deleted; a leaf is', async () => {
+  test('a leaf branch can be deleted, but not a parent or the default branch', async () => {
     await assert.rejects(platform.cli(['branches', 'delete', 'dev']), /child/i);
     await assert.rejects(platform.cli(['branches', 'delete', 'main']), /default|main/i);
     await platform.cli(['branches', 'delete', 'dev-of-dev']);

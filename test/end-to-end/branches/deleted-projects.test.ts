@@ -38,7 +38,7 @@ function spaceOf(timelineIds: readonly string[]): number {
     .reduce((sum, path) => sum + (statSync(path, { throwIfNoEntry: false })?.size ?? 0), 0);
 }
 
-test('a deleted branch comes back with what was committed just before, also when everything is killed after it', async () => {
+test('a deleted branch is recovered with its last commit, even after a platform crash', async () => {
   const create = ['branches', 'create', '--name', 'gone', '--expires-in', '1h'];
   await platform.cli(create);
   const uri = (await platform.cli(['connection-string', 'gone'])).stdout.trim();
@@ -55,7 +55,7 @@ test('a deleted branch comes back with what was committed just before, also when
   for (const name of ['gone', 'other']) await platform.cli(['branches', 'delete', name, '--now']);
 });
 
-test('a deleted project comes back with its rows, branches and connection strings, and is gone when its time is over', async () => {
+test('a deleted project is recovered intact, and is purged after the recovery period', async () => {
   const [project] = (await get<Listed>('/projects')).projects;
   const path = `/projects/${project!.id}`;
   const main = platform.connectionString;

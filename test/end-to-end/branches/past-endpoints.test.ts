@@ -9,7 +9,7 @@ import { assertCancelsOverTls } from '../../clients/tls-cancel.ts';
 import { testsAll } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('an endpoint in the past', () => {
+describe('a point-in-time endpoint', () => {
   let platform: TestPlatform;
   let lsn: string;
   let time: string;
@@ -28,14 +28,14 @@ describe('an endpoint in the past', () => {
   const count = 'SELECT count(*) FROM notes';
   const main = async () => (await platform.cli(['connection-string', 'main'])).stdout.trim();
 
-  test('is named as Neon names it, in the string of the branch', async () => {
+  test("Neon's neon_lsn and neon_timestamp options select a past state", async () => {
     assert.equal(await platform.psql(count, await main()), '2');
     assert.equal(await platform.psql(count, `${await main()}?options=neon_lsn:${lsn}`), '1');
     assert.equal(await platform.psql(count, `${await main()}?options=neon_timestamp:${time}`), '1');
     await assert.rejects(platform.psql(count, `${await main()}?options=neon_lsn:0/1`), /LSN|history/);
   });
 
-  test('is reached over TLS at the address of the branch, which stays awake to carry the connection', async () => {
+  test("a point-in-time connection works over TLS, and keeps the branch's compute awake", async () => {
     const client = await platform.connect(`${await main()}?sslmode=require&options=neon_lsn:${lsn}`);
     assert.deepEqual((await client.query(count)).rows, [{ count: '1' }]);
     const large = 'x'.repeat(4 * 1024 * 1024);
@@ -46,7 +46,7 @@ describe('an endpoint in the past', () => {
     await client.end();
   });
 
-  test('lets in nobody who may not come in today', async () => {
+  test('a point-in-time connection rejects roles and passwords that are no longer valid', async () => {
     const guest = new URL(await main());
     guest.username = guest.password = 'guest';
     await assert.rejects(platform.psql('SELECT 1', `${guest.href}?options=neon_lsn:${lsn}`), /not permitted to log in/);
@@ -56,7 +56,7 @@ describe('an endpoint in the past', () => {
     assert.equal(await platform.psql(count, `${await main()}?options=neon_lsn:${lsn}`), '1');
   });
 
-  test('is in the string that the command line prints, with TLS, and pooled', async () => {
+  test('connection-string --at prints working direct and pooled connection strings', async () => {
     for (const pooled of [[], ['--pooled']]) {
       const then = (await platform.cli(['connection-string', 'main', '--at', time, ...pooled])).stdout.trim();
       assert.match(then, /sslmode=require/);
@@ -66,7 +66,7 @@ describe('an endpoint in the past', () => {
     assert.equal(await platform.psql(count, await main()), '2');
   });
 
-  test('takes no write, however the session asks, and whatever the project says of read-only endpoints', async () => {
+  test('a point-in-time connection rejects writes, even with write forwarding enabled', async () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     const settings = { pg_settings: { 'strata.forward_writes': 'on' } };
     const changed = await platform.api('PATCH', `/projects/${id}`, {
@@ -89,20 +89,20 @@ describe('an endpoint in the past', () => {
     assert.equal(await platform.psql(count, await main()), '2');
   });
 
-  test('is of one moment for all who name it: a time that depends on when it is read is refused', async () => {
+  test('a point-in-time connection rejects relative times such as "now"', async () => {
     for (const moving of ['now', '10m\\ ago']) {
       const then = `${await main()}?options=${encodeURIComponent(`neon_timestamp:${moving}`)}`;
       await assert.rejects(platform.psql(count, then), /is not a time with a zone such as/);
     }
   });
 
-  test('shows the computes of the project', async () => {
+  test("compute_nodes lists the project's computes on a point-in-time connection", async () => {
     const nodes = 'SELECT branch, kind FROM neon_local_pg.compute_nodes';
     const then = `${await main()}?options=neon_lsn:${lsn}`;
     await waitUntil(async () => (await platform.psql(nodes, then)) === 'main|read_write', 'it shows those of today');
   });
 
-  test('is of the history that the branch has, after a restore too', async () => {
+  test("a point-in-time connection follows the branch's new history after a restore", async () => {
     const then = async (point: string) => `${await main()}?options=neon_lsn:${point}`;
     const lsnNow = async () => platform.psql('SELECT pg_current_wal_insert_lsn()', await main());
     const later = await lsnNow();
@@ -116,7 +116,7 @@ describe('an endpoint in the past', () => {
     assert.equal(await platform.psql(count, await then(later)), '1');
   });
 
-  test('is listed nowhere, and ends with its branch when nobody uses it', { timeout: 150_000 }, async () => {
+  test('a point-in-time endpoint is hidden, and is deleted with its branch when idle', { timeout: 150_000 }, async () => {
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 2, 'with what the restore has kept');
     assert.equal((await platform.cliJson<unknown[]>(['endpoints', 'list'])).length, 1);
     const { stdout: operations } = await platform.cli(['operations', '--limit', '100']);

@@ -40,7 +40,7 @@ describe('restore in place', () => {
   const orders = (uri?: string) => platform.psql('SELECT count(*), sum(id) FROM orders', uri);
   const branches = () => platform.cliJson<Branch[]>(['branches', 'list']);
 
-  test('the application’s connection string reaches the rows of before, and after a restore from the backup those of after', async () => {
+  test('the same connection string sees the restored rows, and restoring the backup undoes it', async () => {
     const uri = platform.connectionString;
     const pooled = (await platform.cli(['connection-string', '--pooled'])).stdout.trim();
     await platform.psql('CREATE TABLE orders AS SELECT id FROM generate_series(1, 1000) AS id');
@@ -70,7 +70,7 @@ describe('restore in place', () => {
     assert.equal(await orders(), '1000|500500');
   });
 
-  test('a password that is newer than the point stays in force, and a role of then comes back', async () => {
+  test('a restore keeps current passwords, and brings back a dropped role', async () => {
     await platform.psql("CREATE ROLE reader LOGIN PASSWORD 'of then'");
     const time = await moment();
     await platform.psql('DROP ROLE reader');
@@ -83,7 +83,7 @@ describe('restore in place', () => {
     assert.equal(await platform.psql('SELECT 1', again), '1');
   });
 
-  test('a branch is reset to its parent again and again, and all that it leaves can be deleted', async () => {
+  test('a branch can be reset repeatedly, and all of its backup branches can be deleted', async () => {
     const main = (await platform.cli(['connection-string'])).stdout.trim();
     await platform.psql('CREATE TABLE rounds (n int)', main);
     await platform.cli(['branches', 'create', '--name', 'dev']);
@@ -106,7 +106,7 @@ describe('restore in place', () => {
     assert.equal(await platform.psql('SELECT max(n) FROM rounds', main), '3');
   });
 
-  test('under writes, what was acknowledged is in the branch or in what is kept of it', async () => {
+  test('during a restore, every acknowledged write ends up in the branch or its backup', async () => {
     const main = (await platform.cli(['connection-string'])).stdout.trim();
     await platform.psql('CREATE TABLE written (n int)', main);
     let [count, isOver] = [0, false];
@@ -137,7 +137,7 @@ describe('restore in place', () => {
     );
   });
 
-  test('killed at any moment of a restore, the platform has the branch as it was or as it is to be, and no commit is lost', async () => {
+  test('a restore is atomic and loses no commit if the platform is killed at any point', async () => {
     const main = (await platform.cli(['connection-string'])).stdout.trim();
     const project = (await platform.cliJson<{ id: string }[]>(['projects', 'list']))[0]!.id;
     const { id } = (await branches())[0]!;

@@ -77,7 +77,7 @@ describe('retention', () => {
     return files.filter((file) => /__[0-9A-F]{16}/.test(file)).reduce((sum, file) => sum + sizeOf(file), 0);
   }
 
-  test('what a branch takes and shares adds up, and deleting one frees what was promised', async (context) => {
+  test('reported branch sizes add up, and deleting a branch frees the reported amount', async (context) => {
     if (platform === undefined) return context.skip('there is no C compiler');
     await platform.psql('CREATE TABLE t AS SELECT i AS id, md5(i::text) AS pad FROM generate_series(1, 40000) i');
     firstLsn = await platform.psql('SELECT pg_current_wal_lsn()');
@@ -102,7 +102,7 @@ describe('retention', () => {
     assert.equal(bytesOnDisk(), before - freed_by_deletion_size, 'no more and no less');
   });
 
-  test('a window later, history is gone but for branch points and what a running compute started from', async (context) => {
+  test("expired history is deleted, except at branch points and running computes' start LSNs", async (context) => {
     if (platform === undefined || disk === undefined) return context.skip('there is no C compiler');
     await platform.psql('UPDATE t SET pad = md5(pad)');
     await platform.psql('VACUUM t');
@@ -169,7 +169,7 @@ describe('retention', () => {
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected, 'from nothing');
   });
 
-  test('replication slots keep their WAL through a suspend that outlasts the retention period', async (context) => {
+  test('replication slots keep their WAL through a suspend longer than the retention period', async (context) => {
     if (platform === undefined || disk === undefined) return context.skip('there is no C compiler');
     const [{ id: project }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     const [{ id: endpoint }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);

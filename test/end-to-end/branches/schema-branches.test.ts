@@ -22,7 +22,7 @@ const uriOf = async (branch: string, ...options: string[]): Promise<string> =>
 const schemaOf = async (branch: string, database: string): Promise<string> =>
   (await platform.cli(['dump', branch, '--database', database, '--', '--schema-only', '--restrict-key=x'])).stdout;
 
-test('it has roles, databases and all that is in them, but no rows, and takes its own', async () => {
+test('a schema-only branch has all roles, databases and objects, but starts without rows', async () => {
   await platform.cli(['databases', 'create', 'notes']);
   await platform.cli(['roles', 'create', 'ann']);
   await platform.psql(`
@@ -93,7 +93,7 @@ function readIfPresent(path: string): Buffer | undefined {
   }
 }
 
-test('functions of users that run as it is made have no more rights than users, and owners need none to make things anew', async () => {
+test('a schema copy runs user functions unprivileged, and needs no grants for object owners', async () => {
   await platform.cli(['databases', 'create', 'watched']);
   const watched = await uriOf('main', '--database', 'watched');
   await platform.psql(
@@ -118,7 +118,7 @@ test('functions of users that run as it is made have no more rights than users, 
   await platform.cli(['databases', 'delete', 'watched', '--yes']);
 });
 
-test('of a point of the past, it has the schema of then', async () => {
+test('a schema-only branch at a past LSN has the schema of that point', async () => {
   const before = (await platform.cliJson<{ lsn: string }>(['branches', 'at'])).lsn;
   await platform.psql('CREATE TABLE later (n int)');
   await platform.cli(['branches', 'create', '--name', 'then', '--schema-only', '--at', before, '--expires-in', '1h']);
@@ -128,7 +128,7 @@ test('of a point of the past, it has the schema of then', async () => {
   );
 });
 
-test('when everything is killed meanwhile, it is made whole by the next start', async () => {
+test('a schema copy interrupted by a crash is completed at the next start', async () => {
   const expected = await schemaOf('main', 'stratadb');
   for (const delayMs of testsAll ? [0, 300, 800, 1500] : [0, 800]) {
     const name = `killed-${delayMs}`;

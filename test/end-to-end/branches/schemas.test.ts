@@ -33,7 +33,7 @@ describe('schemas', () => {
     return answer.body as T;
   }
 
-  test('a schema is SQL that makes it anew, and the same for the same', async () => {
+  test('the schema is returned as deterministic SQL that recreates it', async () => {
     const { sql } = await get<{ sql: string }>(200, dev, 'schema?db_name=stratadb');
     assert.equal((await get<{ sql: string }>(200, dev, 'schema?db_name=stratadb')).sql, sql);
     await platform.psql('CREATE DATABASE again');
@@ -52,7 +52,7 @@ describe('schemas', () => {
     await get(404, dev, 'schema?db_name=template1');
   });
 
-  test('a schema and its diff have no passwords, which a key that only reads would see', async () => {
+  test('a schema and its diff contain no passwords, because read-only keys can see them', async () => {
     const body = "CREATE SERVER kept FOREIGN DATA WRAPPER none OPTIONS (password 'kept');";
     await platform.psql(`CREATE EXTENSION postgres_fdw;
       CREATE SERVER "far' OPTIONS (" TYPE 'kept' FOREIGN DATA WRAPPER postgres_fdw OPTIONS (dbname 'kept', application_name ';');
@@ -72,7 +72,7 @@ describe('schemas', () => {
     }
   });
 
-  test('tables are described as JSON, also as they were', async () => {
+  test('current and past tables are described as JSON', async () => {
     await platform.psql(`CREATE SCHEMA shop; CREATE TYPE shop.size AS ENUM ('s', 'm');
       CREATE TABLE shop.lines ("Line" int, item int UNIQUE, size shop.size, cents numeric(9, 2) NOT NULL, euros numeric GENERATED ALWAYS AS (cents / 100) STORED,
         PRIMARY KEY (item, "Line"), CONSTRAINT of_order FOREIGN KEY (item) REFERENCES orders)`);
@@ -110,7 +110,7 @@ describe('schemas', () => {
     await platform.psql('DROP SCHEMA shop CASCADE');
   });
 
-  test('a branch is compared with its parent, and with itself at a point of the past', async () => {
+  test("a branch's schema is compared with its parent's, and with its own past schema", async () => {
     const { diff } = await get<{ diff: string }>(200, dev, `compare_schema?db_name=stratadb&base_lsn=${lsn}`);
     assert.match(diff, /^--- a\/stratadb\n\+\+\+ b\/stratadb\n@@ /);
     assert.deepEqual(
@@ -131,7 +131,7 @@ describe('schemas', () => {
     );
   });
 
-  test('a schema differs by objects: from what the branch began with, from another branch, and from one without history', async () => {
+  test('an object diff works against the branch point, another branch and an unrelated one', async () => {
     const uri = (name: string): Promise<string> =>
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])

@@ -20,7 +20,7 @@ interface Noted {
 const CLIENTS = 6;
 const BURST_MS = 1500;
 
-describe('the state of a time', () => {
+describe('a point in time', () => {
   let platform: TestPlatform;
   let base: string;
   const noted: Noted[] = [];
@@ -93,14 +93,14 @@ describe('the state of a time', () => {
     for (const id of rows) assert(known.has(Math.abs(id)), `${id} was committed`);
   }
 
-  test('has all that was acknowledged by then and nothing later, at moments under load and in a gap', async () => {
+  test('a branch at a time has every commit acknowledged by then, and none that began later', async () => {
     assert(noted.length > 100, `${noted.length} commits are enough to be a load`);
     const moments = [0.3, 0.7].map((share) => startMs + Math.floor(BURST_MS * share));
     for (const ms of [startMs, ...moments, ...idleMs, endMs]) check(await rowsAt(ms), ms);
     assert.equal((await rowsAt(startMs - 1)).size, 0);
   });
 
-  test('lies in the parent when it is before the branch began, over generations', async () => {
+  test('a time before the branch point resolves to an ancestor branch', async () => {
     await platform.cli(['branches', 'create', '--name', 'child']);
     const { stdout: child } = await platform.cli(['connection-string', 'child']);
     await platform.psql('INSERT INTO events VALUES (1)', child.trim());
@@ -116,7 +116,7 @@ describe('the state of a time', () => {
     check(rows, now);
   });
 
-  test('is of the moment that Postgres reads, where it reads a text too', async () => {
+  test('timestamp text is parsed to the same time as Postgres parses it', async () => {
     const texts = [
       ...['yesterday 14:00', '2026-12-18', '2026/12/18 00:10', '2026-12-18 00:10 UTC', '2026-12-18 24:00'],
       ...['2026-12-18T00:10:33.123456Z', '2026-12-18 00:10:33.5 -0330', '20261218T001033Z', '20261218 001033'],
@@ -138,7 +138,7 @@ describe('the state of a time', () => {
     );
   });
 
-  test('is found from an LSN as an LSN is from it, and outside of history is refused with the range', async () => {
+  test('times and LSNs convert both ways, and an out-of-range time is rejected', async () => {
     interface Point {
       readonly lsn: string;
       readonly last_commit_at: string;

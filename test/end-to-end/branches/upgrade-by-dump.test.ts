@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
 
-test('a branch that is upgraded by a dump has the rows of its parent, which keeps its version', async (t) => {
+test("a branch upgraded by dump has its parent's rows, and the parent keeps its version", async (t) => {
   const platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
   t.after(() => platform.destroy());
   await platform.psql(`CREATE TABLE plans (id serial PRIMARY KEY, name text UNIQUE);

@@ -92,7 +92,7 @@ async function stateOf(connect: Connect, major: number): Promise<string[]> {
 }
 
 for (const [from, targets] of TARGETS) {
-  describe(`a database of Postgres ${from}`, { skip: unlessAll }, () => {
+  describe(`upgrades from Postgres ${from}`, { skip: unlessAll }, () => {
     let project: ProjectCreated;
     let oldStock: VanillaPostgres;
 
@@ -126,7 +126,7 @@ for (const [from, targets] of TARGETS) {
     after(() => oldStock?.[Symbol.asyncDispose]());
 
     for (const to of targets) {
-      test(`upgraded to ${to} equals a stock upgrade, also after a cold start and further writes`, async () => {
+      test(`an upgrade to ${to} matches a plain upgrade, also after a cold start and writes`, async () => {
         await using stock = await upgradeStock(oldStock, to);
         const branch = await upgrade(to);
         const { owner, admin } = sessionsOf(branch);

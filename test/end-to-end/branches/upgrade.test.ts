@@ -124,7 +124,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       timeBefore = new Date().toISOString();
     });
 
-    test('into a new branch does not pause the parent', async () => {
+    test('an upgrade into a new branch does not pause the parent', async () => {
       const { cli, sql } = project;
       const { result, sessionCount } = await whileWriting(project, () =>
         cli(`branches create try --pg-version ${to}${flag}`),
@@ -136,7 +136,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.deepEqual(await project.versions(), { main: from, try: to });
     });
 
-    test('in place keeps every commit, connection string, password and setting', async () => {
+    test('an in-place upgrade keeps every commit, connection string, password and setting', async () => {
       const { cli, sql, uri, call, main } = project;
       const pooled = (await cli('connection-string main --pooled')).stdout.trim();
       const { endpoint } = await call<{ endpoint: { id: string } }>('POST', '/endpoints', {
@@ -159,7 +159,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, to);
     });
 
-    test('leaves statistics, the objects of the platform and the owner privileges of the new version', async () => {
+    test("an upgraded branch has statistics, Strata's objects and the new owner privileges", async () => {
       const { sql, uri } = project;
       const statistics = `SELECT count(*) FROM pg_stats WHERE tablename = 'items'; SELECT count(*) FROM pg_stats_ext`;
       assert.equal(await sql(statistics), '4\n1');
@@ -175,7 +175,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
         assert.equal(await sql(privileges, each), expected);
     });
 
-    test('opens an earlier time under the old version', async () => {
+    test('a time before the upgrade is read with the old Postgres version', async () => {
       const { sql, uri, branch } = project;
       const past = `${MAJOR}; SELECT count(*) FROM commits`;
       assert.equal(await sql(past, `${uri}?options=neon_timestamp:${timeBefore}`), `${from}\n0`);
@@ -183,7 +183,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.equal((await branch({ parent_timestamp: new Date().toISOString() })).pg_version, to);
     });
 
-    test('allows merges after the upgrade, and rejects merges and diffs across it', async () => {
+    test('merges work after an upgrade, but merges and diffs across it are rejected', async () => {
       const { sql, call, main, branch } = project;
       const merge = (id: string, options = {}) =>
         call('POST', `${main}/merge`, { merge: { source_branch_id: id, ...options } });
@@ -206,7 +206,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       await assert.rejects(call('GET', `${main}/changes?from_timestamp=${timeBefore}`), /major upgrade|in branch old/);
     });
 
-    test('is undone by a restore, which keeps the later writes in a branch', async () => {
+    test('a restore undoes an upgrade, and keeps later writes in a backup branch', async () => {
       const { cli, sql, call, uri } = project;
       const newer =
         to >= 18 ? 'log_lock_failures' : to === 17 ? 'enable_group_by_reordering' : 'enable_presorted_aggregate';
@@ -227,7 +227,7 @@ describeUpgrade(15, 17, 'pg_upgrade', false);
 describeUpgrade(17, 18, 'pg_upgrade', unlessAll);
 describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
 
-test('obstacles are rejected by name, without a pause', async () => {
+test('an upgrade with incompatible objects is rejected by name, without a pause', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);
   const upgrade = (to: number) => call('POST', `${main}/upgrade`, { pg_version: to });
   const started = await sql(STARTED);
@@ -264,7 +264,7 @@ test('obstacles are rejected by name, without a pause', async () => {
 });
 
 for (const method of ['pg_upgrade', 'dump']) {
-  test(`slots and subscriptions end as the warnings say, with ${method}`, { skip: unlessAll }, async () => {
+  test(`an upgrade with ${method} treats slots and subscriptions as its warnings say`, { skip: unlessAll }, async () => {
     const publisher = await createProject(17, { enable_logical_replication: true });
     const { sql, cli } = await createProject(17, { enable_logical_replication: true });
     await publisher.sql('CREATE TABLE feed AS SELECT 1 AS id; CREATE PUBLICATION feed FOR TABLE feed');
@@ -287,7 +287,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     await sql('DROP SUBSCRIPTION feed');
   });
 
-  test(`other features follow the version of the branch, with ${method}`, { skip: unlessAll }, async () => {
+  test(`other features use the branch's new Postgres version after ${method}`, { skip: unlessAll }, async () => {
     const { sql, cli, call, main, branch, versions } = await createProject(17);
     await sql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)');
     const lsn = await sql('SELECT pg_current_wal_insert_lsn()');
@@ -328,7 +328,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a kill at each step of ${method} leaves the branch wholly old or wholly new`, { skip: unlessAll }, async () => {
+  test(`a crash at any step of ${method} leaves the branch entirely old or entirely new`, { skip: unlessAll }, async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -118,7 +118,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     assert.equal(await psql(proxies[1]!, 'SELECT max(id) FROM items', endpointId, `&options=neon_lsn:${lsn}`), '1');
   });
 
-  test('the next client meets a change of allowed_ips', async () => {
+  test('a change of allowed_ips applies to the next connection', async () => {
     const allow = (ips: readonly string[]) =>
       cluster.api('PATCH', `/projects/${created.project.id}`, { project: { settings: { allowed_ips: { ips } } } });
     await allow(['203.0.113.5']);
@@ -127,7 +127,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     assert.equal(await psql(proxies[1]!, 'SELECT 1'), '1');
   });
 
-  test('a stopping proxy is not ready and waits for its clients; a safekeeper is ready when it has caught up', async () => {
+  test('a draining proxy is not ready, and a safekeeper is ready once it has caught up', async () => {
     const env = { STRATA_HEALTH_PORT: '55490', STRATA_DRAIN_TIMEOUT: '600' };
     const status = async (name: string, path = '/readyz') =>
       (await fetch(`http://${cluster.hosts.get(name).address}:55490${path}`)).status;
@@ -150,7 +150,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     await waitUntil(async () => (await status('safekeeper-3')) === 200, 'the safekeeper is ready');
   });
 
-  test('new clients, cancels and forwarded writes work while control is killed', async () => {
+  test('new clients, cancels and forwarded writes work while the control plane is down', async () => {
     const settings = { pg_settings: { 'strata.forward_writes': 'on' } };
     const body = { endpoint: { branch_id: created.branch.id, type: 'read_only', settings } };
     const path = `/projects/${created.project.id}/endpoints`;
@@ -163,7 +163,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     await cluster.start('control');
   });
 
-  test("proxies show the operator's certificate, and end TLS themselves", async () => {
+  test("proxies present the operator's certificate, and terminate TLS themselves", async () => {
     const { dataDir, realDataDir } = cluster.hosts.get('control');
     const authority = await openClientAuthority(join(realDataDir, 'operator'));
     const { cert, key } = await authority.issue([`*.${DOMAIN}`]);

@@ -96,7 +96,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   });
   after(() => cluster.destroy());
 
-  test('serves a query, and a branch has its data', async () => {
+  test("a cluster serves queries, and a new branch has its parent's data", async () => {
     await cluster.sql(main, `CREATE TABLE items (id int PRIMARY KEY, "$" text); INSERT INTO items VALUES (1, 'one')`);
     await prepare(() => cluster.connect(main));
     await cluster.cli(['branches', 'create', 'dev']);
@@ -105,7 +105,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await cluster.sql(main, 'SELECT count(*) FROM items'), '1');
   });
 
-  test('lists its nodes, and serves their logs', async () => {
+  test('a cluster lists its nodes and serves their logs', async () => {
     const { stdout } = await cluster.cli(['cluster', 'status']);
     for (const name of cluster.processes.keys()) {
       if (name !== 'control')
@@ -116,7 +116,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await assert.rejects(cluster.cli(['safekeepers', 'add']), /three member safekeepers: to add a spare/);
   });
 
-  test('answers an SQL function that compares branches', { skip: isShort }, async () => {
+  test('the SQL function that compares branches works in a cluster', { skip: isShort }, async () => {
     const dev = await cluster.connectionString('dev');
     assert.equal(
       await cluster.sql(dev, `SELECT after::text FROM neon_local_pg.branch_diff_rows('dev', 'public.items')`),
@@ -124,7 +124,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     );
   });
 
-  test('runs a replica on another agent than its primary', async () => {
+  test('a replica runs on a different agent than its primary', async () => {
     const path = `${project}/endpoints`;
     const { endpoint: primary } = await cluster.api<EndpointResponse>('GET', `${path}/${mainId}`);
     const body = { endpoint: { branch_id: primary.branch_id, type: 'read_only' } };
@@ -136,11 +136,11 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2']));
   });
 
-  test('has agents that keep the contract', { skip: isShort }, async (context) => {
+  test('local and remote agents pass the agent contract tests', { skip: isShort }, async (context) => {
     await (await import('./agent-contract.ts')).testAgentContract(context, cluster);
   });
 
-  test('copies a schema, and resets a branch', { skip: isShort }, async () => {
+  test('schema-only branches and branch resets work in a cluster', { skip: isShort }, async () => {
     await cluster.api('POST', `${project}/branches`, {
       branch: { name: 'empty', init_source: 'schema-only' },
       endpoints: [{ type: 'read_write' }],
@@ -150,7 +150,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await cluster.sql(await cluster.connectionString('dev'), 'SELECT max(id) FROM items'), '3');
   });
 
-  test('stops an agent cleanly, and merges into a branch on another agent', { skip: isShort }, async () => {
+  test('an agent stops cleanly, and a merge works across two agents', { skip: isShort }, async () => {
     const name = await primaryAgent();
     await underLoad(async () => assert.equal(await cluster.stop(name), 0));
     await cluster.start(name);
@@ -170,7 +170,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.match((await cluster.cli(['logs'])).stdout, /moving a compute/);
   });
 
-  test('rejects a wrong configuration by its cause', { skip: isShort }, async () => {
+  test('a misconfigured node is rejected with the cause', { skip: isShort }, async () => {
     const fails = async (host: string, args: readonly string[], env: NodeJS.ProcessEnv, message: RegExp) => {
       const started = cluster.spawn(host, args, env);
       assert.equal(await started.exited, 1, started.output);
@@ -189,13 +189,13 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal((await cluster.nodes()).length, cluster.processes.size - 1);
   });
 
-  test('loses no commit when the pageserver is killed', () =>
+  test('no commit is lost when the pageserver is killed', () =>
     underLoad(async () => {
       await cluster.kill('pageserver-1');
       await cluster.start('pageserver-1');
     }));
 
-  test('replaces a pageserver whose disk is lost', { skip: isShort }, async () => {
+  test('a pageserver whose disk is lost is replaced', { skip: isShort }, async () => {
     await underLoad(async () => {
       await cluster.kill('pageserver-1');
       rmSync(cluster.hosts.get('pageserver-1').realDataDir, { recursive: true });
@@ -206,7 +206,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
   });
 
-  test('commits and accepts clients while control is killed, and adopts the computes afterwards', async () => {
+  test('computes keep serving while the control plane is down, and are adopted afterwards', async () => {
     const startedAt = await cluster.sql(main, START_TIME);
     await underLoad(async (committing) => {
       await cluster.kill('control');
@@ -253,27 +253,27 @@ void describe('a cluster', { skip: noMinio }, () => {
     for (const uri of [main, replica]) await shows(uri, 'SELECT max(id) FROM items', '3');
   }
 
-  test('wakes an endpoint elsewhere when its agent is silent, and stops the old primary when it returns', () =>
+  test('an endpoint fails over from a hung agent, whose primary is stopped on its return', () =>
     loseAgent(
       (name) => cluster.signal(name, 'SIGSTOP'),
       (name) => cluster.signal(name, 'SIGCONT'),
     ));
 
-  test('wakes an endpoint elsewhere when its agent is killed', { skip: isShort }, () =>
+  test('an endpoint wakes on another agent when its agent is killed', { skip: isShort }, () =>
     loseAgent(
       (name) => cluster.kill(name),
       (name) => cluster.start(name),
     ),
   );
 
-  test('wakes an endpoint elsewhere when the host of its agent is cut off', { skip: noNamespaces }, () =>
+  test("an endpoint wakes on another agent when its agent's host is partitioned", { skip: noNamespaces }, () =>
     loseAgent(
       (name) => cluster.hosts.get(name).setCut(true),
       (name) => cluster.hosts.get(name).setCut(false),
     ),
   );
 
-  test('releases the locks of a lost primary on a replica of another agent', { skip: isShort }, async () => {
+  test('a replica on another agent releases the locks of a lost primary', { skip: isShort }, async () => {
     // The replica then wakes on a different agent than the primary.
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
@@ -290,7 +290,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   });
 
   for (const name of ['control', 'safekeeper-1', 'pageserver-1']) {
-    test(`keeps its computes while the host of ${name} is cut off`, { skip: noNamespaces }, () =>
+    test(`computes keep running while the host of ${name} is partitioned`, { skip: noNamespaces }, () =>
       underLoad(async (committing) => {
         const startedAt = await cluster.sql(main, START_TIME);
         cluster.hosts.get(name).setCut(true);
@@ -323,7 +323,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await cluster.start(host);
   }
 
-  test('never lets a safekeeper with an empty disk vote under its old id, and replaces the old one', async () => {
+  test('a safekeeper with an empty disk gets a new id, and replaces its old one', async () => {
     const dev = await cluster.connectionString('dev');
     await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
     await cluster.cli(['endpoints', 'suspend', idOf(dev)]);
@@ -339,7 +339,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await stateOf('safekeeper-3'), undefined);
   });
 
-  test('does not count a replaced safekeeper that returns at the address of its successor', { skip: isShort }, () =>
+  test("a replaced safekeeper that returns at its successor's address is not counted", { skip: isShort }, () =>
     underLoad(async () => {
       await startWithLostDisk('safekeeper-3');
       await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
@@ -356,7 +356,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   );
 
   test(
-    'replaces no safekeeper when two have the wrong disk, and continues with the right ones',
+    'no safekeeper is replaced while two have the wrong disk, and the right disks work',
     { skip: isShort },
     () =>
       underLoad(async () => {
@@ -376,7 +376,7 @@ void describe('a cluster', { skip: noMinio }, () => {
       }),
   );
 
-  test('finishes the replacement of a safekeeper after control is killed', { skip: isShort }, () =>
+  test('a safekeeper replacement is finished after the control plane is killed', { skip: isShort }, () =>
     underLoad(async () => {
       await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /no spare can replace safekeeper 1/);
       await cluster.start('safekeeper-7');
@@ -390,7 +390,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   );
 
   test(
-    'replaces a silent safekeeper with a spare, and serves everything from the new members',
+    'an unresponsive safekeeper is replaced by a spare that then serves all WAL',
     { skip: isShort },
     async () => {
       await cluster.start('safekeeper-8');

@@ -92,7 +92,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
   });
   after(() => cluster.destroy());
 
-  test('moves a project under load, and frees the disk of its previous pageserver', async () => {
+  test("a project moves under load, and frees its previous pageserver's disk", async () => {
     const from = await ownerOf();
     await underLoad(async () => {
       const { stdout } = await cluster.cli(['projects', 'move', 'first', '--to', other(from)]);
@@ -103,7 +103,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     await assert.rejects(wrong, /404.*pageservers: pageserver-1, pageserver-2/);
   });
 
-  test('keeps the branches that are created and deleted during moves', async () => {
+  test('branch creations and deletions during project moves are not lost', async () => {
     const path = `/projects/${projectId}/branches`;
     const state = { isMoving: true };
     const moves = move()
@@ -121,7 +121,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     );
   });
 
-  test('moves the projects of a pageserver that stops', () =>
+  test("a stopping pageserver's projects move to other pageservers", () =>
     underLoad(async (readsOn) => {
       const name = await ownerOf();
       assert.equal(await cluster.stop(name), 0);
@@ -130,7 +130,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
       await cluster.start(name);
     }));
 
-  test('keeps its attachments when control restarts', { skip: isShort }, async () => {
+  test('projects stay on their pageservers when the control plane restarts', { skip: isShort }, async () => {
     const generation = () => cluster.sql(cluster.metadataUrl, 'SELECT generation FROM attachments');
     const before = await generation();
     await underLoad(async (readsOn) => {
@@ -152,7 +152,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     ],
   ];
   for (const [what, skip, lose, restore] of losses) {
-    test(`fails over when a pageserver ${what}, and detaches the project when it returns`, { skip }, (context) =>
+    test(`a project fails over when its pageserver ${what}, and is detached on its return`, { skip }, (context) =>
       underLoad(async (readsOn) => {
         await allUp();
         const name = await ownerOf();
@@ -167,7 +167,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     );
   }
 
-  test('continues above the generations in the bucket when the metadata has lower ones', { skip: isShort }, () =>
+  test('generations continue above those in the bucket if the metadata has lower ones', { skip: isShort }, () =>
     underLoad(async () => {
       await cluster.kill('control');
       await cluster.sql(
@@ -179,7 +179,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
   );
 
   test(
-    'spreads new projects, fills a new pageserver, and removes one that has stopped',
+    'projects are balanced across pageservers as these are added and removed',
     { skip: isShort },
     async () => {
       const counts = async () => (await cluster.nodes()).flatMap((node) => node.project_ids?.length ?? []).join();
@@ -196,7 +196,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
   );
 
   test(
-    'gives a new project to a new group of safekeepers, which works without the first',
+    'a new project uses a new safekeeper group, and works without the first group',
     { skip: isShort },
     async () => {
       await assert.rejects(

@@ -34,7 +34,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
   });
   after(() => cluster.destroy());
 
-  test('the clients of both proxies follow splits and undos, and the shards run on different hosts', async () => {
+  test('both proxies follow splits and undos, and shards run on different hosts', async () => {
     ledger.start();
     for (const action of ['s1/split', 's2/split', 's3/undo', 's1/split']) {
       await ledger.progress(20);
@@ -80,7 +80,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     assert.equal(await cluster.sql(urls[0]!, 'SELECT count(*) FROM notes WHERE tenant_id = 0'), String(TENANTS.length));
   });
 
-  test('a role of the API can use the shards of all hosts', async () => {
+  test('a role created through the API works on the shards of all hosts', async () => {
     const { role } = await cluster.api<{ role: { password: string } }>('POST', path.replace(/shards$/, 'roles'), {
       role: { name: 'ann' },
     });

@@ -66,7 +66,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     return output;
   }
 
-  test('leaves an idle leader alone, also when the metadata database drops all sessions', async () => {
+  test('a standby does not depose an idle leader, even if the database drops all sessions', async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -76,7 +76,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     assert((await cluster.nodes()).every(({ state }) => state === 'up'));
   });
 
-  test('takes over when the leader is killed, and does not accept a key that the leader has revoked', async (context) => {
+  test('a standby takes over from a killed leader, and rejects keys that it had revoked', async (context) => {
     const revoked = cluster.apiKey;
     const [key] = await cluster.api<{ id: number }[]>('GET', '/api_keys');
     await cluster.api('DELETE', `/api_keys/${key!.id}`);
@@ -84,11 +84,11 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
   });
 
-  test('takes over when the leader stops', async (context) => {
+  test('a standby takes over when the leader stops', async (context) => {
     await failOver(context, async (name) => assert.equal(await cluster.stop(name), 0));
   });
 
-  test('takes over when the leader hangs, and the old leader exits when it continues', async (context) => {
+  test('a standby takes over from a hung leader, which exits when it resumes', async (context) => {
     const output = await failOver(
       context,
       (name) => cluster.signal(name, 'SIGSTOP'),
@@ -98,7 +98,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     assert.doesNotMatch(output, /^ +at /m);
   });
 
-  test('takes over when the host of the leader is cut off', { skip: noNamespaces }, async (context) => {
+  test("a standby takes over when the leader's host is partitioned", { skip: noNamespaces }, async (context) => {
     await failOver(
       context,
       (name) => cluster.hosts.get(name).setCut(true),
@@ -106,7 +106,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('takes over when the leader reaches only the metadata database', { skip: noNamespaces }, async (context) => {
+  test('a standby takes over when the leader can reach only the metadata database', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -115,7 +115,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     await assert.rejects(inShop('wal', 'dump', 'main', '--start', '0/10'), /there is no WAL at 0\/10/);
   });
 
-  test('only a full key for the whole platform reads storage', async () => {
+  test('only an unrestricted API key can read storage', async () => {
     for (const limit of [{ scope: 'read' }, { project_id: shop.project.id }]) {
       const { key } = await cluster.api<{ key: string }>('POST', '/api_keys', {
         key_name: Object.keys(limit)[0],
@@ -189,7 +189,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     for (const { name } of await cluster.nodes()) assert(metrics.includes(`"${name}"`), name);
   });
 
-  test('commands that cannot work on a cluster say what to do', async () => {
+  test('commands that a cluster does not support fail with a hint', async () => {
     await assert.rejects(cluster.cli(['stop']), /cannot stop the platform in STRATA_API_URL/);
     await assert.rejects(cluster.cli(['logs', 'pageserver']), /there is no log "pageserver" \(logs: .*pageserver-1/);
     const dataDir = ['--data-dir', cluster.hosts.get('control').realDataDir];
@@ -197,7 +197,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.cli(['stop', ...dataDir]), /role of a cluster: stop it with systemctl/);
   });
 
-  test('an upload stays in its directory, and is removed when control stops', async () => {
+  test('an upload cannot escape its directory, and is removed when the control plane stops', async () => {
     const { id, data_directory: empty } = await cluster.api<Upload>('POST', '/uploads');
     const entries = [{ path: '../outside', data: '' }];
     await assert.rejects(cluster.api('PATCH', `/uploads/${id}`, { entries }), /400 .*use a relative path/);

@@ -9,7 +9,7 @@ import { startWithSmallCache } from './small-cache.ts';
 const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
 suite('the cache of a compute', () => {
-  test('holds no more of tables and indexes that are new since the start, and keeps those that are unlogged', async () => {
+  test('new tables and indexes are evicted to stay within the limit, but not unlogged ones', async () => {
     const rows = `SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name FROM generate_series(1, 30000) n`;
     await platform.psql(`CREATE EXTENSION amcheck; CREATE TABLE indexed AS ${rows}; CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
@@ -56,7 +56,7 @@ suite('the cache of a compute', () => {
     assert.equal(await platform.psql(`SELECT count(*) > 3000 FROM pg_proc`, copied), 't');
   });
 
-  test('holds no more than its limit, whatever is read', async () => {
+  test('the compute cache stays within its limit, however much is read', async () => {
     const before = await content();
     killPostgres();
     for (let round = 0; round < 2; round++) {
@@ -68,7 +68,7 @@ suite('the cache of a compute', () => {
     assert((await metric('strata_compute_cache_hits_total')) > 0);
   });
 
-  test('loses nothing of what is written, though Postgres sleeps, and dies', async () => {
+  test('written pages survive eviction, a suspend and a crash', async () => {
     for (let round = 0; round < 2; round++) {
       await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0'); // changes every page
       await platform.pgbench({ clients: 4, seconds: 3 });

@@ -21,7 +21,7 @@ describe('neon_local_pg.compute_nodes', () => {
   const nodes = `SELECT branch, kind, state, address IS NOT NULL, started IS NOT NULL FROM neon_local_pg.compute_nodes ORDER BY branch`;
   const uriOf = async (...args: string[]) => (await platform.cli(['connection-string', ...args])).stdout.trim();
 
-  test('has those of the project, with their states and where they are', async () => {
+  test("compute_nodes lists the project's computes with their states and addresses", async () => {
     const main = await uriOf('main', '--project', project);
     await platform.psql('SELECT 1', await uriOf('dev', '--project', project));
     const both = 'dev|read_write|active|t|t\nmain|read_write|active|t|t';
@@ -35,7 +35,7 @@ describe('neon_local_pg.compute_nodes', () => {
     assert.equal(await platform.psql(nodes, await uriOf('--project', 'other')), 'main|read_write|active|t|t');
   });
 
-  test('has their sizes', async () => {
+  test("compute_nodes shows each compute's size", async () => {
     const { stdout } = await platform.cli(['endpoints', 'set', 'dev', '--cu', '0.5-2', '--project', project]);
     assert.match(stdout, /^size +0.5-2 CU$/m);
     const sizes = `SELECT string_agg(size, ', ' ORDER BY branch) FROM neon_local_pg.compute_nodes`;
@@ -47,7 +47,7 @@ describe('neon_local_pg.compute_nodes', () => {
     await waitUntil(async () => (await platform.psql(sizes, main)) === '1 CU (0.5-2), unlimited', 'it has another one');
   });
 
-  test('is on a read-only endpoint too, which is in it', async () => {
+  test('compute_nodes works on a read replica, and lists that replica', async () => {
     const create = ['endpoints', 'create', 'main', '--read-only', '--project', project];
     const { connection_uri: uri } = await platform.cliJson<{ connection_uri: string }>(create);
     const kinds = `SELECT kind, state FROM neon_local_pg.compute_nodes WHERE branch = 'main' ORDER BY kind`;
@@ -56,7 +56,7 @@ describe('neon_local_pg.compute_nodes', () => {
     await waitUntil(async () => (await platform.psql(lsn, uri)) === 't', 'it is known how far it has replayed');
   });
 
-  test('is in new databases, for roles without rights, and in no dump', async () => {
+  test('compute_nodes works in new databases and for plain roles, and is not dumped', async () => {
     await platform.psql('CREATE DATABASE notes');
     await platform.psql(`CREATE ROLE ann LOGIN PASSWORD 'secret'`);
     const ann = Object.assign(new URL(platform.connectionString), {

@@ -66,7 +66,7 @@ suite('a corrupt cache', () => {
     assert.equal(await platform.psql(NOTES), notes);
   }
 
-  test('that branches and replicas share is replaced', async () => {
+  test('a corrupt base that branches and replicas share is replaced', async () => {
     // A new base can be placed up to 8 MB of WAL back, and the table must already exist at that LSN.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
@@ -93,7 +93,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('is kept when only pages are corrupt, and those are fetched again', async () => {
+  test('a cache with corrupt pages is reused, and those pages are fetched again', async () => {
     await fillScratch();
     await platform.psql('VACUUM FULL note'); // These files have no entry in the page map.
     const [table, index] = [await pathOf('note'), await pathOf('note_pkey')];
@@ -113,7 +113,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('is rebuilt with its unlogged tables when a file is truncated, missing, added or changed', async () => {
+  test('a cache with a changed, added or missing file is rebuilt, keeping unlogged tables', async () => {
     await fillScratch();
     const table = await pathOf('note');
     const corruptions: ((instance: string) => void)[] = [
@@ -132,7 +132,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('is rebuilt with empty unlogged tables when they cannot be trusted', async () => {
+  test('a cache is rebuilt with empty unlogged tables if they cannot be trusted', async () => {
     const corruptions: ((instance: string, scratch: string) => void)[] = [
       (instance, scratch) => truncateSync(join(instance, scratch), BLOCK_SIZE),
       (instance) => truncateSync(join(instance, 'manifest.json'), 100),
@@ -154,7 +154,7 @@ suite('a corrupt cache', () => {
     }
   });
 
-  test('fails the read of a corrupt unlogged table until it is truncated', async () => {
+  test('reads of a corrupt unlogged table fail until it is truncated', async () => {
     await fillScratch();
     const scratch = await pathOf('scratch');
     change(join(await suspend(), scratch), (bytes) => bytes.fill(0, 0, BLOCK_SIZE));
@@ -163,7 +163,7 @@ suite('a corrupt cache', () => {
     assert.equal(await platform.psql(SCRATCH), '2000\n2000');
   });
 
-  test('does not get a corrupt sequence into storage at a suspend', async () => {
+  test('a suspend does not write a corrupt sequence to storage', async () => {
     const last = Number(await platform.psql("SELECT max(nextval('numbers')) FROM generate_series(1, 100)"));
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query('CHECKPOINT').finally(() => admin.end());
@@ -175,7 +175,7 @@ suite('a corrupt cache', () => {
     assert(Number(await platform.psql("SELECT nextval('numbers')")) > last);
   });
 
-  test('that an earlier release left gives only its unlogged tables to the next start', async () => {
+  test("only the unlogged tables of an earlier release's cache are reused", async () => {
     await platform.psql('TRUNCATE scratch');
     await dropCaches(); // The indexes now begin as copies of their init forks.
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
@@ -193,7 +193,7 @@ suite('a corrupt cache', () => {
     assert.equal(await platform.psql(SCRATCH), '3000\n3000');
   });
 
-  test('is not used after a reboot, which may have lost any of its writes', async () => {
+  test('a cache is not reused after a reboot, which may have lost any of its writes', async () => {
     const instance = await suspend();
     writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), bootId: 'earlier' }));
     assert.equal(await platform.psql(NOTES), notes);

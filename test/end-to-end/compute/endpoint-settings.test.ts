@@ -24,7 +24,7 @@ const refusal = async (...words: string[]): Promise<string> => {
   return stderr;
 };
 
-test('a setting is in force at once, without a restart where Postgres needs none, and stays', async () => {
+test('an endpoint setting applies at once, persists, and restarts Postgres only if needed', async () => {
   const client = await platform.connect();
   await client.query('SELECT 1');
   const [postmaster] = platform.postmasters();
@@ -46,7 +46,7 @@ test('a setting is in force at once, without a restart where Postgres needs none
   assert.equal(await shown('work_mem', 'max_connections'), '64MB\n150');
 });
 
-test('what is said for all endpoints goes below what one has of its own, and reaches read-only ones', async () => {
+test('project-wide settings reach read replicas, and endpoint settings override them', async () => {
   await set('--all', 'work_mem=8MB', 'random_page_cost=1.1');
   assert.equal(await shown('work_mem', 'random_page_cost'), '64MB\n1.1');
   const { connection_uri: uri } = await platform.cliJson<{ connection_uri: string }>([
@@ -66,7 +66,7 @@ test('what is said for all endpoints goes below what one has of its own, and rea
   );
 });
 
-test('what Postgres or the platform does not take is refused with what to do', async () => {
+test('an invalid or forbidden endpoint setting is rejected with a hint', async () => {
   assert.match(await refusal('work_mem=64XB'), /Postgres .* rejects work_mem = 64XB: .*Valid units/);
   assert.match(await refusal('fsync=off'), /fsync cannot be set for an endpoint.*ALTER DATABASE/);
   assert.match(await refusal('search_path=evil'), /ALTER ROLE … SET search_path/);

@@ -24,7 +24,7 @@ async function branch(platform: TestPlatform, name: string): Promise<string> {
   return (await platform.cli(['connection-string', name])).stdout.trim();
 }
 
-test('types and functions: PostGIS, when the platform is started so', { skip: noDebianPostgis }, async (context) => {
+test('PostGIS works if the platform is started with --allow-extensions', { skip: noDebianPostgis }, async (context) => {
   const debian = await TestPlatform.start({ args: [...DEBIAN, '--allow-extensions', 'postgis'] });
   context.after(() => debian.destroy());
   await debian.psql(`
@@ -40,7 +40,7 @@ test('types and functions: PostGIS, when the platform is started so', { skip: no
   assert.equal(await count('id = 4711 AND kind = 1'), '1');
 });
 
-test('an index access method with WAL of its own: hnsw of pgvector', { skip: noCondaPgvector }, async (context) => {
+test('a pgvector hnsw index, which writes generic WAL, works on a new branch', { skip: noCondaPgvector }, async (context) => {
   const args = ['--pg-version', '18', '--pg-bin-dir', CONDA_BIN_DIR];
   const conda = await TestPlatform.start({ args });
   context.after(() => conda.destroy());
@@ -63,7 +63,7 @@ test('an index access method with WAL of its own: hnsw of pgvector', { skip: noC
   assert.equal(await conda.psql(nearest, copy), '417');
 });
 
-describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
+describe('pg_cron jobs', { skip: noDebianCron }, () => {
   let platform: TestPlatform;
   let project: string;
   let endpoint: string;
@@ -88,7 +88,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
     await platform.psql('SELECT 1');
   }
 
-  test('the project loads it, its owner creates it, and the endpoint says where', async () => {
+  test('pg_cron can be created once it is preloaded and the endpoint names its database', async () => {
     const create = () => platform.psql('CREATE EXTENSION pg_cron');
     await assert.rejects(create(), { hint: /projects update PROJECT --preload pg_cron/ });
     await assert.rejects(platform.cli(['projects', 'update', project, '--preload', 'pg_corn']), /pg_corn.*pg_cron/);
@@ -100,7 +100,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
     await create();
   });
 
-  test('a job runs as who made it, and nobody’s statements run as a superuser', async () => {
+  test('a pg_cron job runs as its creator, and user SQL never runs as a superuser', async () => {
     await platform.psql(`
       CREATE TABLE done (job text, who text, session text);
       CREATE TABLE trapped (who text);
@@ -130,7 +130,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
     await platform.psql(`SELECT cron.unschedule(jobid) FROM cron.job WHERE jobname IN ('raised', 'away')`);
   });
 
-  test('an owner lets another role have jobs, which are its own', async () => {
+  test('an owner can let another role schedule jobs, and that role sees only its own', async () => {
     await platform.psql(`CREATE ROLE worker LOGIN PASSWORD 'secret-3'; GRANT USAGE ON SCHEMA cron TO worker`);
     const worker = new URL(platform.connectionString);
     [worker.username, worker.password] = ['worker', 'secret-3'];
@@ -139,7 +139,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
     await platform.psql(`SELECT cron.unschedule('worker')`, worker.href);
   });
 
-  test('branches have the jobs and do not run them, read-only endpoints show them, and such branches merge', async () => {
+  test('pg_cron jobs are inherited by branches without running, and can be merged', async () => {
     const dev = await branch(platform, 'dev');
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');
@@ -157,7 +157,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
     assert.equal(await platform.psql('SELECT count(*) FROM cron.job', stdout.trim()), '2');
   });
 
-  test('an endpoint sleeps when no job runs, and not before', async () => {
+  test('an endpoint suspends only after its running pg_cron job has finished', async () => {
     await platform.psql(`SELECT cron.schedule('long', '@reboot', 'SELECT pg_sleep(6)')`);
     await platform.api('PATCH', endpoint, { endpoint: { suspend_timeout_seconds: 1 } });
     await startAnew();
@@ -167,7 +167,7 @@ describe('a worker: jobs of pg_cron', { skip: noDebianCron }, () => {
   });
 });
 
-test('a library with which Postgres does not start can be taken back, and allowed output plugins decode', async (context) => {
+test('a preload library that breaks startup can be removed, and allowed output plugins work', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-library-'));
   cpSync(join(findPackage(17)!, 'native'), folder, { recursive: true, verbatimSymlinks: true });
   writeFileSync(join(folder, 'lib/postgresql/unfit.so'), 'no library');

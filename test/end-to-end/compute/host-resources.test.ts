@@ -57,7 +57,7 @@ suite('a host with little memory and disk space', () => {
   });
   after(() => platform.destroy());
 
-  test('suspends idle endpoints for a wake, but not one with a session', async () => {
+  test('a wake suspends idle endpoints to free memory, but not one with a session', async () => {
     const session = await platform.connect(a.uri);
     await session.query('BEGIN; INSERT INTO t VALUES (1)');
     await platform.psql('INSERT INTO t VALUES (2)', b.uri);
@@ -71,7 +71,7 @@ suite('a host with little memory and disk space', () => {
     await session.end();
   });
 
-  test('queues a wake until a session ends, and forgets one whose client has left', async () => {
+  test('a wake is queued until a session ends, and dropped if its client disconnects', async () => {
     const sessions = [await platform.connect(a.uri), await platform.connect(c.uri)];
     const impatient = new Client({ connectionString: withoutVerification(b.uri) });
     const refused = assert.rejects(impatient.connect());
@@ -92,13 +92,13 @@ suite('a host with little memory and disk space', () => {
     assert.match((await platform.cli(['status'])).stdout, /^memory +\d+ MB of 400 MB reserved, .* early suspends/m);
   });
 
-  test('merges, which needs three computes at once', async () => {
+  test('a merge succeeds although it needs three computes at once', async () => {
     await platform.cli(['branches', 'merge', 'a', '--into', 'b']);
     assert.equal(await platform.psql('TABLE t ORDER BY n', b.uri), '1\n2');
     await waitUntil(() => platform.postmasters().length <= 2, 'the computes are within the limit again');
   });
 
-  test('counts the caches after a restart, and removes the least recently used until they fit', async () => {
+  test('after a restart, the least recently used caches are removed until the rest fit', async () => {
     for (const { uri, id } of [b, c]) {
       await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 1', uri);
       await platform.cli(['endpoints', 'suspend', id]);
@@ -118,7 +118,7 @@ suite('a host with little memory and disk space', () => {
     assert.match((await platform.cli(['storage'])).stdout, /^compute caches .* of 256 MB \(.* shared, .* private\)$/m);
   });
 
-  test('evicts pages of running computes, private and shared, when they alone exceed the budget', async () => {
+  test("running computes' private and shared pages are evicted if they exceed the budget", async () => {
     const session = await platform.connect(a.uri);
     // One row per page: 290 MB of pages, and little WAL.
     await session.query(`CREATE TABLE big (n int, filler text) WITH (fillfactor = 10);

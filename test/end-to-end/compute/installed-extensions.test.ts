@@ -79,7 +79,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     }
   }
 
-  test('the error and the list name the command, and an open session can use the extension after it', async () => {
+  test('errors name the install command, and an open session can then use the extension', async () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });
@@ -106,14 +106,14 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(600);
   });
 
-  test('a major without a build is named in the list, the error and the upgrade', async () => {
+  test('a missing build for a major version is reported by list, install and upgrade', async () => {
     const missing = /there is no build of vector for Postgres 19 \(only for 15, /;
     assert.match(await strata('extensions', '--pg-version', '19'), missing);
     assert.match(packagesEnvironment(19)['STRATA_PACKAGES']!, missing);
     await assert.rejects(strata('branches', 'upgrade', 'main', '--to', '19'), missing);
   });
 
-  test('a replica follows inserts and vacuum', async () => {
+  test('a replica replays inserts and vacuum of vector indexes', async () => {
     const [uri] = /postgresql:\S+/.exec(await strata('endpoints', 'create', 'main', '--read-only'))!;
     await assertSearches(600, uri);
     for (const table of METHODS) await platform.psql(`DELETE FROM ${table} WHERE id % 6 = 0`);
@@ -177,7 +177,7 @@ const isSlow = process.env['STRATA_TEST_ALL'] !== '1' && 'PostGIS is large: set 
 describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
   const search = 'SET enable_seqscan = off; SELECT count(*) FROM places WHERE at && ST_MakeEnvelope(0, 0, 9, 9, 4326)';
 
-  test('one command installs it, and neither the build nor its ICU changes', async () => {
+  test('one command installs PostGIS without changing the Postgres build or its ICU', async () => {
     const build = `SELECT version(), (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'de-x-icu')`;
     const original = await platform.psql(build);
     await assert.rejects(platform.psql('CREATE EXTENSION postgis'), { hint: /strata extensions install postgis/ });
@@ -189,7 +189,7 @@ describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
     await assertListMatchesPostgres();
   });
 
-  test('its libraries work next to those of Postgres', async () => {
+  test("PostGIS's libraries work alongside those of Postgres", async () => {
     const uri = await createBranch('libraries');
     await platform.psql('CREATE EXTENSION postgis_raster; CREATE EXTENSION address_standardizer', uri);
     const expected = {

@@ -102,7 +102,7 @@ describe('isolation', () => {
     await client.end();
   });
 
-  test('the platform’s database takes nothing that its superuser would stumble on', async () => {
+  test("an owner cannot create objects in the platform's own database", async () => {
     const url = platform.connectionString.replace(/stratadb$/, 'postgres');
     const statements = [
       'CREATE SCHEMA strata_admin',
@@ -115,7 +115,7 @@ describe('isolation', () => {
     }
   });
 
-  test('no replication connection and no setting of a superuser comes in by the proxy', async () => {
+  test('the proxy admits no replication connection and no superuser-only setting', async () => {
     const url = platform.connectionString;
     await assert.rejects(platform.psql('IDENTIFY_SYSTEM', `${url}?replication=true`), /no pg_hba.conf entry/);
     await assert.rejects(
@@ -127,7 +127,7 @@ describe('isolation', () => {
     }
   });
 
-  test('an owner who locks the catalogs keeps neither the others nor the platform waiting for ever', async () => {
+  test('an owner who locks the catalogs does not block other projects or the platform', async () => {
     await platform.cli(['projects', 'create', '--name', 'locked']);
     const { projects } = (await platform.api('GET', '/projects')).body as { projects: { id: string; name: string }[] };
     const locked = projects.find(({ name }) => name === 'locked');
@@ -145,7 +145,7 @@ describe('isolation', () => {
     await client.end();
   });
 
-  test('a client whose startup message comes byte by byte is served, and others meanwhile', async () => {
+  test('a startup message sent byte by byte is accepted, and blocks no other client', async () => {
     const text = 'user\0stratadb_owner\0database\0stratadb\0\0';
     const host = new URL(platform.connectionString).hostname;
     const socket = connect({ port: platform.pgPort, host, noDelay: true });
@@ -160,7 +160,7 @@ describe('isolation', () => {
     socket.destroy();
   });
 
-  test('garbage, half messages and forged cancels on the proxy’s port disturb nobody', async () => {
+  test('garbage, partial messages and forged cancels on the proxy port affect no client', async () => {
     const parameters = Buffer.from('user\0stratadb_owner\0database\0stratadb\0\0');
     const hostile: readonly Buffer[] = [
       randomBytes(5000),
@@ -199,7 +199,7 @@ describe('isolation', () => {
     assert.equal(await platform.psql('SELECT 1'), '1');
   });
 
-  test('the services’ ports answer nobody without a token, and a compute’s token opens its own timeline only', async () => {
+  test("storage ports require a token, and a compute's token reads only its own timeline", async () => {
     const services = ['safekeeper 1', 'pageserver'];
     const pids = platform.descendants().filter(({ command }) => services.some((name) => command.endsWith(name)));
     const ports = services.flatMap((name) => platform.listeningPorts(name));
@@ -234,7 +234,7 @@ describe('isolation', () => {
 });
 
 test(
-  'before 16 too, who may create roles cannot grant himself the server’s files and programs',
+  'before Postgres 16, CREATEROLE cannot be used to gain server file or program access',
   { skip: noDebianPostgres },
   async () => {
     const platform = await TestPlatform.start({ args: ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR] });

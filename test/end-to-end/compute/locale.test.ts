@@ -77,7 +77,7 @@ describe('text in new projects', () => {
 
   for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
-    test(`of Postgres ${version} is what it is to a stock one with C.UTF-8, in databases made by the platform and by SQL`, async () => {
+    test(`text in Postgres ${version} behaves as with C.UTF-8, in initial and new databases`, async () => {
       await using server = new VanillaPostgres(version);
       const builtin = version < 17 ? [] : ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'];
       await server.initdb(['--encoding=UTF8', '--locale=C.UTF-8', ...builtin]);
@@ -106,7 +106,7 @@ const canHideLocales =
   process.geteuid?.() === 0 && existsSync(LOCALES) && spawnSync('unshare', ['-m', 'true']).status === 0;
 
 test(
-  'a machine without the locale is told what to install',
+  'a missing C.UTF-8 locale is reported with what to install',
   { skip: !canHideLocales && 'only root can hide the locales' },
   async () => {
     const folder = mkdtempSync(join(tmpdir(), 'strata-no-locales-'));
@@ -178,7 +178,7 @@ describe('text that is imported from a server', { skip: noDebianPostgres }, () =
     rmSync(localeDir, { recursive: true, force: true });
   });
 
-  test('gives the same answers, whichever locale it is in, on its own major and on a later one', async () => {
+  test('imported text behaves the same in every locale, also on a later major version', async () => {
     const admin = await server.connect();
     const locales: readonly (readonly [name: string, options: string])[] = [
       ['by_code', "LOCALE 'C.UTF-8'"],
@@ -196,7 +196,7 @@ describe('text that is imported from a server', { skip: noDebianPostgres }, () =
   });
 
   test(
-    'has the same amounts of money',
+    'imported money values keep their amounts',
     { skip: !existsSync(LOCALE_SOURCES) && `there is no ${LOCALE_SOURCES}: apt install locales` },
     async () => {
       const admin = await server.connect();
@@ -209,7 +209,7 @@ describe('text that is imported from a server', { skip: noDebianPostgres }, () =
     },
   );
 
-  test('keeps its encoding and its bytes, or is refused', async () => {
+  test('an import preserves the encoding and bytes of text, or is rejected', async () => {
     const admin = await server.connect();
     for (const encoding of ['LATIN1', 'SQL_ASCII']) {
       const name = encoding.toLowerCase();

@@ -44,7 +44,7 @@ function uriOf(database: string): string {
   return uri.href;
 }
 
-test('an owner may do what reaches nothing but the project, and is told what to use instead of the rest', async () => {
+test('an owner can run project-local statements, and gets a hint for rejected ones', async () => {
   const lines = readFileSync(join(import.meta.dirname, 'owner.sql'), 'utf8').split('\n');
   const wrong: string[] = [];
   await withClient(async (client) => {
@@ -67,7 +67,7 @@ test('an owner may do what reaches nothing but the project, and is told what to 
   assert.deepEqual(wrong, []);
 });
 
-test('an event trigger never runs as a superuser: not in the script of an extension, not in sessions of the platform', async () => {
+test("an event trigger never runs as a superuser, in extension scripts or Strata's sessions", async () => {
   await platform.psql('CREATE DATABASE events');
   await withClient(async (client) => {
     await client.query(`
@@ -101,7 +101,7 @@ test('an event trigger never runs as a superuser: not in the script of an extens
   await admin.end();
 });
 
-test('what is done for an owner with more rights than his finds things as he does, and runs nothing of his', async () => {
+test("statements elevated for an owner use the owner's search path, and run no owner code", async () => {
   await platform.psql('CREATE DATABASE traps');
   await withClient(async (client) => {
     const ran: (string | undefined)[] = [];
@@ -146,7 +146,7 @@ test('what is done for an owner with more rights than his finds things as he doe
   }, uriOf('traps'));
 });
 
-test('what only an owner may have is changed and given away by its owner, and by nobody else', async () => {
+test('only their owner can alter or transfer event triggers and publications', async () => {
   await platform.psql('CREATE DATABASE given');
   await withClient(async (client) => {
     await client.query(`
@@ -203,7 +203,7 @@ test('what only an owner may have is changed and given away by its owner, and by
   }, uriOf('given'));
 });
 
-test('extensions whose functions are for superusers work for owners', async () => {
+test('extensions that normally require a superuser work for project owners', async () => {
   await platform.psql('CREATE DATABASE tools');
   await withClient(async (client) => {
     await client.query(`
@@ -222,7 +222,7 @@ test('extensions whose functions are for superusers work for owners', async () =
   assert.doesNotMatch(dump, /strata_owner/);
 });
 
-test('connections out of Postgres reach other branches as every client does, and nothing behind them', async () => {
+test('outgoing connections can reach other branches, but no internal service', async () => {
   await platform.cli(['branches', 'create', '--name', 'far']);
   const { stdout: uri } = await platform.cli(['connection-string', 'far']);
   const { hostname, port, username, password } = new URL(uri.trim());
@@ -267,7 +267,7 @@ test('connections out of Postgres reach other branches as every client does, and
   rmSync(folder, { recursive: true });
 });
 
-test('a cluster that lacks the rights gets them when its branch is next looked at, whatever its databases are set to', async () => {
+test('missing owner privileges are restored, regardless of database-level settings', async () => {
   await platform.psql('CREATE DATABASE archive');
   await platform.psql('CREATE ROLE reader; GRANT reader TO CURRENT_USER');
   await platform.psql(
@@ -292,7 +292,7 @@ test('a cluster that lacks the rights gets them when its branch is next looked a
   assert.equal(await platform.psql(`SET log_statement = 'all'; SHOW log_statement`, stdout.trim()), 'all');
 });
 
-test('`strata extensions` says of each what Postgres does', async () => {
+test("strata extensions agrees with Postgres on each extension's version and permission", async () => {
   const listed = await platform.cliJson<{ name: string; version: string; refusal?: string }[]>(['extensions']);
   const { rows } = await withClient((client) =>
     client.query(

@@ -21,7 +21,7 @@ interface Operations {
   readonly operations: readonly { readonly id: string; readonly status: string }[];
 }
 
-test('pg_stat_statements counts when the project asks for it', async () => {
+test('pg_stat_statements collects statistics once the project preloads it', async () => {
   const { projects } = await call<{ projects: { id: string }[] }>('GET', '/projects');
   const project = `/projects/${projects[0]!.id}`;
   const { endpoints } = await call<{ endpoints: { id: string }[] }>('GET', `${project}/endpoints`);

@@ -85,7 +85,7 @@ for (const [name, args] of Object.entries({
     const rows = 'SELECT count(*)::int AS n FROM feed';
     const arrived = async () => (await target.query<{ n: number }>(rows)).rows[0]!.n;
 
-    test('gets every row once, while computes and the platform are killed and suspended', async (t) => {
+    test('a subscriber gets every row exactly once, despite crashes and suspends', async (t) => {
       const load = { isOn: true };
       let written = 0;
       const writing = (async () => {
@@ -128,7 +128,7 @@ for (const [name, args] of Object.entries({
       assert.equal(await actual(), expected);
     };
 
-    test('gets what was written while it was away, with the catalogs of then, after a start from nothing', async () => {
+    test("a subscriber catches up across catalog changes after the compute's cache is lost", async () => {
       await target.query('ALTER TABLE feed ADD COLUMN extra int; ALTER SUBSCRIPTION news DISABLE');
       await platform.psql(
         `BEGIN; ALTER TABLE feed ADD COLUMN extra int; INSERT INTO feed SELECT -i, 'changed', i FROM generate_series(1, 5000) AS i; COMMIT`,
@@ -162,7 +162,7 @@ for (const [name, args] of Object.entries({
     };
     let debezium: string;
 
-    test('may have a role of its own, and one without the right is refused', async () => {
+    test('a dedicated replication role can stream, and a plain role is rejected', async () => {
       debezium = await streamingRole();
       await platform.psql(`CREATE ROLE plain LOGIN PASSWORD 'secret'`);
       const plain = Object.assign(new URL(debezium), { username: 'plain', password: 'secret' }).href;
@@ -175,7 +175,7 @@ for (const [name, args] of Object.entries({
       });
     });
 
-    test('may be a program that streams, as Debezium does by pgjdbc', { skip: noPgjdbc }, async (context) => {
+    test('a pgjdbc client can stream changes, as Debezium does', { skip: noPgjdbc }, async (context) => {
       const stream = spawn('java', ['-cp', PGJDBC, 'PgjdbcStream.java'], {
         cwd: join(import.meta.dirname, '../drivers'),
         env: { ...process.env, DATABASE_URL: debezium },
@@ -203,7 +203,7 @@ for (const [name, args] of Object.entries({
     });
 
     if (args === QUORUM) {
-      test('is told of nothing that a quorum does not have', async () => {
+      test('a subscriber receives no change before a quorum has stored it', async () => {
         await target.query('ALTER SUBSCRIPTION news ENABLE');
         await platform.psql(`INSERT INTO feed (body) VALUES ('for all')`);
         await assertSame();
@@ -219,7 +219,7 @@ for (const [name, args] of Object.entries({
       });
     }
 
-    test('finds no slot on a new branch, which has its own', async () => {
+    test('a new branch inherits no replication slots, and keeps its own across a crash', async () => {
       await platform.cli(['branches', 'create', '--name', 'copy']);
       const copy = (await platform.cli(['connection-string', 'copy'])).stdout.trim();
       const slots = `SELECT slot_name, confirmed_flush_lsn IS NOT NULL FROM pg_replication_slots WHERE slot_type = 'logical'`;

@@ -51,7 +51,7 @@ const readers = async (): Promise<number> =>
     ),
   );
 
-test('more computes come when clients need them, share them, and leave when these have gone', async () => {
+test('replicas are added under load, share the clients, and are removed when idle', async () => {
   await set('--replicas', '1-2');
   const clients = await Promise.all(Array.from({ length: 42 }, () => platform.connect(uri)));
   assert.equal(new Set(await Promise.all(clients.map(computeOf))).size, 1);
@@ -83,7 +83,7 @@ test('more computes come when clients need them, share them, and leave when thes
   await Promise.all(clients.map((client) => client.end()));
 });
 
-test('clients go to the primary while no read-only compute comes up, if the endpoint says so', async () => {
+test('with fall_back_to_primary, clients reach the primary while no replica can start', async () => {
   const isStandby = async (client: Client): Promise<boolean> =>
     (await client.query<{ is: boolean }>('SELECT pg_is_in_recovery() AS is')).rows[0]!.is;
   const pooledUri = (await platform.cli(['connection-string', endpointId, '--pooled'])).stdout.trim();

@@ -8,7 +8,7 @@ import { startWithSmallCache } from './small-cache.ts';
 const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await startWithSmallCache();
 
 suite('the cache of a compute', () => {
-  test('holds no more at a read-only endpoint, where every row is as it was at the LSN that it shows', async () => {
+  test("a replica's cache stays within its limit, and its rows match its replay LSN", async () => {
     // Without `pg_buffercache_evict`, most replayed pages stay in shared buffers.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);

@@ -90,7 +90,7 @@ describe('read-only endpoints', () => {
     await waitUntil(() => !isThere(), `${endpointId} is suspended`);
   }
 
-  test('it shows what was committed before it woke and what comes after, direct and pooled, and refuses writes', async () => {
+  test('a replica shows earlier and later commits, direct and pooled, and rejects writes', async () => {
     assert.equal(await platform.psql('SELECT count(*) FROM pgbench_accounts', uri), '100000');
     await platform.psql('CREATE TABLE notes (n int); INSERT INTO notes VALUES (1)');
     await shown();
@@ -118,7 +118,7 @@ describe('read-only endpoints', () => {
     );
   });
 
-  test('its pool follows role and database changes, and idle pooled sessions do not block the API', async () => {
+  test("a replica's pool follows role and database changes without blocking the API", async () => {
     const inDatabase = (text: string, pathname: string): string => Object.assign(new URL(text), { pathname }).href;
     const [reader, writer] = [await uriOf(replica.id, '&pooled=true'), await uriOf(writerId, '&pooled=true')];
     const databases = `${project}/branches/${branchId}/databases`;
@@ -140,7 +140,7 @@ describe('read-only endpoints', () => {
     await assert.rejects(platform.psql('SELECT 1', inDatabase(reader, 'scratch')), /"scratch" does not exist/);
   });
 
-  test('under load every row is as it was at the LSN that it shows, and at the end as the primary has it', async () => {
+  test("under load, a replica's rows match a branch at its replay LSN", async () => {
     const load = platform.pgbench({ clients: 4, seconds: LOAD_SECONDS });
     const admin = await platform.connectAdmin(replica.id);
     for (let n = 1; n <= COMPARISONS; n++) {
@@ -180,7 +180,7 @@ describe('read-only endpoints', () => {
     }
   }
 
-  test('vacuum does not wait for a query there, which is cancelled when replay has waited long enough, and can be made again', async () => {
+  test("vacuum does not wait for a replica's query, which is cancelled and can be retried", async () => {
     await platform.psql('CREATE TABLE fleeting AS SELECT generate_series(1, 1000) AS n');
     await shown();
     const [reader, admin] = [await platform.connect(uri), await platform.connectAdmin(replica.id)];
@@ -213,7 +213,7 @@ describe('read-only endpoints', () => {
     await Promise.all([reader.end(), admin.end()]);
   });
 
-  test('it sleeps and wakes by itself, and while the compute that writes does not run', async () => {
+  test('a replica suspends and wakes independently, even while the primary is suspended', async () => {
     await platform.psql('INSERT INTO notes VALUES (2)');
     await suspend(replica.id);
     await platform.psql('INSERT INTO notes VALUES (3)');
@@ -227,7 +227,7 @@ describe('read-only endpoints', () => {
     assert.equal(await platform.psql('SELECT max(n) FROM notes', uri), '4');
   });
 
-  test('what is under way while it wakes is shown when it is committed, prepared transactions too', async () => {
+  test("transactions open or prepared during a replica's wake appear once they commit", async () => {
     await suspend(replica.id);
     const [open, other] = [await platform.connect(main), await platform.connect(main)];
     await open.query('BEGIN; INSERT INTO notes VALUES (-1); SAVEPOINT a; INSERT INTO notes VALUES (-2); RELEASE a');
@@ -243,7 +243,7 @@ describe('read-only endpoints', () => {
     await Promise.all([open.end(), other.end()]);
   });
 
-  test('it follows the log to another safekeeper', async () => {
+  test('a replica keeps streaming after its safekeeper is replaced', async () => {
     const client = await platform.connect(uri);
     await platform.cli(['safekeepers', 'replace', '1']);
     await platform.psql('INSERT INTO notes VALUES (4)', main);
@@ -252,7 +252,7 @@ describe('read-only endpoints', () => {
     await client.end();
   });
 
-  test('it goes on when the compute that writes is killed, and comes again when it is killed itself', async () => {
+  test('a replica survives a primary crash, and restarts after its own crash', async () => {
     const client = await platform.connect(uri);
     kill(postmasterOf(writerId).pid);
     await platform.psql('INSERT INTO notes VALUES (5)');
@@ -263,7 +263,7 @@ describe('read-only endpoints', () => {
     assert.equal(await platform.psql('SELECT max(n) FROM notes', uri), '5');
   });
 
-  test('it releases the locks of a primary that crashed and stays down, but not those of prepared transactions', async () => {
+  test("a replica releases a crashed primary's locks, except for prepared transactions", async () => {
     await platform.psql('CREATE TABLE altered (n int); CREATE TABLE nested (n int); CREATE TABLE held (n int)');
     const locked = () =>
       platform.psql(
@@ -306,7 +306,7 @@ describe('read-only endpoints', () => {
     assert.equal(await platform.psql('SELECT m FROM held', uri), '2');
   });
 
-  test('a branch has several, which know a new password while the compute that writes sleeps', async () => {
+  test('several replicas accept a password that is reset while the primary is suspended', async () => {
     const second = await create(branchId);
     await platform.psql('SELECT 1', await uriOf(second.id));
     await suspend(writerId);
@@ -323,7 +323,7 @@ describe('read-only endpoints', () => {
     assert.equal((await endpoints()).filter(({ type }) => type === 'read_only').length, 2);
   });
 
-  test('it shows a restored branch as it is then', async () => {
+  test('a replica shows the restored data after its branch is restored', async () => {
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()', main);
     await platform.psql('INSERT INTO notes VALUES (100)', main);
     await shown();
@@ -335,7 +335,7 @@ describe('read-only endpoints', () => {
     assert.equal(await platform.psql('SELECT max(n) FROM notes', uri), '5');
   });
 
-  test('it suspends by itself when nobody is connected, and ends with its branch', async () => {
+  test('an idle replica suspends, and a replica stops when its branch is deleted', async () => {
     const { id } = await create(branchId);
     await platform.api('PATCH', `${project}/endpoints/${id}`, { endpoint: { suspend_timeout_seconds: 1 } });
     await platform.psql('SELECT 1', await uriOf(id));
@@ -353,7 +353,7 @@ describe('read-only endpoints', () => {
     await waitUntil(() => !both.some((endpoint) => isAwake(endpoint.id)), `the computes of ${branch.id} have ended`);
   });
 
-  test('a deleted one leaves nothing, and nobody gets there', async () => {
+  test('a deleted replica leaves no files or process, and its address is rejected', async () => {
     assert(existsSync(join(platform.dataDir, 'computes', replica.id)));
     assert.equal((await platform.api('DELETE', `${project}/endpoints/${replica.id}`)).status, 200);
     await waitUntil(() => !existsSync(join(platform.dataDir, 'computes', replica.id)), 'its files are gone');
@@ -363,7 +363,7 @@ describe('read-only endpoints', () => {
   });
 });
 
-test('a read-only endpoint may be the first that wakes in a branch, and in a platform that starts from a backup', async (context) => {
+test("a replica can be a branch's first compute, also after a start from a backup", async (context) => {
   const backups = mkdtempSync(join(tmpdir(), 'strata-replica-'));
   const original = await TestPlatform.start({ args: QUORUM });
   let copy: TestPlatform | undefined;

@@ -51,7 +51,7 @@ describe('roles and databases', () => {
     return (body as { uri: string }).uri;
   }
 
-  test('whatever their names are, they are in Postgres when the call returns, and gone when it returns again', async () => {
+  test('roles and databases with unusual names are created and deleted synchronously', async () => {
     for (const name of ODD_NAMES) {
       const at = encodeURIComponent(name);
       const made = await call(201, 'POST', 'roles', { role: { name } });
@@ -84,7 +84,7 @@ describe('roles and databases', () => {
     assert.equal(await databases(), 'stratadb|stratadb_owner');
   });
 
-  test('a role has the rights of an owner, and the project’s first role may change it with SQL', async () => {
+  test('an API role has owner privileges, and the first role can alter it with SQL', async () => {
     await call(201, 'POST', 'roles', { role: { name: 'bob' } });
     await call(201, 'POST', 'roles', { role: { name: 'team', no_login: true } });
     await platform.psql('CREATE TABLE theirs (n int)');
@@ -102,7 +102,7 @@ describe('roles and databases', () => {
     await call(404, 'GET', 'roles/bob');
   });
 
-  test('a database is renamed and given away, and its old name is free', async () => {
+  test('a database can be renamed and given a new owner, which frees its old name', async () => {
     await call(201, 'POST', 'roles', { role: { name: 'carol' } });
     const { database } = await call(201, 'POST', 'databases', { database: { name: 'shop', owner_name: 'carol' } });
     const changed = await call(200, 'PATCH', 'databases/shop', {
@@ -119,7 +119,7 @@ describe('roles and databases', () => {
     await call(200, 'DELETE', 'roles/carol');
   });
 
-  test('what belongs to the platform is neither shown, made nor touched', async () => {
+  test("Strata's own roles and databases cannot be listed, created or changed", async () => {
     for (const name of ['strata_admin', 'strata_owner', 'pg_monitor', 'public']) {
       await call(400, 'POST', 'roles', { role: { name } });
       await call(403, 'DELETE', `roles/${name}`);
@@ -134,7 +134,7 @@ describe('roles and databases', () => {
     assert.equal(await databases(), 'stratadb|stratadb_owner');
   });
 
-  test('a suspended endpoint is woken, a branch without one needs none, and no log has a password', async () => {
+  test('roles can be created on suspended or endpoint-less branches, and log no password', async () => {
     await platform.cli(['endpoints', 'suspend', endpointId]);
     const { role } = await call(201, 'POST', 'roles', { role: { name: 'dave' } });
     assert.equal(await platform.psql('SELECT current_user', await uriOf('dave', 'stratadb')), 'dave');

@@ -7,7 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { after, before, suite, test } from 'node:test';
 import { kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('no shared memory is left', () => {
+suite('shared memory cleanup', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -37,20 +37,20 @@ suite('no shared memory is left', () => {
     return { pid, segments };
   }
 
-  test('by a Postgres that is killed, while the platform goes on', async () => {
+  test('a killed Postgres leaves no shared memory while the platform keeps running', async () => {
     const { pid, segments } = await inUse();
     kill(pid);
     await waitUntil(() => segments.every((segment) => !isThere(segment)), `none of ${segments.join(', ')} is left`);
   });
 
-  test('by the next start after everything was killed', async () => {
+  test('the next start removes shared memory after the whole platform was killed', async () => {
     const { segments } = await inUse();
     await platform.killEverything();
     await platform.start();
     assert.deepEqual(segments.filter(isThere), []);
   });
 
-  test('by a clean stop', async () => {
+  test('a clean stop leaves no shared memory', async () => {
     const { segments } = await inUse();
     await platform.stop();
     assert.deepEqual(segments.filter(isThere), []);

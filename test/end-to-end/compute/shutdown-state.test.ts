@@ -9,7 +9,7 @@ import { after, before, describe, test } from 'node:test';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
-describe('what WAL does not carry', () => {
+describe('state that is not in the WAL', () => {
   let platform: TestPlatform;
   let endpointId: string;
 
@@ -43,7 +43,7 @@ describe('what WAL does not carry', () => {
     }
   }
 
-  test('sequences, free space and statistics are what they were when a compute starts from nothing after a suspend', async () => {
+  test('sequences, free space maps and statistics survive a suspend and a cold start', async () => {
     await platform.psql(`
       CREATE SEQUENCE numbers; SELECT nextval('numbers');
       CREATE UNLOGGED TABLE fleeting (id serial, pad text); INSERT INTO fleeting (pad) VALUES ('x');
@@ -80,7 +80,7 @@ describe('what WAL does not carry', () => {
     return (await platform.cli(['connection-string', branch])).stdout.trim();
   }
 
-  test('a table that is filled, emptied and vacuumed grows no further when its Postgres is killed after each round', async () => {
+  test('a churned table grows no more than in plain Postgres when killed after each round', async () => {
     await using vanilla = new VanillaPostgres(17);
     await vanilla.initdb();
     await vanilla.start();

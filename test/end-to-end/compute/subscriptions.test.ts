@@ -95,7 +95,7 @@ describe('a subscription', () => {
     },
   };
 
-  test('gets every row once, while computes, safekeepers and the platform are killed, and after a cold start', async (t) => {
+  test('a subscription gets every row exactly once, despite crashes and cold starts', async (t) => {
     const load = { isOn: true };
     const writing = (async () => {
       for (let i = 0; load.isOn; i++) {
@@ -141,7 +141,7 @@ describe('a subscription', () => {
     );
   };
 
-  test('starts its endpoint again when the compute or the platform died, though no client comes', async () => {
+  test('a subscription restarts its endpoint after a crash, without any client', async () => {
     await platform.psql('SELECT 1');
     for (const die of [
       async () => {
@@ -160,7 +160,7 @@ describe('a subscription', () => {
     }
   });
 
-  test('gets nothing that would be lost, when a start ends before the branch is its own', async () => {
+  test('a subscription loses no rows if a start fails before its proposer is elected', async () => {
     const other = await TestPlatform.start();
     try {
       await other.psql('CREATE TABLE feed (id int, body text)');
@@ -186,7 +186,7 @@ describe('a subscription', () => {
     }
   });
 
-  test('is disabled in a branch and in an export, which say so, and stays as the user sets it there', async () => {
+  test('subscriptions are disabled in branches and exports, and later user changes persist', async () => {
     const created = await platform.cli(['branches', 'create', '--name', 'copy']);
     assert.match(created.stdout, /^subscriptions +disabled here, because main still uses them: news$/m);
     const copy = (await platform.cli(['connection-string', 'copy'])).stdout.trim();
@@ -219,7 +219,7 @@ describe('a subscription', () => {
     assert.deepEqual((await client.query(progress)).rows, [{ subenabled: false, is_kept: true }]);
   });
 
-  test('is disabled in an import, once', async () => {
+  test('an import disables subscriptions only once', async () => {
     const target = join(folderForExports(), 'data');
     await platform.cli(['export', 'main', '--pgdata', target]);
     const elsewhere = new VanillaPostgres(version, target);
@@ -255,7 +255,7 @@ describe('a subscription', () => {
     await elsewhere[Symbol.asyncDispose]();
   });
 
-  test('may follow so many publishers that Postgres would not start by its own settings', async () => {
+  test('a compute starts with more replication origins than the default settings allow', async () => {
     const origins = `SELECT count(*)::int AS n FROM pg_replication_origin_status WHERE remote_lsn = '0/5'`;
     for (const [first, last] of [
       [1, 8],

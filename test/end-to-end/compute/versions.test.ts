@@ -5,7 +5,7 @@ import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 import { testsVersion } from '../../harness/vanilla.ts';
 import { checkVersion, placeOf, restartFromNothing } from './version-workload.ts';
 
-describe('projects of other majors than the default, side by side', () => {
+describe('projects on non-default major versions', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -17,7 +17,7 @@ describe('projects of other majors than the default, side by side', () => {
 
   for (const version of [15, 16, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
-    test(`Postgres ${version} gives the same answers from nothing, from its kept directory and on a branch`, async () => {
+    test(`Postgres ${version} gives the same results cold, from the kept cache and on a branch`, async () => {
       const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
       const created = await platform.cliJson<{
         project: { id: string; pg_version: number };
@@ -82,14 +82,14 @@ describe('projects of other majors than the default, side by side', () => {
     assert.match(stdout, /CREATE PUBLICATION q FOR ALL TABLES EXCEPT \(.*hidden\), ALL SEQUENCES/);
   });
 
-  test('a start waits for no cluster that only new projects need', async () => {
+  test('startup does not wait for a template that only new projects need', async () => {
     await platform.stop();
     await platform.start(['--pg-version', '16']);
     assert.doesNotMatch(platform.output, /initialising/);
     assert.equal(await platform.psql('SELECT 1'), '1');
   });
 
-  test('a major without binaries is refused by name', async () => {
+  test('an unsupported major version is rejected with its number in the error', async () => {
     const { status, body } = await platform.api('POST', '/projects', { project: { pg_version: 14 } });
     assert.equal(status, 400);
     assert.match(JSON.stringify(body), /14/);

@@ -156,7 +156,7 @@ describe('many transaction ids', () => {
 
   for (const version of PG_VERSIONS) {
     if (!testsVersion(version, 16)) continue;
-    test(`stop no start from nothing, right before and right after they wrap around (Postgres ${version})`, async () => {
+    test(`cold starts work just before and after XID wraparound (Postgres ${version})`, async () => {
       await using server = new VanillaPostgres(version);
       await makeOldCluster(server);
       const args = ['import', '--pgdata', server.dataDir, '--name', `old-${version}`];
@@ -184,7 +184,7 @@ describe('many transaction ids', () => {
       assert.deepEqual(await rows(client), [1, 2, 3]);
     });
 
-    test(`have their statuses fetched when they are read (Postgres ${version})`, async () => {
+    test(`transaction statuses are fetched only when read (Postgres ${version})`, async () => {
       await using server = new VanillaPostgres(version);
       await makeBusyCluster(server, 5);
       const args = ['import', '--pgdata', server.dataDir, '--name', `busy-${version}`];

@@ -82,7 +82,7 @@ describe('access', () => {
     return client;
   }
 
-  test('addresses that are not allowed are refused on every way', async () => {
+  test('addresses outside allowed_ips are rejected on every connection path', async () => {
     await allow(['127.0.0.9']);
     for (const way of ways) {
       await assert.rejects(comeIn(way, '127.0.0.1'), /127\.0\.0\.1 is not among the allowed_ips of project/, way.name);
@@ -91,7 +91,7 @@ describe('access', () => {
     await allow([]);
   });
 
-  test('who shares the pool with a client that is not allowed any more is served', async () => {
+  test('a pooled client is still served when another client of its pool is disallowed', async () => {
     const allowed = await enter(ways[3]!, '127.0.0.9');
     const other = await enter(ways[3]!);
     await allow(['127.0.0.9']);
@@ -101,7 +101,7 @@ describe('access', () => {
     for (const client of [allowed, other]) await client.end();
   });
 
-  test('an address that no endpoint has is said so, in TLS too', async () => {
+  test('connecting to an address without an endpoint gives a clear error, also with TLS', async () => {
     for (const way of ways.slice(0, 2)) {
       await assert.rejects(
         comeIn({ ...way, host: '127.99.0.1' }, '127.0.0.1'),
@@ -110,7 +110,7 @@ describe('access', () => {
     }
   });
 
-  test('when Postgres takes no more connections, its own words say so', async () => {
+  test('Postgres\' own "too many connections" error reaches the client', async () => {
     const clients: Client[] = [];
     let refusal: { code?: string } | undefined;
     while (refusal === undefined) {
@@ -125,7 +125,7 @@ describe('access', () => {
     for (const way of ways) await comeIn(way, '127.0.0.1');
   });
 
-  test('who guesses passwords is refused for a while on every way, and the owner is let in from elsewhere, others from there', async () => {
+  test('password guessing is throttled per role and address, on every connection path', async () => {
     await platform.psql(`CREATE ROLE other LOGIN PASSWORD '${password}'`);
     for (const [index, way] of ways.entries()) {
       const from = `127.0.1.${index + 1}`;

@@ -26,7 +26,7 @@ const [outside] = Object.values(networkInterfaces())
   .flatMap((addresses) => addresses ?? [])
   .filter(({ internal, family }) => !internal && family === 'IPv4');
 
-describe('the platform’s own authority', () => {
+describe('the platform’s own CA', () => {
   let platform: TestPlatform;
   let root: string;
   /** Returns the connection string for remote clients that reach this machine at `host`. */
@@ -44,11 +44,11 @@ describe('the platform’s own authority', () => {
   });
   after(() => platform.destroy());
 
-  test('is said to clients of other machines', () => {
+  test('the startup output names the CA file for remote clients', () => {
     assert(platform.output.includes(`certificates signed by the CA in ${root}`), platform.output);
   });
 
-  test('vouches for every way in, with sslmode=verify-full', { skip: noPsql }, async () => {
+  test("sslmode=verify-full succeeds with the platform's CA on every connection path", { skip: noPsql }, async () => {
     const own = new URL(platform.connectionString);
     const [{ id } = { id: '' }] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
     const strings = [own, await stringFor('localhost'), await stringFor('127.0.0.1')];
@@ -68,7 +68,7 @@ describe('the platform’s own authority', () => {
     }
   });
 
-  test('vouches for the strings that clients of the API build from an endpoint’s host', { skip: noPsql }, async () => {
+  test("connection strings built from an endpoint's API host pass verification", { skip: noPsql }, async () => {
     const [endpoint] = await platform.cliJson<{ host: string }[]>(['endpoints', 'list']);
     const { username, password } = new URL(platform.connectionString);
     const built = `postgresql://${username}:${password}@${endpoint!.host}/stratadb?channel_binding=require`;
@@ -77,7 +77,7 @@ describe('the platform’s own authority', () => {
     }
   });
 
-  test('is trusted by node-postgres, which verifies for sslmode=require, when Node is told its root', async () => {
+  test('node-postgres verifies the certificate with the CA in NODE_EXTRA_CA_CERTS', async () => {
     const [endpoint] = await platform.cliJson<{ host: string }[]>(['endpoints', 'list']);
     const { username, password } = new URL(platform.connectionString);
     const uri = `postgresql://${username}:${password}@${endpoint!.host}/stratadb?sslmode=require`;
@@ -88,12 +88,12 @@ describe('the platform’s own authority', () => {
     assert.equal(stdout, '1\n');
   });
 
-  test('vouches for the API', async () => {
+  test("the API's certificate verifies against the platform's CA", async () => {
     assert.equal(await healthAt('localhost', platform.httpPort, readFileSync(root, 'utf8')), 200);
   });
 });
 
-test('an own certificate is shown by all, and renewed while they run', async (context) => {
+test("all servers present the operator's certificate, and reload it when it is renewed", async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-certificate-'));
   context.after(() => rmSync(folder, { recursive: true }));
   const authority = await openClientAuthority(join(folder, 'authority'));

@@ -64,12 +64,12 @@ describe('a pasted connection string', () => {
     return `postgresql://${url.username}:${url.password}@127.0.0.1:${platform.pgPort}/stratadb${query}`;
   };
 
-  test('reaches its branch in every driver, without quotes in a shell', async () => {
+  test('an unquoted connection string reaches its branch in every driver', async () => {
     const command = `${process.execPath} read.js ${BRANCHES.map((name) => uris.get(name)).join(' ')}`;
     assert.deepEqual(await read('sh', ['-c', command]), everywhere(BRANCHES));
   });
 
-  test('of pooled sessions reaches its branch in every driver too, and in one where it is said by name', async () => {
+  test('a pooled connection string reaches the pool in every driver, also with --host', async () => {
     const pooled: string[] = [];
     for (const name of BRANCHES)
       pooled.push((await platform.cli(['connection-string', name, '--pooled'])).stdout.trim());
@@ -80,7 +80,7 @@ describe('a pasted connection string', () => {
     await assert.rejects(platform.psql('SHOW strata.pool', uris.get('dev')), /unrecognized configuration parameter/);
   });
 
-  test('reaches its branch from a .env file, read by Node and by dotenv', async () => {
+  test('a connection string works from a .env file, read by Node or by dotenv', async () => {
     const file = join(directory, '.env');
     writeFileSync(file, `DATABASE_URL=${uris.get('dev')}\n`);
     assert.deepEqual(await read(process.execPath, [`--env-file=${file}`, 'read.js']), everywhere(['dev']));
@@ -91,7 +91,7 @@ describe('a pasted connection string', () => {
     );
   });
 
-  test('reaches its branch in psql, whole and taken apart', { skip: noPsql }, async () => {
+  test('a connection string works in psql as a URI and as keywords', { skip: noPsql }, async () => {
     const uri = uris.get('dev')!;
     const { hostname, port, username, password } = new URL(uri);
     const query = ['-XAtc', 'SELECT name FROM branch'];
@@ -111,7 +111,7 @@ describe('a pasted connection string', () => {
     }
   });
 
-  test('reaches its branch with TLS whose certificate is verified', async () => {
+  test('a connection string works with a verified TLS certificate', async () => {
     const ssl = { ca: readFileSync(certificate()), checkServerIdentity: () => undefined };
     const client = new Client({ connectionString: uris.get('dev')!, ssl });
     await client.connect();
@@ -119,7 +119,7 @@ describe('a pasted connection string', () => {
     await client.end();
   });
 
-  test('of the form with `options` reaches its branch', async () => {
+  test('a connection string that names the endpoint in `options` reaches its branch', async () => {
     for (const name of BRANCHES) {
       const options = `options=endpoint%3D${endpointIds.get(name)}`;
       assert.equal(await nameAt(atPlatform(`?sslmode=require&${options}`)), name);
@@ -127,7 +127,7 @@ describe('a pasted connection string', () => {
     }
   });
 
-  test('keeps its endpoint and its point in time when a shell cuts it at "&"', async () => {
+  test('a string cut at "&" by a shell keeps its endpoint and point in time', async () => {
     const printed = async (...flags: string[]): Promise<string> =>
       (await platform.cli(['connection-string', 'dev', ...flags])).stdout.trim();
     const cut = (uri: string): string => uri.split('&')[0]!;
@@ -141,7 +141,7 @@ describe('a pasted connection string', () => {
     }
   });
 
-  test('without an endpoint reaches the current default branch on every path', async () => {
+  test('a string without an endpoint reaches the current default branch on every path', async () => {
     const pooled = new URL((await platform.cli(['connection-string', '--pooled'])).stdout.trim());
     pooled.hostname = 'localhost';
     const query = 'SELECT name FROM branch';
@@ -173,7 +173,7 @@ describe('a pasted connection string', () => {
     await platform.cli(['branches', 'set-default', 'main']);
   });
 
-  test('of a branch that is gone reaches no other', async () => {
+  test("a deleted branch's connection string does not reach any other branch", async () => {
     await platform.cli(['branches', 'delete', 'dev']);
     await platform.cli(['branches', 'create', '--name', 'next']);
     await assert.rejects(nameAt(uris.get('dev')!), new RegExp(`no endpoint.*${new URL(uris.get('dev')!).hostname}`));

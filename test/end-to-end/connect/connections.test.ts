@@ -39,7 +39,7 @@ describe('connections', () => {
     return first;
   }
 
-  test('with TLS required and with TLS refused', { skip: noPsql }, async () => {
+  test('psql connects with sslmode require, disable, prefer and allow', { skip: noPsql }, async () => {
     for (const mode of ['require', 'disable', 'prefer', 'allow']) {
       const url = changed(({ searchParams }) => searchParams.set('sslmode', mode));
       const { stdout } = await promisify(execFile)('psql', ['-X', '-A', '-t', '-c', 'SELECT 1', url]);
@@ -47,12 +47,12 @@ describe('connections', () => {
     }
   });
 
-  test('with a single project and no option, its default branch is meant', async () => {
+  test('with a single project, a connection without an endpoint gets the default branch', async () => {
     const url = changed(({ searchParams }) => searchParams.delete('options'));
     assert.equal(await platform.psql('SELECT 1', url), '1');
   });
 
-  test('a wrong password, an unknown role, database or endpoint, and the platform’s own role are refused as Postgres would', async () => {
+  test('a wrong password, role, database or endpoint is rejected with a Postgres error', async () => {
     const wrong = (change: (url: URL) => void): Promise<string> => platform.psql('SELECT 1', changed(change));
     await assert.rejects(
       wrong((url) => (url.password = 'wrong')),
@@ -76,7 +76,7 @@ describe('connections', () => {
     );
   });
 
-  test('the owner is no superuser, and may do what an owner needs', async () => {
+  test('the project owner is not a superuser, but can create roles and extensions', async () => {
     assert.equal(await platform.psql('SELECT usesuper FROM pg_user WHERE usename = current_user'), 'f');
     await platform.psql('CREATE ROLE app LOGIN PASSWORD $$secret$$; CREATE SCHEMA app AUTHORIZATION app');
     await platform.psql('CREATE EXTENSION pgcrypto');
@@ -90,7 +90,7 @@ describe('connections', () => {
     await assert.rejects(platform.psql('ALTER SYSTEM SET fsync = on'), /permission denied/);
   });
 
-  test('a query is cancelled by its own key', async () => {
+  test("a cancel request with the session's key cancels its query", async () => {
     const client = await platform.connect();
     const started = Date.now();
     const query = client.query('SELECT pg_sleep(30)');
@@ -122,7 +122,7 @@ describe('connections', () => {
     return [new URL(platform.connectionString), relayed];
   }
 
-  test('a client is cancelled, and what it sends next is not', async () => {
+  test("a cancel request never affects the client's next query", async () => {
     for (const way of await ways()) {
       const client = await platform.connect(way.href);
       const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
@@ -183,7 +183,7 @@ describe('connections', () => {
     );
   });
 
-  test('what a client has said before it left is executed', async () => {
+  test('a statement sent just before a client disconnects is still executed', async () => {
     await platform.psql('CREATE TABLE said (way text, bytes int)');
     for (const way of await ways()) {
       const client = await platform.connect(way.href);
@@ -200,7 +200,7 @@ describe('connections', () => {
     }
   });
 
-  test('Postgres speaks with its clients itself, TLS with channel binding too', { skip: noPsql }, async () => {
+  test("after socket handoff, Postgres sees the client's address and serves TLS itself", { skip: noPsql }, async () => {
     const { id } = await endpoint();
     const query = `SELECT inet_client_addr(), inet_server_addr(), ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()`;
     const ask = async (search: string): Promise<string> => {
@@ -223,7 +223,7 @@ describe('connections', () => {
     await assert.rejects(ask('sslmode=require&options=endpoint%3Dep-of-others-1'), /ep-of-others-1/);
   });
 
-  test('a suspended endpoint wakes for a client that just waits, also for many at once', async () => {
+  test('a suspended endpoint wakes once for several concurrent clients', async () => {
     await platform.psql('CREATE TABLE kept (n int); INSERT INTO kept VALUES (7)');
     await platform.cli(['endpoints', 'suspend', (await endpoint()).id]);
     assert.equal((await endpoint()).current_state, 'idle');
@@ -234,7 +234,7 @@ describe('connections', () => {
     assert.equal((await endpoint()).current_state, 'active');
   });
 
-  test('a proxy that is killed is there again at the same port, and clients go on with their Postgres meanwhile', async () => {
+  test('a killed proxy restarts on the same port, and handed-off sessions keep working', async () => {
     const [before] = platform.postmasters();
     const client = await platform.connect();
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
@@ -253,7 +253,7 @@ describe('connections', () => {
     assert.deepEqual(platform.postmasters(), [before]);
   });
 
-  test('files that hold secrets are only for their owner', () => {
+  test('files that hold secrets are readable only by their owner', () => {
     for (const name of ['api-key', 'secrets.json', 'password-key', 'state.db', 'tls/key.pem']) {
       assert.equal(statSync(join(platform.dataDir, name)).mode & 0o077, 0, name);
     }

@@ -47,7 +47,7 @@ async function sayAndLeave(socket: Socket, bytes: Buffer): Promise<void> {
   await once(socket.resume(), 'close');
 }
 
-test('from a client that begins', async () => {
+test('corrupt startup packets from a client do not affect other clients', async () => {
   const cancel = Buffer.alloc(16);
   [16, 80877102, 1, 2].forEach((value, index) => cancel.writeInt32BE(value, 4 * index));
   const startup = encodeStartupPacket(new Map(Object.entries(POOLED)));
@@ -82,7 +82,7 @@ const SESSION = Buffer.concat([
   encodeMessage('Q', cstring('SELECT * FROM t')),
 ]);
 
-test('from a client in a session', async () => {
+test('corrupt messages within a session do not affect other clients', async () => {
   await fc.assert(
     fc.asyncProperty(damaged(SESSION), async (bytes) => sayAndLeave((await RawSession.connect(PLACE)).socket, bytes)),
     RUNS,
@@ -90,7 +90,7 @@ test('from a client in a session', async () => {
   await othersAreServed();
 });
 
-test('from a server', async () => {
+test('corrupt messages from a server do not affect later clients', async () => {
   const { socketPath } = pooled;
   let changes: { readonly after: number; readonly bytes: Uint8Array } = { after: 0, bytes: Buffer.alloc(0) };
   const liar = createServer((client) => {

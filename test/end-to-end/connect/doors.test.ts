@@ -23,7 +23,7 @@ import { DOMAIN, DoorNetwork, HOST } from './door-network.ts';
 
 const MAX_CONNECTIONS = 20;
 
-describe('doors', () => {
+describe('agent gateways', () => {
   let network: DoorNetwork;
   let projectId: string;
   let endpointId: string;
@@ -76,7 +76,7 @@ describe('doors', () => {
 
   test('every kind of client wakes and reaches the compute through either proxy', assertAllWaysWork);
 
-  test('Postgres serves TLS itself, and sees the address of the client, only if its OpenSSL is current', async () => {
+  test("Postgres serves TLS and sees the client's address only with a current OpenSSL", async () => {
     const own = `SELECT concat_ws(' ', ssl, host(inet_client_addr()), inet_client_port()) FROM pg_stat_ssl WHERE pid = pg_backend_pid()`;
     const socket = connect({ host: HOST, port: network.proxies[0]!.port, localAddress: '127.0.0.9' });
     await once(socket, 'connect');
@@ -102,7 +102,7 @@ describe('doors', () => {
     }
   });
 
-  test('large messages pass in both directions, also from a client that leaves at once', async () => {
+  test('large messages pass both ways, even from a client that disconnects at once', async () => {
     const text = 'x'.repeat(4 * 1024 * 1024);
     const owner = await network.connect(named());
     await owner.query('CREATE TABLE said (way text, bytes int)');
@@ -145,7 +145,7 @@ describe('doors', () => {
     }
   });
 
-  test('awake endpoints take new clients while the control plane is down, and a wake waits for it', async () => {
+  test('without the control plane, active endpoints accept clients and wakes wait', async () => {
     const { control } = network.world;
     const { branch } = await control.branches.create(control.projects.get(projectId), {}, [{}]);
     const asleep = control.endpoints.records.ofBranch(branch.id)[0]!.id;
@@ -214,7 +214,7 @@ describe('doors', () => {
     assert.deepEqual(computes.calls.slice(-2), [`suspend ${endpointId}`, `start ${endpointId}`]);
   });
 
-  test('the pools of both proxies share the connections, and yield a database that is dropped', async () => {
+  test("both proxies' pools share the connection limit, and release a dropped database", async () => {
     const clients: Client[] = [];
     for (const { port } of network.proxies) {
       for (let count = 0; count < 9; count++) clients.push(await network.connect({ ...ways().pooled, port }));
@@ -270,7 +270,7 @@ describe('doors', () => {
     return socket;
   }
 
-  test('a door needs its own token, and a stale route does not reach the former compute', async () => {
+  test('a gateway requires its own token, and a stale route reaches no former compute', async () => {
     for (const claims of [{ scope: 'proxy' }, { scope: 'agent' }, { scope: 'door', node: 'agent-1' }] as const) {
       using door = await callDoor(claims);
       await assert.rejects(door.enter(), { code: 'forbidden' });
@@ -279,7 +279,7 @@ describe('doors', () => {
     await assert.rejects(former.enter(), { code: 'unavailable' });
   });
 
-  test('a ticket opens one connection, never unencrypted and never for the role of the platform', async () => {
+  test("a ticket allows one encrypted connection, and never as Strata's own role", async () => {
     using door = await callDoor({ scope: 'door', node: 'agent-2' });
     const startup = encodeStartupPacket(new Map([['user', 'alice']]));
     const firstAnswer = async (ticket: Buffer, ...said: readonly Buffer[]): Promise<string | undefined> => {
@@ -304,7 +304,7 @@ describe('doors', () => {
     }
   });
 
-  test('peers without a ticket are disconnected, and do not keep clients out', async () => {
+  test('peers without a ticket are disconnected, and do not block other clients', async () => {
     assert.equal(await readBytes(knock(Buffer.alloc(1024 * 1024, 1)), 1), undefined);
     const { port } = network.agents[1]!.door;
     const silent = Array.from({ length: 520 }, () => connect({ host: HOST, port, localAddress: '127.0.0.9' }));

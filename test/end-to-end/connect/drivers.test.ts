@@ -64,7 +64,7 @@ describe('drivers', () => {
 
   for (const [way, query] of Object.entries(WAYS)) {
     for (const name of MODULES) {
-      test(`${name} ${way}`, async (context: TestContext) => {
+      test(`the ${name} driver works ${way}`, async (context: TestContext) => {
         const { tests } = (await import(join(driversDir, `${name}.js`))) as { tests: DriverTests };
         await withBranch(`${name}-${way}`, query, async (uri) => {
           for (const [what, run] of Object.entries(tests))
@@ -73,7 +73,7 @@ describe('drivers', () => {
       });
     }
     for (const { name, skip, command } of PROGRAMS) {
-      test(`${name} ${way}`, { skip }, async () => {
+      test(`the ${name} driver works ${way}`, { skip }, async () => {
         const [file, ...args] = command;
         await withBranch(`${name}-${way}`, query, (uri) =>
           promisify(execFile)(file, args, { cwd: driversDir, env: { ...process.env, DATABASE_URL: uri } }),

@@ -6,14 +6,14 @@ import { type Branch, type Created, momentNow, startLinkedProject } from '../neo
 const { neonctl, ask } = await startLinkedProject();
 
 describe('neonctl', () => {
-  test('has a branch read by a compute of its own', async () => {
+  test('neonctl adds a read replica to a branch', async () => {
     await neonctl.text('branches add-compute main --type read_only');
     const uri = await neonctl.text('connection-string main --endpoint-type read_only');
     assert.equal(await ask(uri, 'SELECT pg_is_in_recovery()'), 't');
     assert.equal(await ask(await neonctl.text('connection-string main'), 'SELECT pg_is_in_recovery()'), 'f');
   });
 
-  test('makes branches, and brings them back to what was', async () => {
+  test('neonctl creates, restores and resets branches', async () => {
     // neonctl's psql requires channel binding.
     await neonctl.text('psql main -- -c', 'CREATE TABLE items AS SELECT 1 AS n');
     const { branch, connection_uris: uris } = await neonctl.json<Created>('branches create --name dev');

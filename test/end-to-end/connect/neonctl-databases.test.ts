@@ -8,7 +8,7 @@ await ask(mainUri, 'CREATE TABLE items AS SELECT 1 AS n');
 const FAR_OFF = '2099-01-01T00:00:00Z';
 
 describe('neonctl', () => {
-  test('makes roles and databases, and prints strings that connect to them', async () => {
+  test('neonctl creates roles and databases, and prints working connection strings', async () => {
     await neonctl.text('roles create --name bob');
     await neonctl.text('databases create --name notes --owner-name bob');
     const names = async (kind: string) =>
@@ -39,14 +39,14 @@ describe('neonctl', () => {
     assert.doesNotMatch(await neonctl.text('branches schema-diff then then'), /^[+-]CREATE/m);
   });
 
-  test('makes a branch without rows that expires', async () => {
+  test('neonctl creates a schema-only branch that expires', async () => {
     const { branch, connection_uris: uris } = await neonctl.json<Created>('branches create --name bare --schema-only');
     assert.equal(await ask(uris[0]!.connection_uri, 'SELECT count(*) FROM items'), '0');
     const expiring = await neonctl.json<Expiring>(`branches set-expiration ${branch.id} --expires-at ${FAR_OFF}`);
     assert.equal(Date.parse(expiring.expires_at!), Date.parse(FAR_OFF));
   });
 
-  test('takes snapshots, and restores one', async () => {
+  test('neonctl takes snapshots and restores one', async () => {
     await neonctl.text(`snapshots create --branch main --name v1 --expires-at ${FAR_OFF}`);
     await ask(mainUri, 'UPDATE items SET n = 5');
     await Promise.all([

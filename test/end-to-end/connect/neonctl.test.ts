@@ -10,7 +10,7 @@ const { platform, neonctl, project, mainUri, ask } = await startLinkedProject();
 await ask(mainUri, 'CREATE TABLE items AS SELECT 1 AS n');
 
 describe('neonctl', () => {
-  test('knows who it is, and has a project of its own', async () => {
+  test('neonctl reports the current user and its project', async () => {
     assert.equal(await ask(mainUri, 'SELECT current_user'), 'ann');
     await neonctl.text(`projects update ${project.id} --name store`);
     const [me, organizations, { name }, projects] = await Promise.all([
@@ -23,7 +23,7 @@ describe('neonctl', () => {
     assert(projects.some(({ id }) => id === project.id));
   });
 
-  test('makes, lists and revokes keys', async () => {
+  test('neonctl creates, lists and revokes API keys', async () => {
     const { id, key } = await neonctl.json<{ id: number; key: string }>('api-keys create --name deploy');
     const url = `http://127.0.0.1:${platform.httpPort}/api/v2/projects`;
     const status = async () => (await fetch(url, { headers: { authorization: `Bearer ${key}` } })).status;
@@ -33,7 +33,7 @@ describe('neonctl', () => {
     assert.equal(await status(), 401);
   });
 
-  test('shows the state of the linked branch, and writes its environment', async () => {
+  test("neonctl shows the linked branch's state, and writes its environment file", async () => {
     assert.match(await neonctl.text('status'), new RegExp(project.id));
     await neonctl.text('env pull');
     const env = parseEnv(readFileSync(join(neonctl.directory, '.env.local'), 'utf8'));
@@ -42,7 +42,7 @@ describe('neonctl', () => {
     assert.match(await ask(env['DATABASE_URL']!, 'SHOW strata.pool'), /^free/);
   });
 
-  test('lets in the addresses that it is told, deletes the project and recovers it', async () => {
+  test('neonctl sets allowed IPs, and deletes and recovers the project', async () => {
     await neonctl.text('ip-allow add 10.1.2.3');
     await assert.rejects(ask(mainUri, 'SELECT 1'), /allowed_ips/);
     await neonctl.text('ip-allow reset');
