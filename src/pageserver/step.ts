@@ -1,12 +1,13 @@
 /**
- * The steps of every change on disk and in the object store, by name: between any two of them a process may die. Whoever takes one says so, and the crash tests
- * (crash.test.ts, repair.test.ts, remote/crash.test.ts) kill a pageserver at each, in every run; a step that is named here and never reached fails them, and one that is not
- * named here is no `Step`.
+ * Named steps of every change to the disk and the object store. A process can crash between any two of them. The code
+ * reports each step, and the crash tests (crash.integration.test.ts in store/ and remote/, and
+ * serve/repair.integration.test.ts) kill a pageserver at every step in every run. A listed step that is never reached
+ * fails those tests, and an unlisted name is a type error.
  *
- * A step is called when what it names has just been done, or, where it says so ("begins"), is about to be.
+ * A step is reported just after its action, or just before it if its name ends in "begins".
  */
 
-/** On the pageserver's disk. */
+/** The steps of changes to the pageserver's disk. */
 export const LOCAL_STEPS = [
   'import folder made',
   'imported layers written',
@@ -25,7 +26,10 @@ export const LOCAL_STEPS = [
   'timeline folder removed',
 ] as const;
 
-/** Of a layer that is made anew from WAL; then those of a merge, from 'compacted index written' on. */
+/**
+ * The steps of rebuilding a layer from WAL. The compaction steps from 'compacted index written' on also occur during a
+ * rebuild.
+ */
 export const REPAIR_STEPS = [
   'shadow made',
   'shadow flushed',
@@ -34,7 +38,7 @@ export const REPAIR_STEPS = [
   'shadow removed',
 ] as const;
 
-/** In the object store, and on the disk because of it. */
+/** The steps of changes to the object store, and of the related changes on disk. */
 export const REMOTE_STEPS = [
   'generation taken',
   'local timeline removed',
@@ -52,5 +56,5 @@ export const REMOTE_STEPS = [
 
 export type Step = (typeof LOCAL_STEPS | typeof REPAIR_STEPS | typeof REMOTE_STEPS)[number];
 
-/** For tests: called at each step; what it throws ends the work, as a death there would. */
+/** A test hook that is called at each step. Throwing from it aborts the work, like a crash at that step. */
 export type OnStep = (step: Step) => void;

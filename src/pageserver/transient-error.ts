@@ -1,4 +1,7 @@
-/** Ingest and repair must agree on which failures are worth a retry: ingest retries until the repair that it needs succeeds. */
+/**
+ * Classifies errors as transient. Ingest and repair share this, because ingest retries until the repair that it needs
+ * succeeds.
+ */
 
 import { StrataError, toStrataError } from '../base/errors.ts';
 

@@ -1,4 +1,7 @@
-/** The cases that a real Postgres reaches only with difficulty. test/end-to-end/branches/branch-trees.test.ts has the rest. */
+/**
+ * Tests the hint bit cases that are hard to produce with a real Postgres. test/end-to-end/branches/branch-trees.test.ts
+ * covers the rest.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PageRange } from '../../api/pages.ts';
@@ -88,16 +91,16 @@ test('only a final outcome becomes a hint, and nothing else changes', () => {
     [ABORTED, 0, 0x0800, 0x0200],
     [RUNNING, 0, 0x0800, 0],
     [SUB_COMMITTED, 0, 0x0800, 0],
-    [0, 0, 0x0800, 0], // a cancelled speculative insertion
-    [ABORTED, 0, 0x0b00, 0], // frozen, with an xmin from before a wraparound
+    [0, 0, 0x0800, 0], // A cancelled speculative insertion.
+    [ABORTED, 0, 0x0b00, 0], // A frozen tuple with an xmin from before a wraparound.
     [COMMITTED, COMMITTED, 0, 0x0500],
     [COMMITTED, ABORTED, 0, 0x0900],
     [COMMITTED, RUNNING, 0, 0x0100],
     [ABORTED, COMMITTED, 0x0300, 0x0400],
     [RUNNING, ABORTED, 0, 0],
-    [COMMITTED, COMMITTED, 0x00c0, 0x0100], // locked
-    [COMMITTED, COMMITTED, 0x0040, 0x0100], // locked before Postgres 9.3
-    [COMMITTED, COMMITTED, 0x1040, 0x0100], // a multixact whose ID is also an XID
+    [COMMITTED, COMMITTED, 0x00c0, 0x0100], // An xmax that only locks the row.
+    [COMMITTED, COMMITTED, 0x0040, 0x0100], // A row lock in the format before Postgres 9.3.
+    [COMMITTED, COMMITTED, 0x1040, 0x0100], // A multixact whose ID is also a valid XID.
     [COMMITTED, COMMITTED, 0x0800, 0x0100],
   ];
   const page = pageOf(cases.map(([xmin, xmax, infomask]) => [xmin, xmax, infomask]));

@@ -41,7 +41,10 @@ const PD_LOWER = 12;
 const PD_UPPER = 14;
 const PD_SPECIAL = 16;
 const PD_PRUNE_XID = 20;
-/** `pd_special` and `pd_pagesize_version` as one word. Indexes and sequences have special space, and heaps have none. */
+/**
+ * A heap page's `pd_special` and `pd_pagesize_version`, as one word. Unlike indexes and sequences, heaps have no
+ * special space.
+ */
 const HEAP_LAYOUT = BLOCK_SIZE | ((BLOCK_SIZE | 4) << 16);
 
 const HAS_NULL = 0x0001;
@@ -61,7 +64,7 @@ const FIRST_NORMAL_XID = 3;
 const UNKNOWN = 0;
 const CLOG_PAGES = 2 ** 32 / TRANSACTIONS_PER_CLOG_PAGE;
 const NO_STATUSES = Buffer.alloc(BLOCK_SIZE);
-/** Holds the statuses of 30 to 60 million transactions. */
+/** The size of the clog page cache, which holds the statuses of 30 to 60 million transactions. */
 const CLOG_CACHE_BYTES = 16 * 1024 * 1024;
 const OUTCOMES_MAX = 1024;
 
@@ -69,7 +72,7 @@ const clogPages = new GenerationCache<Buffer>(CLOG_CACHE_BYTES);
 const outcomesByKey = new Map<string, Outcomes>();
 let outcomesCount = 0;
 
-/** Changes the `range.count` pages that begin at `offset`, if the range asks for hints. */
+/** Sets hint bits on the `range.count` pages at `offset` of the response, if the request asks for hints. */
 export function setHintBits(timeline: HintSource, range: PageRange, response: Buffer, offset: number): void {
   if (range.hints === undefined || range.fork !== FORK_MAIN || range.spc === 0) return;
   const view = new DataView(response.buffer, response.byteOffset + offset, range.count * BLOCK_SIZE);
@@ -91,7 +94,7 @@ export function setHintBits(timeline: HintSource, range: PageRange, response: Bu
   }
 }
 
-/** The end of the line pointers, or their start if the header is invalid. */
+/** Returns the end offset of the line pointers, or their start offset if the page header is invalid. */
 function itemsEnd(view: DataView, page: number): number {
   const lower = view.getUint16(page + PD_LOWER, true);
   const upper = view.getUint16(page + PD_UPPER, true);
@@ -111,7 +114,10 @@ function needsHints(view: DataView, page: number): boolean {
   return false;
 }
 
-/** An extension's access method can also have pages without special space. Those pages must not change. */
+/**
+ * Returns true if the page's items look like heap tuples. An extension's access method can also have pages without
+ * special space, and those must not be modified.
+ */
 function hasOnlyHeapTuples(view: DataView, page: number): boolean {
   const upper = view.getUint16(page + PD_UPPER, true);
   const end = itemsEnd(view, page);
@@ -132,7 +138,7 @@ function hasOnlyHeapTuples(view: DataView, page: number): boolean {
   return hasTuples;
 }
 
-/** Returns false if every tuple is known to be live. */
+/** Sets the hint bits of a page's tuples. Returns false if every tuple is known to be live. */
 function hintTuples(view: DataView, page: number, timeline: HintSource, outcomes: Outcomes): boolean {
   const end = itemsEnd(view, page);
   let mayHaveDeadTuples = false;
@@ -194,7 +200,10 @@ class Outcomes {
     this.#xidCount = Math.max(0, ((isOnlyOld ? oldestActiveXid : nextXid) - oldestXid) | 0);
   }
 
-  /** Each heap page may read one clog page. Otherwise a table with more XIDs than the cache holds would be very slow. */
+  /**
+   * Allows one clog page read for the next heap page. Without this limit, a table with more XIDs than the cache holds
+   * would be very slow.
+   */
   beginPage(): void {
     this.#mayRead = true;
   }

@@ -1,4 +1,4 @@
-/** Who may call each method of the pageserver. A method that is missing here is a type error. */
+/** The token scopes that may call each pageserver method. Omitting a method here is a type error. */
 import type { RpcHandler, RpcMethod } from '../../base/net/rpc.ts';
 import { type Scopes, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 

@@ -1,6 +1,7 @@
 /**
- * Transactions that are open at an LSN have written pages before it, and their rows appear after it without another write. Who looks for changed rows by
- * changed pages has to begin before them.
+ * Finds how far back a search for changed rows must begin. A transaction that is open at an LSN has written its pages
+ * before that LSN, and its rows become visible afterwards without another page write. A search by changed pages must
+ * therefore start before those writes.
  */
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -10,21 +11,24 @@ import { CHECKPOINT_STATE_KEY, KEY_KIND, prefixRange } from '../key.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
-/** How far before the first write the answer may be, beside the transactions of one rounding (checkpoint-state.ts). */
+/**
+ * The precision of the binary search. The rounding of nextXid (checkpoint-state.ts) can make the result earlier still.
+ */
 const PRECISION_BYTES = 64 * 1024;
 
 /**
- * An LSN at or before `lsn`, after which everything was written that the transactions had written which were open at `lsn` and may commit later in the timeline's
- * history. Throws `history-gone` when that is no longer kept, or when a prepared one is older than the branch.
+ * Returns an LSN at or before `lsn` that precedes all writes of the transactions that are open at `lsn` and may commit
+ * later in this timeline. Throws `history-gone` if that LSN is no longer retained, or if a prepared transaction is
+ * older than the branch.
  */
 export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   const owner = ownerOf(timeline, lsn);
   const prepared = owner.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([{ db, rel }]) => db * 2 ** 32 + rel);
-  // In a branch that begins there the others are over.
+  // At the start of a branch, only prepared transactions can still commit.
   if (prepared.length === 0 && beginsAt(timeline, lsn)) return lsn;
   const state = stateAt(owner, lsn);
   if (prepared.length === 0 && state.shutdownLsn === lsn) return lsn;
-  // A branch begins without any but prepared ones, and only these outlive a shutdown.
+  // Only prepared transactions survive a branch point or a shutdown.
   const startLsn = Math.max(owner.index.startLsn, prepared.length === 0 ? state.shutdownLsn : 0);
   const { oldestActiveXid, nextXid } = state.checkPoint;
   const open = oldestActiveXid === 0 ? prepared : [...prepared, fullXid(oldestActiveXid, nextXid)];

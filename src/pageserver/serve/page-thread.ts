@@ -1,4 +1,4 @@
-/** A thread of PageThreads (page-threads.ts): builds the pages of one plan after another. */
+/** The worker thread of `PageThreads` (page-threads.ts). It builds pages from one plan at a time. */
 
 import { parentPort } from 'node:worker_threads';
 import { PlanRunner } from '../timeline/page-plan.ts';

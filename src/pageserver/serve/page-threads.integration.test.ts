@@ -107,7 +107,7 @@ describe('a page service with threads', () => {
     const { path } = [...timeline.layerMap.all()][0]!;
     const intact = readFileSync(path);
     const corrupt = Buffer.from(intact);
-    // The stored checksum of the block with the last pages, which nothing has read since the threads started.
+    // Corrupt the checksum of the block with the last pages, which has not been read since the threads started.
     let lastValues = 0;
     for (let at = 16; corrupt[at + 4] === 1; at += 16 + corrupt.readUInt32LE(at + 12)) lastValues = at;
     corrupt[lastValues]! ^= 1;

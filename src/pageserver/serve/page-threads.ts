@@ -1,11 +1,12 @@
 /**
- * Threads that build the pages of scans from plans (timeline/page-plan.ts), so that one scan can use several cores and the main thread
- * stays free for single pages.
+ * Worker threads that build the pages of scans from plans (timeline/page-plan.ts). One scan can thus use several cores,
+ * and the main thread stays free for single-page requests.
  *
- * The threads are only an optimization. Whenever one is not ready, fails or dies, the caller reads the pages on the main thread. They start
- * one at a time while all others have work, and end when the pageserver is idle.
+ * The threads are only an optimization. If a thread is not ready, fails or dies, the caller reads the pages on the main
+ * thread. A new thread starts only when all others are busy, and all threads end when the pageserver is idle.
  *
- * Memory is transferred and not shared: a thread cannot write to a response that it has returned, and V8 fills and copies shared memory slowly.
+ * Memory is transferred rather than shared: a thread then cannot write to a response that it has returned, and V8 is
+ * slow at filling and copying shared memory.
  */
 
 import { availableParallelism } from 'node:os';
@@ -36,18 +37,18 @@ export interface PageJobResult {
 interface Thread {
   readonly worker: Worker;
   isReady: boolean;
-  /** One for each job that was sent, oldest first. */
+  /** The callbacks of the jobs sent to this thread, oldest first. */
   readonly waiting: ((result: PageJobResult | undefined) => void)[];
 }
 
-/** The main thread cannot plan and send more than this many threads build. */
+/** The main thread cannot plan and send pages fast enough to keep more threads busy. */
 const THREADS_MAX = 4;
 /** Threads cost a third more CPU time per page. With fewer cores, Postgres needs that time, and scans become slower. */
 const CORES_MIN = 4;
 const PLAN_BYTES = 128 * 1024;
 const FREE_PLANS_MAX = 16;
 const FREE_PLAN_BYTES_MAX = 4 * 1024 * 1024;
-/** After a thread has died, none is started for this long. */
+/** The delay before a new thread may start after one has died. */
 const RESTART_DELAY_MS = 10_000;
 
 export class PageThreads {
@@ -62,7 +63,7 @@ export class PageThreads {
     this.#countMax = countMax;
   }
 
-  /** Whether `read` can be called now. Starts another thread if all have work. */
+  /** Returns true if a thread is ready for `read`. Starts another thread if all are busy. */
   prepare(): boolean {
     const threads = [...this.#threads];
     const areBusy = threads.every(({ waiting }) => waiting.length > 0);
@@ -71,8 +72,8 @@ export class PageThreads {
   }
 
   /**
-   * Takes `response` over, and resolves to the same memory with the pages at its end, or to undefined if they could not be built. Never
-   * rejects.
+   * Takes ownership of `response`. Resolves to the same memory with the pages at its end, or to undefined if they could
+   * not be built. Never rejects.
    */
   async read(timeline: Timeline, range: PageRange, response: Buffer): Promise<Buffer | undefined> {
     const { length } = response;
@@ -81,7 +82,7 @@ export class PageThreads {
     try {
       timeline.collectPages(range, range.blk, range.count, range.lsn, new PlanWriter(written));
     } catch {
-      return undefined; // The caller's own read meets the same error.
+      return undefined; // The caller's own read will hit the same error.
     }
     const [plan, out] = [written.bytes.buffer as ArrayBuffer, response.buffer as ArrayBuffer];
     const { versions } = timeline;

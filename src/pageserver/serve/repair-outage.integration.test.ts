@@ -1,4 +1,7 @@
-/** Ingest that needs a corrupt or missing layer, while the safekeeper that has the WAL for the repair fails for a moment. */
+/**
+ * Tests ingest that needs a corrupt or missing layer while the safekeeper with the WAL for the repair is briefly
+ * unavailable.
+ */
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -76,7 +79,7 @@ for (const [name, aheadBytes] of [
 ] as const) {
   test(`ingest leaves a silent safekeeper for one that has committed ${name} it has`, async (context) => {
     const { timelines, timeline } = await openSpoiled(context, () => {});
-    // Whichever safekeeper is asked first never answers.
+    // The first safekeeper to get a read request never responds.
     let lost: number | undefined;
     const serve = (at: number) =>
       serveWal(context, timeline, () => ((lost ??= at) === at ? 'stall' : 'serve'), at === 0 ? 0 : aheadBytes);
@@ -94,7 +97,7 @@ for (const [name, aheadBytes] of [
   });
 }
 
-/** A restarted store whose one delta layer was passed to `spoil`. */
+/** Writes one delta layer, passes its path to `spoil`, and reopens the store. */
 async function openSpoiled(context: TestContext, spoil: (path: string) => void) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-repair-outage-'));
   context.after(() => rmSync(directory, { recursive: true, force: true }));
@@ -108,7 +111,7 @@ async function openSpoiled(context: TestContext, spoil: (path: string) => void) 
   return { timelines, timeline: root };
 }
 
-/** A safekeeper that has more WAL than the timeline. `onRead` decides what happens to each read request. */
+/** Starts a fake safekeeper that has more WAL than the timeline. `onRead` decides the outcome of each read request. */
 async function serveWal(
   context: TestContext,
   timeline: Timeline,

@@ -1,6 +1,7 @@
 /**
- * A pageserver is killed (kill -9) at each step of making a layer anew from WAL. What it leaves is whole, or still damaged where it was, and repaired then; no file
- * is left that belongs to nothing, and every state that is read is that of a store which was never damaged.
+ * Kills a pageserver (kill -9) at each step of rebuilding a layer from WAL. Afterwards the layer must be either
+ * repaired, or still corrupt and repairable. No stray files may remain, and every read must match a store that was
+ * never corrupted.
  */
 
 import assert from 'node:assert/strict';
@@ -16,7 +17,7 @@ import type { Step } from '../step.ts';
 
 const WRITER = join(import.meta.dirname, '../../../test/pageserver/repair-writer.ts');
 const REACH_MS = 60_000;
-/** Of a merge, but layers that were made anew are named and removed so too. */
+/** The repair steps, plus the compaction steps that also install rebuilt layers and remove the old ones. */
 const STEPS: readonly Step[] = [...REPAIR_STEPS, 'compacted index written', 'compacted layer removed'];
 
 describe('a store that is killed while it repairs a layer comes back whole', () => {

@@ -1,19 +1,19 @@
 /**
- * Memory for responses that is used again when the system has taken them: memory that is given up for each response makes V8 collect garbage for
- * every few hundred pages that are served.
+ * A pool of response buffers, which are reused once the socket has sent them. Allocating a buffer per response would
+ * make V8 collect garbage after every few hundred pages served.
  */
 
 import { PAGE_RESPONSE_HEADER_BYTES } from '../../api/pages.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 
-/** Of each size; what comes back beyond it is left to V8. */
+/** The pool limit per size class. Buffers beyond it are left to the garbage collector. */
 const FREE_BYTES_MAX = 16 * 1024 * 1024;
 
 export class ResponseMemory {
-  /** At n: for responses of up to 2^n pages. */
+  /** Element n holds the free buffers for responses of up to 2^n pages. */
   readonly #free: Buffer[][] = [];
 
-  /** For a response of so many pages, with its header. */
+  /** Returns a buffer for a response header and `pageCount` pages. */
   take(pageCount: number): Buffer {
     const size = sizeOf(pageCount);
     const memory = this.#free[size]?.pop() ?? Buffer.allocUnsafeSlow(responseBytes(2 ** size));
@@ -21,7 +21,7 @@ export class ResponseMemory {
     return length === memory.length ? memory : memory.subarray(0, length);
   }
 
-  /** Nobody looks any more at what `take` gave for so many pages. */
+  /** Returns a buffer from `take` to the pool. The caller must no longer use it. */
   giveBack(response: Buffer, pageCount: number): void {
     const size = sizeOf(pageCount);
     const free = (this.#free[size] ??= []);

@@ -1,9 +1,11 @@
 /**
- * The pages of transaction statuses and multixacts that a starting Postgres reads: those of the next ids, as it clears what lies behind them (TrimCLOG in
- * clog.c, TrimMultiXact in multixact.c). It takes them for there unless the next id is the first of its page, and makes a page when its first id is given out.
+ * The clog and multixact pages that Postgres reads at startup. These are the pages of the next IDs, whose remainder it
+ * zeroes (TrimCLOG in clog.c, TrimMultiXact in multixact.c). Postgres assumes that such a page exists unless the next
+ * ID is its first, because it creates a page when it assigns that first ID.
  *
- * After a wraparound that is not so: ids go on at 3, and multixacts at 1, on a page that nobody has made yet. A stock Postgres that stops right there does not
- * start again. So whatever is not there is added, as zeroes.
+ * A wraparound breaks this assumption: XIDs continue at 3 and multixacts at 1, on a page that was never created. A
+ * stock Postgres that stops at that point cannot restart. Any missing pages are therefore added to the basebackup as
+ * zeros.
  */
 import type { BasebackupFile } from '../../api/basebackup.ts';
 import type { CheckPoint } from '../../postgres/checkpoint.ts';
@@ -28,12 +30,12 @@ function segmentOf([slru, page]: readonly [slru: number, page: number], version:
   return slruSegmentPath(slru, Math.floor(page / PAGES_PER_SLRU_SEGMENT), version);
 }
 
-/** The files with these pages. */
+/** Returns the paths of the SLRU segments that Postgres reads at startup. */
 export function startedSegments(checkPoint: CheckPoint, version: PgVersion): ReadonlySet<string> {
   return new Set(startedPages(checkPoint, version).map((started) => segmentOf(started, version)));
 }
 
-/** The files, among them the pages of the checkpoint's next ids. */
+/** Returns `files`, extended with zero pages so that they include the pages of the checkpoint's next IDs. */
 export function withStartedPages(
   files: readonly BasebackupFile[],
   checkPoint: CheckPoint,

@@ -1,4 +1,4 @@
-/** What of the pageserver's state is told to whoever reads metrics. */
+/** Reports the pageserver's current state as metrics. */
 import { gauge, type Metric } from '../../base/metrics.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import type { Remotes } from '../remote/remote.ts';

@@ -23,7 +23,7 @@ const id = (n: number): string => n.toString(16).padStart(32, '0');
 describe('what timelines take', () => {
   let directory: string;
   let timelines: Timelines;
-  /** Blocks that the timeline itself has written. */
+  /** The blocks that each timeline has written itself. */
   const written = new Map<Timeline, Set<string>>();
 
   beforeEach(async () => {
@@ -64,7 +64,7 @@ describe('what timelines take', () => {
     return timelines.create({ ...ids, ancestorLsn: of.lastRecordLsn, ancestorRecordLsn: of.lastRecordLsn - 8 });
   }
 
-  /** By reading every size. */
+  /** Computes the expected sizes by reading every fork size. */
   function naive(timeline: Timeline): { logicalBytes: number; sharedBytes: number } {
     let logical = 0;
     let changed = 0;

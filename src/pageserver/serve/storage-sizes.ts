@@ -1,9 +1,10 @@
 /**
- * What timelines take and share, in bytes: for people who wonder what their branches cost.
+ * Computes how many bytes each timeline stores and shares, to show users what their branches cost.
  *
- * A timeline's logical size is that of its ancestor at the branch point and what its own history has done to sizes since, and what is its own is what changed since:
- * so the cost is that of the changes (changes.ts), and a branch that nobody has written to costs next to nothing, however many there are. What was
- * counted last of each timeline is kept, and counted on from. All of it works in slices, between which others do their work.
+ * A timeline's logical size is its ancestor's size at the branch point, plus its own size changes since. Its unshared
+ * data is what changed since the branch point. The cost is thus proportional to the changes (changes.ts), and an
+ * unmodified branch costs almost nothing. Each timeline's last count is cached and updated incrementally. The work runs
+ * in time slices, and yields to the event loop between them.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -24,7 +25,7 @@ interface Counted {
 }
 
 export class StorageSizes {
-  /** Of all relations, in blocks. */
+  /** The last computed total of relation blocks, for each timeline. */
   readonly #counted = new WeakMap<Timeline, Counted>();
 
   async of(timeline: Timeline, childCount: number): Promise<TimelineSizes> {
@@ -47,14 +48,17 @@ export class StorageSizes {
     };
   }
 
-  /** Without recursion: ancestors may be thousands. */
+  /**
+   * Returns the total of relation blocks at an LSN. It is iterative, because a timeline can have thousands of
+   * ancestors.
+   */
   async #blocksAt(timeline: Timeline, atLsn: Lsn): Promise<number> {
     const path: { timeline: Timeline; lsn: Lsn }[] = [];
     let blocks: number | undefined;
     let next: Timeline | undefined = timeline;
     let lsn = atLsn;
     for (; next !== undefined && blocks === undefined; next = next.ancestor) {
-      // After a start an ancestor may not have ingested all again that is inherited from it.
+      // After a restart, an ancestor may not have re-ingested WAL up to the branch point yet.
       lsn = Math.min(lsn, next.lastRecordLsn);
       blocks = await this.#countOn(next, lsn);
       if (blocks === undefined) path.push({ timeline: next, lsn });
@@ -70,7 +74,9 @@ export class StorageSizes {
     return blocks ?? 0;
   }
 
-  /** From what was counted before; undefined when nothing was, or it is no longer kept. */
+  /**
+   * Updates the cached count to `lsn`. Returns undefined if there is no cached count, or its LSN is no longer retained.
+   */
   async #countOn(timeline: Timeline, lsn: Lsn): Promise<number | undefined> {
     const counted = this.#counted.get(timeline);
     if (counted === undefined || counted.lsn === lsn) return counted?.blocks;
@@ -88,7 +94,7 @@ export class StorageSizes {
   }
 }
 
-/** By how many blocks all relations together have grown. */
+/** Returns the net change in the total of relation blocks between two LSNs. */
 async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<number> {
   if (fromLsn === toLsn) return 0;
   const scan = new ChangeScan(timeline, { fromLsn, toLsn, sliceMs: SLICE_MS });
@@ -99,7 +105,7 @@ async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<num
   return blocks;
 }
 
-/** Of a timeline of which nothing is known. */
+/** Counts all relation blocks at `lsn` by reading every fork size. */
 export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
   let blocks = 0;
   let sliceStartMs = performance.now();
@@ -112,7 +118,7 @@ export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
   return blocks;
 }
 
-/** How many blocks are not the ancestor's. */
+/** Returns the number of blocks that the timeline has changed since its branch point. */
 async function changedBlocks(timeline: Timeline, lsn: Lsn): Promise<number> {
   const { branchLsn } = timeline;
   if (lsn === branchLsn) return 0;

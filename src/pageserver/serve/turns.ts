@@ -1,6 +1,6 @@
 /**
- * Lets one waiting task continue per iteration of the event loop, in order. If each task yielded by itself, a new request would wait for a
- * piece of work from every one of them.
+ * Resumes one waiting task per iteration of the event loop, in FIFO order. If each task yielded by itself, a new
+ * request would wait for a piece of work from every task.
  */
 export class Turns {
   readonly #waiting: (() => void)[] = [];

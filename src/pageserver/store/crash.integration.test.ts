@@ -1,6 +1,6 @@
 /**
- * A process is killed (kill -9) at each step that it names, and between any two changes of its disk that chance picks; what it leaves must be the state at some
- * record at or past the last flush that it was told of, whole, with no file that belongs to nothing.
+ * Kills a writer (kill -9) at each named step, and before randomly chosen disk writes. The store must recover to a
+ * consistent state at some record at or after the last acknowledged flush, with no stray files.
  */
 
 import assert from 'node:assert/strict';
@@ -20,9 +20,9 @@ const WRITER = join(import.meta.dirname, '../../../test/pageserver/crash-writer.
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const randomRounds = rounds(2, 6);
 const REACH_MS = 60_000;
-/** An import is made once. */
+/** Steps that occur only once, during the import. */
 const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
-/** Of the disk, in a cycle of flushes, merges, a branch and its deletion. */
+/** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;
 
 describe(`a killed store comes back whole (seed ${seed})`, () => {

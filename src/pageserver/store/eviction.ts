@@ -1,9 +1,11 @@
 /**
- * Keeps the layers on the local disk within a limit: those that were used the longest time ago, and that the object store has, are taken away. A read that needs
- * one again fetches it (repair.ts).
+ * Keeps the local layers within a size limit, by evicting the least recently used layers that the object store has. A
+ * read that needs an evicted layer downloads it again (repair.ts).
  *
- * What was used since the last look stays, whatever the limit: a read needs all of its layers at once. So does what a merge reads: nothing is evicted while one is under way.
- * The store is asked before a file goes, as it may be the last copy. A file that shares its bytes with the object store (a hard link) takes no space of its own, and stays.
+ * Layers used since the last check are never evicted, even above the limit, because a read needs all its layers at
+ * once. Nothing is evicted during a compaction, which needs its input layers. The store is checked before each
+ * eviction, because the local file may be the last copy. A file that is a hard link to the store's object takes no
+ * extra space, and is not evicted.
  */
 
 import { statSync, unlinkSync } from 'node:fs';
@@ -17,15 +19,15 @@ export interface EvictionOptions {
   readonly timelines: Timelines;
   readonly remote: Remotes;
   readonly limitBytes: number;
-  /** Told of a timeline of which the store has lost something. */
+  /** Called for a timeline of which the store has lost an object. */
   readonly restore: (timeline: Timeline) => Promise<unknown>;
   readonly log: Logger;
-  /** Between two looks. */
+  /** The interval between eviction checks. */
   readonly periodMs?: number;
 }
 
 const PERIOD_MS = 2_000;
-/** Down to this part of the limit, so that not every period has something to do. */
+/** Evict down to this fraction of the limit, so that not every check has work to do. */
 const LOW_WATER = 0.9;
 
 export class Eviction {
@@ -48,7 +50,7 @@ export class Eviction {
     await this.#running;
   }
 
-  /** Takes away what is too much, when no merge is under way. */
+  /** Evicts layers if the cache is over its limit. Waits for any running compaction first. */
   async run(): Promise<void> {
     const { timelines, limitBytes, log } = this.#options;
     const tick = timelines.layerCache.tick++;
@@ -67,7 +69,7 @@ export class Eviction {
     });
   }
 
-  /** Of all layer files that are here. */
+  /** Returns the disk space that all local layer files use. */
   #localBytes(): number {
     let bytes = 0;
     for (const timeline of this.#options.timelines.all()) {
@@ -76,7 +78,7 @@ export class Eviction {
     return bytes;
   }
 
-  /** Those used the longest time ago first. */
+  /** Returns the evictable layers, least recently used first. */
   #candidates(tick: number): { timeline: Timeline; layer: LayerFile }[] {
     const found: { timeline: Timeline; layer: LayerFile }[] = [];
     for (const timeline of this.#options.timelines.all()) {
@@ -87,7 +89,7 @@ export class Eviction {
     return found.sort((a, b) => a.layer.usedAtTick - b.layer.usedAtTick);
   }
 
-  /** False when the layer stays and takes space. */
+  /** Evicts one layer. Returns false if the layer still uses disk space. */
   async #evict(timeline: Timeline, layer: LayerFile, tick: number): Promise<boolean> {
     const { log } = this.#options;
     if (timeline.isDetached) return false;
@@ -102,7 +104,7 @@ export class Eviction {
       }
       layer.isShared = statSync(layer.path).nlink > 1;
       if (layer.isShared) return true;
-      // It may be the last copy: a store can lose what it had.
+      // The store may have lost the object, which would make this file the last copy.
       if (!(await remote.isThere(timeline, layer.description))) {
         await this.#options.restore(timeline);
         return false;
@@ -120,7 +122,7 @@ export class Eviction {
   }
 }
 
-/** What the layer takes here. */
+/** Returns the local disk space that a layer uses. */
 function localBytesOf(layer: LayerFile): number {
   if (layer.partial !== undefined) return layer.partial.presentBytes;
   return layer.isLocal && !layer.isShared ? layer.description.sizeBytes : 0;

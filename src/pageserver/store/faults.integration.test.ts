@@ -1,6 +1,7 @@
 /**
- * A store on a disk that fails, in each way in which disks do (test/pageserver/faults.c), for a moment or for long: it never reads a page wrong, never
- * calls durable what is not, goes on by itself when the disk does, and what a kill leaves after all that is whole.
+ * Runs a store on a disk with injected faults (test/pageserver/faults.c), both brief and lasting. The store must never
+ * return a wrong page or report unflushed data as durable. It must resume by itself when the disk recovers, and must be
+ * consistent after a final kill.
  */
 
 import assert from 'node:assert/strict';
@@ -18,10 +19,10 @@ import type { Fault } from '../../../test/pageserver/faulty-disk.ts';
 const WRITER = join(import.meta.dirname, '../../../test/pageserver/crash-writer.ts');
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const RECOVERY_MS = 30_000;
-/** While these last, no flush can be confirmed. */
+/** The faults during which no flush can complete. */
 const BLOCKING: readonly Fault[] = ['no space', 'write errors', 'failing fsync', 'failing rename', 'no new files'];
 
-/** A writer on the disk; it must not end by itself. */
+/** A writer process on the faulty disk. It must never exit by itself. */
 class Writer {
   readonly #child;
   readonly #exited: Promise<void>;
@@ -56,7 +57,7 @@ class Writer {
     }
   }
 
-  /** Waits until it has had a call fail. */
+  /** Waits until one of the writer's system calls has failed. */
   async meets(disk: FaultyDisk): Promise<void> {
     const deadlineMs = performance.now() + RECOVERY_MS;
     while (disk.failedCount === 0) {
@@ -66,7 +67,10 @@ class Writer {
     }
   }
 
-  /** From now on nothing can be confirmed but what was durable already: one flush, and what it has said and was not read here. */
+  /**
+   * Waits until the writer has confirmed nothing for `ms`. It may first still confirm data that was already durable:
+   * one flush, and any output not yet read.
+   */
   async confirmsNothingFor(ms: number): Promise<void> {
     let known = this.confirmedLsn;
     const deadlineMs = performance.now() + RECOVERY_MS;
@@ -90,7 +94,7 @@ class Writer {
   }
 }
 
-// They mostly wait: for flushes that are tried again.
+// Run the tests concurrently, because they mostly wait for flush retries.
 describe(`a store on a disk that fails (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
     test(`${fault}: for a moment, and for long`, async (context) => {

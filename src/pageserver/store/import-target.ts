@@ -29,7 +29,7 @@ export class ImportTarget {
     return new ImportTarget(directory, index, await nextWriter(directory, index, ALL_KEYS.start));
   }
 
-  /** Adds a key that exists, with its value (copied). */
+  /** Adds a key with a copy of its value. */
   put(key: Key, image: Uint8Array): void {
     this.#add(key, encodeImage(image));
   }
@@ -39,7 +39,7 @@ export class ImportTarget {
     this.#add(key, encodeTombstone());
   }
 
-  /** To be awaited after every so many puts. */
+  /** Writes buffered data, and starts a new layer when the current one is full. Await it periodically between puts. */
   async drain(): Promise<void> {
     if (this.#writer.isBusy) await this.#writer.drain();
     if (this.#lastKey === undefined || this.#writer.valueBytes < LAYER_BYTES) return;
@@ -48,7 +48,7 @@ export class ImportTarget {
     this.#writer = await nextWriter(this.#directory, this.#index, keyEnd);
   }
 
-  /** The layers, durable, with all that was put. */
+  /** Makes all added keys durable, and returns the layers. */
   async finish(): Promise<readonly LayerDescription[]> {
     if (this.#writer.valueBytes > 0) this.#layers.push(await this.#writer.finish(ALL_KEYS.end));
     else await this.#writer.abort();

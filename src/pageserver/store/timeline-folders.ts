@@ -1,6 +1,6 @@
 /**
- * The folders of a pageserver's timelines, as a start finds them (timelines.ts says what is in one). What creations, imports, flushes and repairs have left
- * behind is removed.
+ * Scans a pageserver's timeline directories at startup (timelines.ts describes their contents). Removes the leftovers
+ * of unfinished creations, imports, flushes and repairs.
  */
 
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -12,7 +12,7 @@ import { KEPT_INDEX_NAME } from '../remote/kept-index.ts';
 import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
-/** Of the folder of a repair (repair.ts). */
+/** The suffix of a repair's shadow directory (repair.ts). */
 export const SHADOW_SUFFIX = '.repair';
 const ID = /^[0-9a-f]{32}$/;
 
@@ -21,21 +21,23 @@ export function isTimelineId(text: string): boolean {
 }
 
 export interface TimelineFolders {
-  /** By timeline id. */
+  /** The intact timelines, by timeline ID. */
   readonly indexes: ReadonlyMap<string, FoundTimeline>;
-  /** Of timelines that are deleted: to be removed. */
+  /** The directories of deleted timelines, which the caller must remove. */
   readonly deleted: readonly string[];
-  /** By timeline id, why its index cannot be used. */
+  /** The reason why each unusable index could not be read, by timeline ID. */
   readonly broken: ReadonlyMap<string, string>;
 }
 
 export interface FoundTimeline {
   readonly index: TimelineIndex;
-  /** Names of the files that are there. */
+  /** The names of the files in the timeline's directory. */
   readonly files: ReadonlySet<string>;
 }
 
-/** `only`: the timelines to look at. The others may be in use. */
+/**
+ * Scans the directories under `parent`. `only` restricts the scan to some timelines, because the others may be in use.
+ */
 export function findTimelineFolders(parent: string, only?: readonly string[]): TimelineFolders {
   const indexes = new Map<string, FoundTimeline>();
   const deleted: string[] = [];

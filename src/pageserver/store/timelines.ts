@@ -1,12 +1,12 @@
 /**
- * The timelines of a pageserver: a folder for each, with its index and its layers.
+ * The set of timelines on a pageserver. Each has a directory with its index and layers:
  *
- *   <data dir>/timelines/<timeline id>/index                 what the timeline is (timeline-index.ts)
- *   <data dir>/timelines/<timeline id>/<key>-<key>__<lsn>…   layers (layers/layer-format.ts); with an object store, those that are here
- *   <data dir>/timelines/<timeline id>/remote                what the object store has (remote/kept-index.ts)
+ *   <data dir>/timelines/<timeline id>/index                 the timeline's index (timeline-index.ts)
+ *   <data dir>/timelines/<timeline id>/<key>-<key>__<lsn>…   layers (layers/layer-format.ts), unless evicted
+ *   <data dir>/timelines/<timeline id>/remote                the last uploaded index (remote/kept-index.ts)
  *
- * A folder without an index is the remains of a creation or import that did not end, and is removed at start; so are files that an index
- * does not name. Creating a timeline writes its index and nothing else, whatever the size of what it inherits.
+ * A directory without an index is left from an unfinished creation or import. Startup removes such directories, and any
+ * files that an index does not reference. Creating a branch writes only its index, however much data it inherits.
  */
 
 import assert from 'node:assert/strict';
@@ -48,24 +48,27 @@ import type { Repair } from '../timeline/whole-reads.ts';
 export interface StoreLimits {
   /** An open memory layer is flushed at this size. */
   readonly flushBytes: number;
-  /** … or when so much WAL has come since it was opened: that must not be what slows commits (api/settings/backpressure-limits.ts). */
+  /**
+   * An open layer is also flushed after this much WAL, so that unflushed WAL does not cause backpressure
+   * (api/settings/backpressure-limits.ts).
+   */
   readonly flushWalBytes: number;
-  /** … or at this age. */
+  /** An open layer is also flushed at this age. */
   readonly flushAgeMs: number;
-  /** All memory layers together; beyond it the largest is flushed, whatever its size. */
+  /** The limit on all memory layers together. Beyond it, the largest open layer is flushed, whatever its size. */
   readonly memoryBytesMax: number;
-  /** Frozen layers of one timeline that may wait for their flush before its ingest has to wait. */
+  /** The most frozen layers of one timeline that may await their flush before its ingest pauses. */
   readonly frozenLayersMax: number;
   readonly blockCacheBytes: number;
   readonly pageCacheBytes: number;
   readonly openFilesMax: number;
-  /** Layers below the horizon are rewritten when this much has come there. */
+  /** Layers below the horizon are rewritten once this many bytes have newly fallen below it. */
   readonly collectBytesMin: number;
-  /** A merge of more than this does not hold up smaller ones. */
+  /** A compaction above this size runs alongside smaller ones instead of blocking them. */
   readonly largeMergeBytes: number;
-  /** A timeline that was written much is merged when it has had little WAL for so long. */
+  /** A busy timeline is compacted once it has received little WAL for this long. */
   readonly mergePauseMs: number;
-  /** How long a lease on an LSN lasts that is not renewed. */
+  /** How long a lease on an LSN lasts without renewal. */
   readonly leaseMs: number;
 }
 
@@ -88,20 +91,20 @@ export interface TimelinesOptions {
   readonly replay: Replay;
   readonly log: Logger;
   readonly limits?: Partial<StoreLimits>;
-  /** Where merges run; in this thread when absent. It is closed with the store. */
+  /** Runs compactions, by default on this thread. It is closed with the store. */
   readonly compactor?: Compactor;
-  /** The LSN of a timeline's state at a time (milliseconds since 1970), for garbage collection; without it none is collected. */
+  /** Returns a timeline's LSN at a time in milliseconds since 1970. If absent, no garbage is collected. */
   readonly lsnAt?: (timeline: Timeline, timeMs: number) => Lsn | undefined;
   /** The restart LSNs of a timeline's replication slots, for garbage collection. */
   readonly slotLsnsOf?: (timeline: Timeline) => readonly Lsn[];
   readonly now?: () => number;
-  /** Where timelines are kept for good; without it only here. */
+  /** The object store that holds timelines durably. If absent, they exist only on the local disk. */
   readonly remote?: Remotes;
-  /** By timeline, why the object store's newest index of it cannot be used. */
+  /** The timelines whose newest index in the object store is unusable, with the reason. */
   readonly brokenInStore?: ReadonlyMap<string, string>;
-  /** Takes timelines whose index is damaged here from the object store, as far as that can be. */
+  /** Replaces corrupt local indexes of these timelines from the object store, where possible. */
   readonly takeDamaged?: (timelineIds: readonly string[]) => Promise<void>;
-  /** Called when a merge meets a damaged layer; to resolve when it is whole again. */
+  /** Called when a compaction finds a corrupt layer. Must resolve once the layer is repaired. */
   readonly repair?: (damage: LayerDamagedError) => Promise<void>;
   readonly onStep?: OnStep;
 }
@@ -110,9 +113,9 @@ export interface NewTimeline {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly ancestorTimelineId: string;
-  /** The end of a record of the ancestor. */
+  /** The branch point, which must be the end of one of the ancestor's records. */
   readonly ancestorLsn: Lsn;
-  /** Where that record starts. */
+  /** The start of the record that ends at `ancestorLsn`. */
   readonly ancestorRecordLsn: Lsn;
 }
 
@@ -120,11 +123,11 @@ export interface NewImport {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly pgVersion: PgVersion;
-  /** The end of the cluster's last record: the state that is imported, and where the timeline's WAL begins. */
+  /** The end of the cluster's last record. The imported state has this LSN, and the timeline's WAL begins here. */
   readonly lsn: Lsn;
-  /** Where that record starts. */
+  /** The start of the record that ends at `lsn`. */
   readonly recordLsn: Lsn;
-  /** For a major upgrade: the point, below `lsn`, from which the timeline inherits the keys that are not written. */
+  /** For a major upgrade: the ancestor and LSN (below `lsn`) from which unwritten keys are inherited. */
   readonly ancestor?: TimelineIndex['ancestor'];
 }
 
@@ -139,16 +142,19 @@ export class Timelines {
   readonly #log: Logger;
   readonly #pageCache: PageCache;
   readonly #timelines = new Map<string, Timeline>();
-  /** Timelines that could not be loaded, and why. */
+  /** The timelines that could not be loaded, with the reason. */
   readonly #broken = new Map<string, string>();
   /** Timelines being created, imported or deleted, by id. */
   readonly #busy = new Map<string, { readonly tenantId: string; readonly done: Promise<void> }>();
-  /** Deleted since the start. The object store's tombstone of one, and deletions that wait, would take a new timeline of that id with them. */
+  /**
+   * The timelines deleted since startup. Their IDs must not be reused, because the tombstone and queued deletions would
+   * destroy the new timeline.
+   */
   readonly #deleted = new Set<string>();
-  /** By timeline, the points where its children branch off. */
+  /** The branch points of each timeline's children, by parent ID and then child ID. */
   readonly #children = new Map<string, Map<string, Lsn>>();
   readonly leases: Leases;
-  /** Of which safekeepers have to be told something. */
+  /** The timelines with progress that has not been reported to the safekeepers yet. */
   #moved = new Set<Timeline>();
   readonly #flushFailing = new Set<Timeline>();
   readonly #compactor: Compactor;
@@ -156,12 +162,12 @@ export class Timelines {
   readonly garbage: GarbageCollection;
   readonly retention: RetentionWindows;
   readonly #remote: Remotes | undefined;
-  /** Brings layers back that are damaged or not here; to be set by who can. */
+  /** Restores a corrupt or missing layer. It always fails until the owner installs an implementation. */
   repair: Repair = (damage) => Promise.reject(damage);
-  /** As `repair`, from the object store alone. */
+  /** Like `repair`, but uses only the object store. */
   fetch: Repair = (damage) => Promise.reject(damage);
 
-  /** Has no timelines until `load` is called. */
+  /** The store has no timelines until `load` is called. */
   constructor(dataDir: string, options: TimelinesOptions) {
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
     this.#directory = join(dataDir, 'timelines');
@@ -218,7 +224,10 @@ export class Timelines {
     this.retention = new RetentionWindows(join(dataDir, 'retention'), options.log);
   }
 
-  /** Loads what is there; removes what creations, flushes and deletions have left behind. Layers are opened when they are first read. */
+  /**
+   * Loads the timelines on disk, and removes the leftovers of creations, flushes and deletions. Layers are opened on
+   * their first read.
+   */
   static async open(dataDir: string, options: TimelinesOptions): Promise<Timelines> {
     const timelines = new Timelines(dataDir, options);
     let folders = findTimelineFolders(timelines.#directory);
@@ -236,7 +245,8 @@ export class Timelines {
   load({ indexes, broken }: TimelineFolders, brokenInStore: ReadonlyMap<string, string> = new Map()): Timeline[] {
     for (const timelineId of indexes.keys()) this.#broken.delete(timelineId);
     for (const [timelineId, reason] of [...broken, ...brokenInStore]) this.#breaks(timelineId, reason);
-    // A new one of that id (a template has always the same) would be taken for what its descendants continue.
+    // Mark a missing ancestor as broken. Otherwise a new timeline with that ID (templates have fixed IDs) would be
+    // mistaken for the ancestor.
     for (const timelineId of missingAncestors({ indexes, broken })) {
       if (this.#timelines.has(timelineId)) continue;
       this.#breaks(
@@ -253,13 +263,13 @@ export class Timelines {
   }
 
   /**
-   * Stops and forgets a project's timelines, and leaves their files. `knownIds` includes those that could not be loaded.
-   * Returns the ids of all.
+   * Stops and unloads a project's timelines, but leaves their files. `knownIds` includes timelines that could not be
+   * loaded. Returns the IDs of all of them.
    */
   async unload(tenantId: string, knownIds: readonly string[]): Promise<string[]> {
     const ids = new Set(knownIds);
     for (const timelineId of ids) this.#broken.delete(timelineId);
-    // A creation that is in progress still adds its timeline.
+    // Loop, because a creation in progress can still add a timeline.
     for (;;) {
       const own = this.ofTenant(tenantId);
       const changes = [...this.#busy.values()].filter((change) => change.tenantId === tenantId);
@@ -276,7 +286,7 @@ export class Timelines {
     }
   }
 
-  /** Throws `not-found`, or `internal` for a timeline whose files are damaged. */
+  /** Returns the timeline. Throws `not-found`, or `internal` if its files are corrupt. */
   get(timelineId: string): Timeline {
     const timeline = this.#timelines.get(timelineId);
     if (timeline !== undefined) return timeline;
@@ -308,12 +318,12 @@ export class Timelines {
     return [...this.all()].filter((timeline) => timeline.tenantId === tenantId);
   }
 
-  /** To be called when WAL of the timeline was ingested. */
+  /** Call after ingesting WAL into the timeline, so that its progress is reported. */
   moved(timeline: Timeline): void {
     this.#moved.add(timeline);
   }
 
-  /** Those of which since the last call something has changed that safekeepers are told. */
+  /** Returns the timelines whose safekeeper feedback has changed since the last call. */
   takeMoved(): ReadonlySet<Timeline> {
     const moved = this.#moved;
     if (moved.size > 0) this.#moved = new Set();
@@ -332,24 +342,29 @@ export class Timelines {
     return this.#options.layerCache;
   }
 
-  /** Bytes in memory that wait to be flushed, over all timelines. */
+  /** The total size of all timelines' unflushed memory layers. */
   get memoryBytes(): number {
     return this.#options.memory.bytes;
   }
 
-  /** Durable when it resolves, in the object store too. Repeatable with the same parameters; `conflict` with others. */
+  /**
+   * Creates a branch durably, on disk and in the object store. Idempotent for equal parameters; throws `conflict` for
+   * different ones.
+   */
   async create(request: NewTimeline): Promise<Timeline> {
     const { timeline, stored } = await this.#create(request);
     await stored;
     return timeline;
   }
 
-  /** Resolves when the object store has the timeline as it is now; `unavailable` when it does not take it. */
+  /**
+   * Resolves when the object store has the timeline's current state. Rejects with `unavailable` if the upload fails.
+   */
   async stored(timeline: Timeline): Promise<void> {
     await this.#remote?.of(timeline).stored(timeline);
   }
 
-  /** Resolves when the object store has the new timeline, and has its ancestor as it must stay for it. */
+  /** Resolves when the store has the new timeline, and an index of its ancestor that this pageserver owns. */
   async #storedWith(timeline: Timeline, ancestor: Timeline): Promise<void> {
     if (this.#remote === undefined) return;
     const [own, ofAncestor] = [this.#remote.of(timeline), this.#remote.of(ancestor)];
@@ -373,7 +388,8 @@ export class Timelines {
     this.#assertIdIsUnused(timelineId);
     const ancestor = this.#ancestorAt(ancestorTimelineId, ancestorLsn);
     return this.#exclusively(request, async (remote) => {
-      // Before the first await: the ancestor cannot be deleted meanwhile, and keeps the branch point.
+      // Register the child before the first await, so that the ancestor and the branch point cannot be deleted
+      // meanwhile.
       this.#addChild(ancestorTimelineId, timelineId, ancestorLsn);
       const index: TimelineIndex = {
         tenantId,
@@ -388,10 +404,11 @@ export class Timelines {
         layers: [],
       };
       const timeline = this.#make(index, ancestor);
-      // Here and in the store at the same time, as somebody waits. Who asked does so again after a crash, so it is no harm when only the store has it then.
+      // Write to the disk and the store concurrently, because the caller is waiting. A crash may leave the timeline
+      // only in the store, which is harmless because the caller repeats the request.
       remote?.created(timeline);
       const stored = this.#storedWith(timeline, ancestor);
-      stored.catch(() => {}); // Looked at by who waits for it.
+      stored.catch(() => {}); // The caller handles a rejection when it awaits `stored`.
       try {
         await this.#install(timeline);
         return { timeline, stored };
@@ -416,7 +433,9 @@ export class Timelines {
     return ancestor;
   }
 
-  /** Of a timeline that could not be made here: what is left of it would hold its branch point for ever, and nobody would know of it. */
+  /**
+   * Removes a timeline whose local creation failed. Otherwise its unknown remains would pin the branch point forever.
+   */
   async #undoCreation(timeline: Timeline, remote: Remote | undefined): Promise<void> {
     const { timelineId, directory } = timeline;
     const warn = (failure: unknown): void =>
@@ -429,8 +448,9 @@ export class Timelines {
   }
 
   /**
-   * A new timeline whose first state `write` puts into the target. Nothing of it is there when that fails. Durable when it resolves, in the object
-   * store too; when only that does not take it, the timeline is here, and is uploaded later.
+   * Creates a timeline whose first state `write` puts into the target. If writing fails, nothing remains. Resolves when
+   * the timeline is durable on disk and in the object store. If only the upload fails, the timeline exists locally and
+   * is uploaded later.
    */
   async import(request: NewImport, write: (target: ImportTarget) => Promise<void>): Promise<Timeline> {
     const timeline = await this.#import(request, write);
@@ -485,8 +505,8 @@ export class Timelines {
   }
 
   /**
-   * Durable when it resolves. Repeatable: what does not exist is success. `conflict` when the timeline has children. `tenantId`: whose it is if it is not here,
-   * but in the object store, as a crash in the middle of a creation may leave it.
+   * Deletes a timeline durably. Idempotent: deleting a missing timeline succeeds. Throws `conflict` if it has children.
+   * `tenantId` locates a timeline that exists only in the object store, as after a crash during its creation.
    */
   async delete(timelineId: string, tenantId?: string): Promise<void> {
     const timeline = this.#existing(timelineId);
@@ -511,7 +531,9 @@ export class Timelines {
     });
   }
 
-  /** For repairs: a timeline that nobody knows, in a folder of its own, which continues another from `lsn` on. */
+  /**
+   * Creates an unregistered shadow timeline for a repair. It has its own directory, and branches from `of` at `lsn`.
+   */
   async makeShadow(of: Timeline, lsn: Lsn): Promise<Timeline> {
     const directory = `${of.directory}${SHADOW_SUFFIX}`;
     await rm(directory, { recursive: true, force: true });
@@ -532,7 +554,7 @@ export class Timelines {
     return new Timeline(directory, index, of, { ...this.#options, ...hooks });
   }
 
-  /** Flushes what is old. To be called from time to time. */
+  /** Flushes open layers that are older than `flushAgeMs`. Call periodically. */
   flushAged(): void {
     const now = this.#options.now();
     for (const timeline of this.#timelines.values()) {
@@ -541,7 +563,10 @@ export class Timelines {
     }
   }
 
-  /** Nothing is going on: caches are emptied, and open layers that are worth it are flushed. Who cannot be flushed says so as ever. */
+  /**
+   * Frees memory while the pageserver is idle: flushes large open layers and clears the caches. Flush errors are
+   * reported in the usual way.
+   */
   async rest(): Promise<void> {
     const large = [...this.#timelines.values()].filter(({ openBytes }) => openBytes >= RESTING_OPEN_BYTES_MAX);
     await Promise.allSettled(large.map((timeline) => timeline.flush()));
@@ -550,7 +575,10 @@ export class Timelines {
     this.layerCache.clear();
   }
 
-  /** Has the largest open layer flushed while all together are too large. To be called between two records, when much was put. */
+  /**
+   * Flushes the largest open layer if all memory layers together exceed the limit. Call between records, after many
+   * puts.
+   */
   relieveMemory(): void {
     const { memoryBytesMax } = this.#limits;
     if (this.memoryBytes <= memoryBytesMax) return;
@@ -560,11 +588,14 @@ export class Timelines {
       openBytes += timeline.openBytes;
       if (timeline.openBytes > (largest?.openBytes ?? 0)) largest = timeline;
     }
-    // What is frozen already is on its way out.
+    // Count only open layers, because frozen layers are already being flushed.
     if (openBytes > memoryBytesMax / 2) largest?.freeze();
   }
 
-  /** Resolves when there is room in memory; undefined when there is now. There is none for long only while flushes fail, on a full disk for example. */
+  /**
+   * Returns undefined if there is room in memory, or else a promise that resolves when there is. The wait is long only
+   * while flushes fail, such as on a full disk.
+   */
   memoryRoom(signal: AbortSignal): Promise<void> | undefined {
     const isFull = (): boolean => this.memoryBytes > 2 * this.#limits.memoryBytesMax;
     if (!isFull()) return undefined;
@@ -574,7 +605,7 @@ export class Timelines {
     return wait();
   }
 
-  /** Flushes and closes all. What cannot be written is logged; it comes again from the safekeepers. */
+  /** Flushes and closes all timelines. A failed flush is logged, and its WAL is ingested again at the next start. */
   async close(): Promise<void> {
     this.compaction.close();
     const left = [...this.#timelines.values()];
@@ -622,12 +653,12 @@ export class Timelines {
     return new Timeline(join(this.#directory, index.timelineId), index, ancestor, this.#options);
   }
 
-  /** Durable on the local disk when it resolves, and known from then on. */
+  /** Makes a new timeline durable on the local disk, and registers it. */
   async #install(timeline: Timeline): Promise<void> {
     const { directory, index, timelineId } = timeline;
     await mkdir(directory, { recursive: true, mode: 0o700 });
     this.#options.onStep?.('timeline folder made');
-    // At once: an index in a folder that a power cut removes is none, and so is a folder without an index.
+    // These can run concurrently: after a power cut, the timeline exists only if both its directory and its index do.
     await allDone([
       syncDirectory(this.#directory),
       replaceFile(join(directory, TIMELINE_INDEX_NAME), encodeTimelineIndex(index)),
@@ -636,7 +667,9 @@ export class Timelines {
     this.#timelines.set(timelineId, timeline);
   }
 
-  /** What descendants inherit has moved with it, as far as they have no horizon of their own. */
+  /**
+   * Reports a horizon change for the timeline, and for descendants that have no horizon of their own and so inherit it.
+   */
   #horizonMoved(timeline: Timeline): void {
     const left = [timeline];
     for (let next = left.pop(); next !== undefined; next = left.pop()) {
@@ -669,7 +702,7 @@ export class Timelines {
     }
   }
 
-  /** Makes the timeline, after its ancestors; without recursion, as they may be thousands. */
+  /** Loads a timeline after its ancestors. It is iterative, because there can be thousands of ancestors. */
   #loadWithAncestors(timelineId: string, indexes: ReadonlyMap<string, FoundTimeline>): void {
     const path: FoundTimeline[] = [];
     for (let id: string | undefined = timelineId; id !== undefined && !this.#timelines.has(id);) {

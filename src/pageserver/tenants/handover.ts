@@ -1,4 +1,7 @@
-/** A planned move: what the previous pageserver passes on, and how the next one prepares before computes use it. */
+/**
+ * The handover of a project between pageservers: the state that the previous pageserver passes on, and the next one's
+ * warm-up before computes use it.
+ */
 import { once } from 'node:events';
 import { basename, join } from 'node:path';
 import type { Handover } from '../../api/cluster/attachments.ts';
@@ -14,7 +17,7 @@ import type { Timelines } from '../store/timelines.ts';
 const WARM_UP_MS = 30_000;
 const CONCURRENCY = 4;
 const HOT_BYTES_MAX = 2 * 1024 ** 3;
-/** Five minutes, in the ticks of store/eviction.ts. */
+/** A layer is hot if it was used within this many ticks of store/eviction.ts, which is five minutes. */
 const HOT_TICKS = 150;
 
 export async function prepareHandover(
@@ -27,9 +30,11 @@ export async function prepareHandover(
   const own = timelines.ofTenant(tenantId);
   const indexes = await listIndexes(store, tenantId);
   await forEachLimited(own, CONCURRENCY, async (timeline) => {
-    // The next pageserver replays what is not uploaded, so a full disk must not keep a project here.
+    // Ignore flush errors, so that a full disk cannot block the move. The next pageserver ingests the missing WAL
+    // again.
     await timeline.flush().catch(() => {});
-    // The move removes the local files, which are the last copy of whatever the object store has lost.
+    // Check the store first, because the move deletes the local files, which are the last copy of anything that it has
+    // lost.
     const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
     if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
     if (!timeline.isStopped) await timelines.stored(timeline).catch(unlessDeleted);
@@ -48,7 +53,10 @@ export async function prepareHandover(
   return { layers, leases };
 }
 
-/** Only saves time, so it ignores failures. A read that needs the same data reports them. */
+/**
+ * Prepares the next pageserver for a project's reads. This only reduces latency, so failures are ignored; a read of the
+ * same data reports them.
+ */
 export async function warmUp(
   { timelines, receiver }: { readonly timelines: Timelines; readonly receiver: WalReceiver },
   tenantId: string,

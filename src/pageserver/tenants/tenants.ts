@@ -48,7 +48,10 @@ interface Tenant extends Attachment {
   readonly warm: Promise<void>;
 }
 
-/** What the router (cluster/pageservers/) adds to the parameters of a call, and the timelines that a call can name. */
+/**
+ * The attachment that the router (cluster/pageservers/) adds to a call's parameters, and the parameters that name
+ * timelines.
+ */
 interface RoutedParams {
   readonly attachment?: Attachment;
   readonly timelineId?: string;
@@ -56,14 +59,16 @@ interface RoutedParams {
   readonly otherTimelineId?: string;
 }
 
-/** After the warm-up, the agents need this long to leave the previous pageserver. */
+/** The time that compute agents need after the warm-up to switch away from the previous pageserver. */
 const SWITCH_MS = 3_000;
 
 export class Tenants implements TenantService {
   readonly #options: TenantsOptions;
   readonly #directory: string;
   readonly #attached = new Map<string, Tenant>();
-  /** By tenant, the timelines that may have a directory. Those created during an attachment are added at its end. */
+  /**
+   * The timelines that may have a directory, by tenant. Timelines created during an attachment are added when it ends.
+   */
   readonly #onDisk = new Map<string, string[]>();
   readonly #lanes = new Lanes();
   #isClosed = false;
@@ -90,7 +95,8 @@ export class Tenants implements TenantService {
     return this.#lanes.run(tenantId, async () => {
       if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
       if (this.#attached.has(tenantId)) {
-        await this.#newestIndexes(tenantId); // While the object store is down, the old attachment keeps serving.
+        // Check the store first, so that the old attachment keeps serving if it is down.
+        await this.#newestIndexes(tenantId);
         await this.#unload(tenantId);
       }
       const newest = await this.#newestIndexes(tenantId);
@@ -104,7 +110,7 @@ export class Tenants implements TenantService {
   async handOver(attachment: Attachment): Promise<Handover> {
     const remote = this.#options.remotes.of(this.#tenant(attachment));
     const handover = await prepareHandover(this.#options, remote, attachment.tenantId);
-    await remote.settled(SWITCH_MS); // Deletions that are still waiting would leave orphans.
+    await remote.settled(SWITCH_MS); // Wait for queued deletions, which would otherwise leave orphans.
     return handover;
   }
 
@@ -134,7 +140,10 @@ export class Tenants implements TenantService {
     });
   }
 
-  /** A call that names an attachment has a result only if that attachment lasts from its start to its end. */
+  /**
+   * Wraps RPC methods so that a call that names an attachment succeeds only if that attachment lasts for the whole
+   * call.
+   */
   guard(methods: Readonly<Record<string, RpcMethod>>): Record<string, RpcMethod> {
     const guarded = (method: RpcMethod): RpcMethod => ({
       ...method,
@@ -143,7 +152,7 @@ export class Tenants implements TenantService {
     return Object.fromEntries(Object.entries(methods).map(([name, method]) => [name, guarded(method)]));
   }
 
-  /** Attaches nothing from now on. The caller closes the timelines and their uploads. */
+  /** Rejects all further attachments. The caller closes the timelines and their uploads. */
   close(): void {
     this.#isClosed = true;
   }
@@ -175,7 +184,7 @@ export class Tenants implements TenantService {
     return Array.from((await listIndexes(this.#options.store, tenantId)).values(), (indexes) => indexes.at(-1)!);
   }
 
-  /** The timelines on the disk whose last uploaded index has neither survived nor been replaced by a newer one. */
+  /** Returns the local timelines whose last uploaded index the store has lost, with no newer index in its place. */
   async #lostByStore(tenantId: string): Promise<string[]> {
     const stored = await listIndexes(this.#options.store, tenantId);
     return (this.#onDisk.get(tenantId) ?? []).filter((timelineId) => {
@@ -220,7 +229,7 @@ export class Tenants implements TenantService {
     return { folders: findTimelineFolders(this.#directory, timelineIds), broken };
   }
 
-  /** Loads those of the timelines that are templates. They stay loaded. */
+  /** Loads any of the given timelines that are templates. Templates are never unloaded. */
   async #loadTemplates(timelineIds: Iterable<string | undefined>): Promise<void> {
     const { store, timelines } = this.#options;
     for (const id of timelineIds) {

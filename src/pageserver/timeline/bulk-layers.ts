@@ -1,6 +1,7 @@
 /**
- * Layers of a record that says more than memory should hold: its values are written as they come, and a timeline names the layers when it takes the
- * record (timeline.ts). What is put otherwise for the record has the same LSN range and other keys, so that all of it is one run.
+ * Writes the layers of a record whose values are too large for memory. The values are streamed to files, and the
+ * timeline adopts the layers when it ingests the record (timeline.ts). The record's other values have the same LSN
+ * range and different keys, so all of them form one run.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -17,14 +18,17 @@ const SLICE_MS = 2;
 export interface BulkOptions {
   readonly directory: string;
   readonly timelineId: string;
-  /** Of the run; the values are under its last LSN. */
+  /** The run's LSN range. All values are stored at its last LSN. */
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** Called now and then: what it throws ends the writing. */
+  /** Called periodically. An exception from it aborts the writing. */
   readonly check: () => void;
 }
 
-/** The layers are durable under their names when this resolves, by key; nothing refers to them yet. What was written is removed when it rejects. */
+/**
+ * Returns the written layers in key order. They are durable, but no index references them yet. On failure, all written
+ * files are removed.
+ */
 export async function writeBulkLayers(
   pieces: AsyncIterable<readonly KeyValue[]>,
   { directory, timelineId, lsnStart, lsnEnd, check }: BulkOptions,

@@ -1,6 +1,6 @@
 /**
- * A timeline's frozen memory layers on their way to disk: oldest first, one at a time. While writing fails they stay, to be read, and it is tried again every
- * second; so that memory is bounded, whoever brings more has to wait meanwhile (`room`).
+ * Flushes a timeline's frozen memory layers to disk, oldest first and one at a time. If a flush fails, the layers stay
+ * readable in memory and the flush is retried every second. To bound memory, ingest must wait meanwhile (`room`).
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,18 +11,18 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 
 export interface FrozenLayer {
   readonly layer: MemoryLayer;
-  /** What was put in bulk for its one record. */
+  /** The bulk layers of the single record in this memory layer, if any. */
   readonly bulk: readonly LayerDescription[];
   readonly lastRecordLsn: Lsn;
   readonly lastRecordStartLsn: Lsn;
 }
 
 export interface FlushQueueOptions {
-  /** Makes it durable, and has it read from there from then on. */
+  /** Makes the layer durable, and switches reads to the file. */
   readonly write: (frozen: FrozenLayer) => Promise<void>;
-  /** Called after each, with the error when it failed. */
+  /** Called after each flush, with the error if it failed. */
   readonly onFlush: (error: unknown) => void;
-  /** Layers that may wait before more have to. */
+  /** The most layers that may be queued before `room` blocks. */
   readonly layersMax: number;
 }
 
@@ -37,7 +37,7 @@ export class FlushQueue {
     () => this.#flushAll(),
     () => this.#layers.length > 0 && this.#error === undefined && !this.#isStopped,
   );
-  /** Resolves when a failed flush is tried again. */
+  /** Resolves when a failed flush is retried. */
   #retry: Promise<void> | undefined;
   #error: Error | undefined;
 
@@ -45,7 +45,7 @@ export class FlushQueue {
     this.#options = options;
   }
 
-  /** Oldest first. */
+  /** The queued layers, oldest first. */
   get layers(): readonly FrozenLayer[] {
     return this.#layers;
   }
@@ -54,7 +54,7 @@ export class FlushQueue {
     return this.#layers.length > this.#options.layersMax && !this.#isStopped;
   }
 
-  /** Why the last flush failed, if it did. */
+  /** The error of the last flush, if it failed. */
   get error(): Error | undefined {
     return this.#error;
   }
@@ -64,12 +64,12 @@ export class FlushQueue {
     this.#flushes.start();
   }
 
-  /** To be called by `write` when the oldest layer is read from disk. */
+  /** Removes the oldest layer. `write` calls this once reads use the layer's file. */
   shift(): void {
     this.#layers.shift();
   }
 
-  /** Resolves when all that is here now is written, or the queue is stopped; rejects when writing fails. */
+  /** Resolves when all currently queued layers are written, or the queue is stopped. Rejects if a flush fails. */
   async flushed(): Promise<void> {
     const last = this.#layers.at(-1);
     if (last === undefined) return;
@@ -80,12 +80,15 @@ export class FlushQueue {
     }
   }
 
-  /** Resolves when it is not full, or stopped. */
+  /** Resolves when the queue has room or is stopped. */
   async room(): Promise<void> {
     while (this.isFull) await (this.#flushes.current ?? this.#retry ?? sleep(RETRY_DELAY_MS));
   }
 
-  /** Resolves when nothing is written any more. What fails is not tried again; `isGivenUp`: only what is being written now is. */
+  /**
+   * Stops the queue, and resolves when no flush is running. Failed flushes are not retried. With `isGivenUp`, only the
+   * current flush is completed.
+   */
   async stop(isGivenUp: boolean): Promise<void> {
     this.#isStopped = true;
     this.#isGivenUp = isGivenUp;

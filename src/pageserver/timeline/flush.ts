@@ -1,4 +1,7 @@
-/** Writes a frozen memory layer to delta layer files. A little at a time: between slices the process does other things. */
+/**
+ * Writes a frozen memory layer to delta layer files. It works in time slices, and yields to the event loop between
+ * them.
+ */
 
 import assert from 'node:assert/strict';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -10,7 +13,10 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 
 const SLICE_MS = 2;
 const TOUCHED_AT_ONCE = 32;
-/** Larger than in merged layers: compressing costs less, and most of what is flushed is merged before it is read. */
+/**
+ * Flushed layers use larger blocks than compacted ones: compression is cheaper, and most are compacted before they are
+ * read.
+ */
 const VALUE_BLOCK_BYTES = 64 * 1024;
 
 export interface FlushOptions {
@@ -18,11 +24,13 @@ export interface FlushOptions {
   readonly timelineId: string;
   /** End of the layers' LSN range. */
   readonly lsnEnd: Lsn;
-  /** Layers of the same LSN range, which have all keys between the first and the last of theirs: these are in no layer that is made here. */
+  /**
+   * Bulk layers with the same LSN range. They cover a contiguous key range, which the flushed layers must not overlap.
+   */
   readonly bulk: readonly LayerDescription[];
 }
 
-/** The layers are durable under their names when this resolves; nothing refers to them yet. */
+/** Returns the written layers. They are durable, but no index references them yet. */
 export async function flushMemoryLayer(layer: MemoryLayer, options: FlushOptions): Promise<LayerDescription[]> {
   const { directory, timelineId, lsnEnd, bulk } = options;
   const { lsnStart } = layer;

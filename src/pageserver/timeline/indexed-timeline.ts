@@ -1,4 +1,7 @@
-/** A timeline with what searches in its WAL index need (timeline/wal-search.ts). Ancestors are made as they are asked for. */
+/**
+ * Adapts a timeline for searches in its WAL index (timeline/wal-search.ts). Adapters for its ancestors are created on
+ * demand.
+ */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { TimelineReader } from './timeline-access.ts';
@@ -40,7 +43,10 @@ export class Indexed implements IndexedTimeline {
   }
 }
 
-/** The LSN of a timeline's state at a time (milliseconds since 1970); undefined when that was before all that is known. */
+/**
+ * Returns the LSN of a timeline's state at a time in milliseconds since 1970. Returns undefined if the time precedes
+ * all known commits.
+ */
 export function lsnAtTime(timeline: IndexedTimeline, timeMs: number): Lsn | undefined {
   const { kind, lsn } = stateOfTime(timeline, (timeMs - UNIX_TO_POSTGRES_EPOCH_MS) * 1000);
   return kind === 'present' || kind === 'future' ? lsn : undefined;

@@ -1,13 +1,16 @@
 /**
- * A timeline's lineage: its own history, and those that it inherits with the LSN up to which it does, nearest first.
+ * A timeline's lineage lists its own history and then each inherited history, nearest first, with the LSN up to which
+ * it is inherited.
  *
- * Branches may be nested by the thousand, and a page that is inherited may come from any of them. So that a read does not look into each, a
- * long lineage carries filters (layers/key-filter.ts) of the keys that each ancestor has, and one for each 4, 16, 64 and 256 ancestors together:
- * a read asks the groups' filters and then looks only where the key may be. Groups are counted from the root, so that nearly all of
- * them are shared by all that descend from one ancestor; each is made once, from the keys of layers, when it is first needed.
+ * Branches can be nested thousands deep, and an inherited page may come from any ancestor. To avoid visiting each one,
+ * a long lineage has Bloom filters (layers/key-filter.ts) of each ancestor's keys, and combined filters for groups of
+ * 4, 16, 64 and 256 ancestors. A read consults the group filters, and visits only ancestors that may have the key.
+ * Groups are counted from the root, so nearly all of them are shared among descendants. Each filter is built once, on
+ * first use, from the layers' keys.
  *
- * Invariant: a filter is made of a part of history that no longer changes: the ancestor has ingested all that is inherited from it. The
- * exception is the WAL index, of which ingest puts a piece again under the last record's LSN (timeline.ts): no filter is asked about it.
+ * Invariant: a filter covers only history that no longer changes, so the ancestor must have ingested everything that is
+ * inherited from it. The WAL index is never filtered, because ingest rewrites its last chunk at the last record's LSN
+ * (timeline.ts).
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -18,7 +21,7 @@ import type { History, LineageStep } from './read.ts';
 /** From this many ancestors on, filters are worth their memory. */
 const FILTERED_FROM = 8;
 const GROUP_SIZES = [256, 64, 16, 4];
-/** An ancestor of more keys gets no filter, and is always looked into. */
+/** An ancestor or group with more keys than this gets no filter, and is always searched. */
 const KEYS_MAX = 200_000;
 const ENTRY_BYTES_MIN = 32;
 const FILTERS_KEPT_MAX = 64;
@@ -26,14 +29,14 @@ const NO_GROUPS: LineageStep['groups'] = [];
 
 export interface Ancestor {
   readonly history: History;
-  /** The LSN up to which it counts. */
+  /** The LSN up to which the history is inherited. */
   readonly endLsn: Lsn;
 }
 
-/** `ancestors` are nearest first. */
+/** Builds a lineage. `ancestors` must be ordered nearest first. */
 export function makeLineage(own: History, ancestors: readonly Ancestor[]): LineageStep[] {
   const steps: LineageStep[] = [{ history: own, endLsn: Infinity, filter: undefined, groups: NO_GROUPS }];
-  // A timeline that has nothing up to the branch point, and never will, need not be visited.
+  // Skip an ancestor that has reached the branch point without storing any value.
   const hasValues = ({ history, endLsn }: Ancestor): boolean =>
     history.lastRecordLsn < endLsn || oldestValueLsn(history) <= endLsn;
   if (ancestors.length < FILTERED_FROM) {
@@ -44,7 +47,10 @@ export function makeLineage(own: History, ancestors: readonly Ancestor[]): Linea
   return steps;
 }
 
-/** Adds steps for ancestors, of which the nearest is `depth` above (and with) the root; in groups of the first size and, in them, of the next. */
+/**
+ * Adds the steps for `ancestors`, of which the nearest is at `depth`, counting the root as 1. Groups them by the first
+ * size, and recursively by the smaller sizes.
+ */
 function addSteps(
   steps: LineageStep[],
   ancestors: readonly Ancestor[],
@@ -81,10 +87,10 @@ function oldestValueLsn({ memoryLayers, layerMap }: History): Lsn {
   return Math.min(layerMap.oldestLsn, oldest?.lsnStart ?? Infinity);
 }
 
-/** Filters that were made, by the history that they are of (for a group: of its nearest member), the size of the group, and where that ends. */
+/** The cache of filters, keyed by history (for a group, its nearest member) and then by group size and end LSN. */
 const made = new WeakMap<History, Map<string, KeyFilter>>();
 
-/** Of all these ancestors together; undefined when there can be none. */
+/** Returns the combined filter of these ancestors, or undefined if they have too many keys or are still ingesting. */
 function filterOf(members: readonly Ancestor[], size: number): KeyFilter | undefined {
   const { history, endLsn } = members[0]!;
   const id = `${size} ${endLsn}`;

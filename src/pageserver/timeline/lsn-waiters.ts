@@ -1,4 +1,4 @@
-/** Those who wait until a timeline has reached an LSN. */
+/** Tracks the requests that are waiting for a timeline to reach an LSN. */
 
 import { StrataError } from '../../base/errors.ts';
 import { hasChanged, startTimeLimit } from '../../base/time-limit.ts';
@@ -12,19 +12,22 @@ interface Waiter {
 }
 
 export class LsnWaiters {
-  /** For messages. */
+  /** The timeline's name in error messages. */
   readonly #name: string;
   readonly #waiters = new Set<Waiter>();
   #lowestLsn: Lsn = Infinity;
   #reachedLsn: Lsn = 0;
-  /** Called with the LSN when somebody begins to wait. */
+  /** Called with the LSN whenever a wait begins. */
   onWait: ((lsn: Lsn) => void) | undefined;
 
   constructor(name: string) {
     this.#name = name;
   }
 
-  /** Resolves by `reached`; rejects with `timeout` after a stall, `unavailable` on abort, or what `fail` gives. */
+  /**
+   * Resolves when `reached` is called with `lsn` or later. Rejects with `timeout` if ingest stalls, `unavailable` on
+   * abort, or the error passed to `fail`.
+   */
   wait(lsn: Lsn, timeoutMs: number, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const finish = (): void => {
@@ -60,14 +63,14 @@ export class LsnWaiters {
     });
   }
 
-  /** The highest LSN that is waited for; 0 when none is. */
+  /** The highest awaited LSN, or 0 if there are no waiters. */
   get highestLsn(): Lsn {
     let highest = 0;
     for (const { lsn } of this.#waiters) highest = Math.max(highest, lsn);
     return highest;
   }
 
-  /** To be called with every new LSN; costs nothing while nobody waits for it. */
+  /** Call with every new LSN. It is cheap unless a waiter is due. */
   reached(lsn: Lsn): void {
     this.#reachedLsn = lsn;
     if (lsn < this.#lowestLsn) return;

@@ -1,9 +1,10 @@
 /**
- * Keeps what reads have made, so that a page with many records is replayed once and afterwards only by what is new.
+ * Caches reconstructed values, so that a page with many records is replayed in full only once, and afterwards only from
+ * its new records.
  *
- * An entry is the value of a key of a timeline from one LSN (that of its newest change) to another, up to which it is known to have no
- * other change. It lasts however the timeline grows: history is only ever added above the timeline's last record.
- * (Not so for the WAL index, which ingest puts again under the last record; it is never kept here.)
+ * An entry holds a key's value on one timeline, from the LSN of its newest change to an LSN up to which it is known to
+ * be unchanged. Entries never become invalid, because history is only appended after the timeline's last record. The
+ * WAL index is the exception, since ingest rewrites its last chunk, so it is never cached.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -20,7 +21,7 @@ export interface CachedValue {
 }
 
 const ENTRY_BYTES = 200;
-/** Values of this size that are stored as they are, are kept too: looking for them costs more than copying them. */
+/** Stored images up to this size are cached too, because searching for them costs more than copying them. */
 export const SMALL_VALUE_BYTES = 64;
 
 export class PageCache {
@@ -30,14 +31,14 @@ export class PageCache {
     this.#entries = new GenerationCache(maxBytes);
   }
 
-  /** The value that the key had at some LSN at or below `lsn`, the newest such that is kept. */
+  /** Returns the key's cached value, if it dates from `lsn` or earlier. */
   find(timelineNumber: number, key: Key, lsn: Lsn): CachedValue | undefined {
     const entry = this.#entries.get(hash(timelineNumber, key));
     if (entry === undefined || entry.fromLsn > lsn || entry.timelineNumber !== timelineNumber) return undefined;
     return isSameKey(entry.key, key) ? entry : undefined;
   }
 
-  /** Keeps a value. `image` must never change. */
+  /** Caches a value. `image` must never be modified afterwards. */
   put(timelineNumber: number, key: Key, fromLsn: Lsn, toLsn: Lsn, image: Buffer): void {
     if (key.kind === KEY_KIND.walIndex) return;
     const number = hash(timelineNumber, key);
@@ -49,7 +50,10 @@ export class PageCache {
   }
 }
 
-/** 30 bits, because V8 looks up small integers much faster. Different keys may share them, so entries name their key. */
+/**
+ * Returns a 30-bit hash, because V8 looks up small integers much faster. Hashes can collide, so each entry stores its
+ * key.
+ */
 function hash(timelineNumber: number, key: Key): number {
   let high = Math.imul(key.rel ^ (key.rel >>> 15), 0x9e3779b1) ^ Math.imul(timelineNumber, 0x27d4eb2f);
   let low = Math.imul(key.blk ^ (key.blk >>> 16), 0x85ebca6b) ^ Math.imul(key.db, 0xc2b2ae35) ^ key.spc;

@@ -1,16 +1,17 @@
 /**
- * A plan holds everything that a range of pages is built from, so that another thread can build them. That thread needs no files and no
- * timeline state, and compaction or eviction cannot affect it.
+ * A plan holds everything needed to build a range of pages, so that another thread can build them. That thread needs no
+ * files or timeline state, so compaction and eviction cannot affect it.
  *
- * The main thread searches the history as for any read. It copies values from memory layers, and layer blocks as they are stored: checksums,
- * decompression and redo are left to `PlanRunner`.
+ * The main thread searches the history as for any read. It copies values from memory layers, and copies layer blocks in
+ * their stored form. `PlanRunner` does the checksums, decompression and redo.
  *
- * A plan never leaves the process. It is a sequence of items, with little-endian numbers. Each page has its values, newest first, then an end item:
+ * A plan never leaves the process. It is a sequence of items, with little-endian numbers. Each page has its values,
+ * newest first, and then an end item:
  *
  *   0 end of page
  *   1 value         f64 LSN, u32 length, the value (value.ts)
- *   2 block         f64 block id, u32 length, the stored block (layers/block.ts); once per plan, before its first use
- *   3 stored value  f64 LSN, f64 block id, u32 offset and u32 length in the decoded block, u8 kind of the value
+ *   2 block         f64 block ID, u32 length, the stored block (layers/block.ts); once, before its first use
+ *   3 stored value  f64 LSN, f64 block ID, u32 offset and u32 length in the decoded block, u8 kind of the value
  */
 
 import assert from 'node:assert/strict';
@@ -31,7 +32,7 @@ import type { PageCollector, Replay } from './read.ts';
 const ITEM = { end: 0, value: 1, block: 2, storedValue: 3 } as const;
 const BYTES_HEADER_BYTES = 1 + 8 + 4;
 const STORED_VALUE_BYTES = 1 + 8 + 8 + 4 + 4 + 1;
-/** A quarter of it is used: the cache's part for scans. */
+/** The runner's block cache size. Only the quarter that `BlockCache` reserves for scans is used. */
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 
 export class PlanWriter implements PageCollector {
@@ -108,7 +109,7 @@ export class PlanWriter implements PageCollector {
 
 export class PlanRunner {
   readonly #replay: Replay;
-  /** Consecutive plans of a scan share blocks. */
+  /** A cache of decoded blocks, because consecutive plans of a scan share blocks. */
   readonly #blocks = new BlockCache(BLOCK_CACHE_BYTES);
   readonly #chain = new Chain();
 
@@ -116,7 +117,10 @@ export class PlanRunner {
     this.#replay = replay;
   }
 
-  /** Fills `out` with the plan's pages. Throws if a block is corrupt or a record cannot be replayed; `out` must not be used then. */
+  /**
+   * Fills `out` with the plan's pages. Throws if a block is corrupt or a record cannot be replayed, and `out` is then
+   * invalid.
+   */
   run(plan: Buffer, versions: WalVersions, out: Buffer): void {
     const view = viewOf(plan);
     const chain = this.#chain;

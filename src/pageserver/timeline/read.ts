@@ -1,13 +1,15 @@
 /**
- * Reading history: a key's value at an LSN is the newest image at or below it plus the changes after that, replayed.
+ * Reads from history. A key's value at an LSN is its newest image at or below that LSN, with the later changes replayed
+ * on it.
  *
- * The way goes from new to old: what is in memory, then the layers, then the ancestor at the branch point, until something needs nothing
- * older. It ends early at a value that an earlier read has made (PageCache). All of it is synchronous: a read sees one state.
+ * The search goes from newest to oldest: memory layers, layer files, then the ancestor at the branch point. It ends at
+ * a self-contained value, or at a value cached by an earlier read (PageCache). A read is synchronous, so it sees one
+ * consistent state.
  *
- * A change that cannot be replayed fails the read; nothing of it is kept or served.
+ * A change that cannot be replayed fails the read, and no partial result is cached or served.
  *
- * Pages are made where they are wanted, in the memory that goes to the client. Only what took many changes is kept in the cache: the rest is made again as
- * quickly as it is copied, and a scan would push out what is worth keeping.
+ * Pages are built directly in the response buffer. Only pages that needed many changes are cached. Other pages are
+ * rebuilt as fast as they could be copied, and a scan would evict the valuable entries.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -27,25 +29,31 @@ import type { PageCache } from './page-cache.ts';
 import { IMAGE_HEADER_BYTES, VALUE_KIND } from '../value.ts';
 import { versionAt, type WalVersions } from './wal-versions.ts';
 
-/** One timeline's own part of history. */
+/** One timeline's own history, excluding its ancestors. */
 export interface History {
-  /** Never used again for another timeline by this process. */
+  /** An ID that this process never reuses for another timeline. */
   readonly number: number;
-  /** What is read above this LSN is not yet visible to others, and may still be discarded. */
+  /** Values above this LSN are not yet visible to readers, and may still be discarded. */
   readonly lastRecordLsn: Lsn;
-  /** Newest first. */
+  /** The timeline's memory layers, newest first. */
   readonly memoryLayers: readonly MemoryLayer[];
   readonly layerMap: LayerMap;
 }
 
-/** A history and up to where it counts. All have all fields, in one order: reads go over them by the hundred. */
+/**
+ * One history in a lineage, with the LSN up to which it applies. Steps must all have the same fields in the same order,
+ * because a read may iterate over hundreds of them.
+ */
 export interface LineageStep {
   readonly history: History;
-  /** The branch point of the step before; Infinity for the timeline that is read. */
+  /** The LSN up to which this history is inherited, or Infinity for the timeline being read. */
   readonly endLsn: Lsn;
-  /** Of the keys that the history has up to endLsn; undefined: it may have any. */
+  /** A filter of the history's keys up to `endLsn`. If undefined, the history may have any key. */
   readonly filter: KeyFilter | undefined;
-  /** Of this step and those after it up to (not including) step `next`; the largest group first. */
+  /**
+   * Combined filters, each covering the steps from this one up to but excluding step `next`. The largest group is
+   * first.
+   */
   readonly groups: readonly { readonly filter: KeyFilter; readonly next: number }[];
 }
 
@@ -53,51 +61,54 @@ export interface LineageStep {
 export type Lineage = readonly LineageStep[];
 
 /**
- * Applies a value of kind record, init record or derived, whose LSN is `lsn`, to a page in place. Throws when it cannot. An init record makes the
- * whole page: what was there before may be anything.
+ * Applies a record, init record or derived value with LSN `lsn` to a page in place. Throws if it cannot. An init record
+ * overwrites the whole page, so the previous contents do not matter.
  */
 export type Replay = (page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion) => void;
 
-/** What a scan finds: a key that exists, and its value as an image. */
+/** A scan result: an existing key and the image of its value. */
 export type KeyImage = [key: Key, image: Buffer];
 
-/** Receives the values of one page after another. */
+/** Receives the values of consecutive pages. */
 export interface PageCollector extends Collector {
-  /** The page's values are complete. They apply to `base`, if there is one. */
+  /** Ends the current page. Its values apply on top of `base`, if given. */
   endPage(base: Buffer | undefined): void;
 }
 
-/** The size of a fork at an LSN of a timeline that is visible: it stays so. */
+/** A cached fork size at a visible LSN of a timeline, where it can no longer change. */
 interface KnownSize extends RelationFork {
   readonly number: number;
   readonly lsn: Lsn;
   readonly blocks: number;
 }
 
-/** A page that took at least so many changes is kept. */
+/** A page is cached if at least this many values were needed to build it. */
 const KEPT_CHANGES_MIN = 8;
-/** Who wants so many pages at once is scanning. */
+/** The fewest pages in one request that can count as a scan. */
 const SCAN_COUNT_MIN = 16;
 
 export class HistoryReader {
   readonly #cache: PageCache;
   readonly #blocks: BlockCache;
   readonly #replay: Replay;
-  // What #find found: what is to be replayed, and on what. One read at a time, so one of each.
+  // The results of `#find`: the values to replay, and their base. Reads are synchronous, so these fields can be shared.
   readonly #chain = new Chain();
   #base: Buffer | undefined;
   #owner: History | undefined;
   #ownerLsn: Lsn = 0;
   readonly #sizes: (KnownSize | undefined)[] = Array.from({ length: 256 }, () => undefined);
 
-  /** `blocks` are those of all layers that it is to read. */
+  /** `blocks` must be the block cache of all layers that this reader reads. */
   constructor(cache: PageCache, blocks: BlockCache, replay: Replay) {
     this.#cache = cache;
     this.#blocks = blocks;
     this.#replay = replay;
   }
 
-  /** The value at `lsn`; undefined when the key does not exist there. May be shared: not to be changed. */
+  /**
+   * Returns the value at `lsn`, or undefined if the key does not exist there. The result may be shared, and must not be
+   * modified.
+   */
   read(lineage: Lineage, key: Key, lsn: Lsn, versions: WalVersions): Buffer | undefined {
     this.#blocks.recycle();
     if (!this.#find(lineage, key, lsn, this.#chain)) return this.#base;
@@ -108,7 +119,7 @@ export class HistoryReader {
       buildPage(image, this.#chain, this.#base, this.#replay, versions);
       this.#keep(key, image);
     } else {
-      // It was a view of a block, or of a memory layer, whose memory is used again.
+      // Copy the image, because it is a view of a block or memory layer whose memory is reused.
       image = Buffer.from(image);
       if (image.length <= SMALL_VALUE_BYTES) this.#keep(key, image);
     }
@@ -116,8 +127,8 @@ export class HistoryReader {
   }
 
   /**
-   * Looks for what makes the key's value. False when nothing has to be made: the value is #base, or there is none. True: `chain` has the changes,
-   * to be replayed on #base or what the chain ends with.
+   * Searches for the key's values. Returns true if `chain` has values to replay, on `#base` or on the chain's own
+   * oldest value. Returns false if the value is just `#base`, which is undefined for a missing key.
    */
   #find(lineage: Lineage, key: Key, lsn: Lsn, chain: Collector): boolean {
     chain.clear();
@@ -171,18 +182,18 @@ export class HistoryReader {
     return owner !== undefined;
   }
 
-  /** The payload of the oldest value, when that is an image. */
+  /** Returns the payload of the chain's oldest value, if that value is an image. */
   #oldestImage(): Buffer | undefined {
     const oldest = this.#chain.values.at(-1);
     return oldest?.[0] === VALUE_KIND.image ? oldest.subarray(IMAGE_HEADER_BYTES) : undefined;
   }
 
-  /** The key does not exist: the newest value says so. */
+  /** Returns true if the chain's newest value is a tombstone. */
   #isGone(): boolean {
     return this.#chain.values[0]![0] === VALUE_KIND.tombstone;
   }
 
-  /** Keeps the value that was found; `image` must never change. */
+  /** Caches the value that was just built, if it is visible. `image` must never be modified afterwards. */
   #keep(key: Key, image: Buffer): void {
     const owner = this.#owner!;
     const fromLsn = this.#chain.lsns[0]!;
@@ -237,15 +248,18 @@ export class HistoryReader {
     }
   }
 
-  /** As Postgres does with its buffers: a scan of what would fill a quarter of the cache keeps nothing there. */
+  /**
+   * Returns true for a large read of a fork that exceeds a quarter of the block cache. As in Postgres' buffer manager,
+   * such a scan bypasses the main cache.
+   */
   isScan(lineage: Lineage, fork: RelationFork, count: number, lsn: Lsn, versions: WalVersions): boolean {
     if (count < SCAN_COUNT_MIN) return false;
     return this.#sizeOf(lineage, fork, lsn, versions) * BLOCK_SIZE > this.#blocks.maxBytes / 4;
   }
 
   /**
-   * Blocks of the fork at `lsn`; 0 when it does not exist. Kept for the forks that were asked for last: a compute asks page after page at one
-   * LSN, at which the size is what it was.
+   * Returns the fork's size in blocks at `lsn`, or 0 if it does not exist. Recent results are cached, because a compute
+   * requests many pages at the same LSN.
    */
   #sizeOf(lineage: Lineage, { spc, db, rel, fork }: RelationFork, lsn: Lsn, versions: WalVersions): number {
     const { number } = lineage[0]!.history;
@@ -268,7 +282,7 @@ export class HistoryReader {
     return blocks;
   }
 
-  /** The keys of the range that exist at `lsn`, sorted. */
+  /** Returns the keys in the range that exist at `lsn`, with their values, in key order. */
   scan(lineage: Lineage, range: KeyRange, lsn: Lsn, versions: WalVersions): KeyImage[] {
     const found: KeyImage[] = [];
     for (const key of candidateKeys(lineage, range, lsn)) {
@@ -279,7 +293,7 @@ export class HistoryReader {
   }
 }
 
-/** Replays the chain on `base` or, without one, on what the chain ends with. A page that was never written is zeroes. */
+/** Replays the chain on `base`, or on the chain's own oldest value. A page that was never written is all zeros. */
 export function buildPage(
   page: Buffer,
   { values, lsns }: Chain,
@@ -302,7 +316,7 @@ export function buildPage(
   for (; next >= 0; next--) replay(page, values[next]!, lsns[next]!, versionAt(versions, lsns[next]!));
 }
 
-/** The step after the largest group that does not have the key; `step` when all may have it. */
+/** Returns the step after the largest group that lacks the key, or `step` if every group may have it. */
 function skipGroups(groups: LineageStep['groups'], step: number, first: number, second: number): number {
   for (let i = 0; i < groups.length; i++) {
     const { filter, next } = groups[i]!;
@@ -318,7 +332,9 @@ function collect(history: History, key: Key, lsn: Lsn, floor: Lsn, chain: Collec
   return history.layerMap.collect(key, lsn, floor, chain);
 }
 
-/** Every key of the range that may exist at `lsn`, sorted, each once; some do not exist there. */
+/**
+ * Returns every key in the range that may exist at `lsn`, sorted and without duplicates. Some of them may not exist.
+ */
 export function candidateKeys(lineage: Lineage, range: KeyRange, lsn: Lsn): Key[] {
   const keys: Key[] = [];
   let sourceCount = 0;

@@ -1,4 +1,4 @@
-/** Replays values of the page store on pages: redo for WAL records, derived changes for what records imply. */
+/** Replays stored values on pages: redo for WAL records, and derived changes for their implied effects. */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -7,7 +7,10 @@ import { applyDerived } from '../redo/derived.ts';
 import { applyRecord } from '../redo/redo.ts';
 import { decodeValue, RECORD_HEADER_BYTES, VALUE_KIND } from '../value.ts';
 
-/** What is replayed one after the other mostly lies in one piece of memory: making a view takes as long as decoding a record. */
+/**
+ * Cached views of the last value's memory. Consecutive values usually share a buffer, and creating a view costs as much
+ * as decoding a record.
+ */
 let memory: Memory = makeMemory(new ArrayBuffer(0));
 
 interface Memory {
@@ -16,11 +19,11 @@ interface Memory {
   readonly view: DataView;
 }
 
-/** See Replay in read.ts. */
+/** Implements the `Replay` type of read.ts. */
 export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion): void {
   const kind = value[0];
   if (kind === VALUE_KIND.record || kind === VALUE_KIND.initRecord) {
-    // As decodeValue, without the views that it makes: a page may have hundreds of records.
+    // Decode as `decodeValue` does, but without allocating views, because a page may have hundreds of records.
     const length = value.length - RECORD_HEADER_BYTES;
     const { bytes, view } = memoryOf(value);
     const startLsn = length < 0 ? 0 : value.readUIntLE(2, 6);
@@ -33,7 +36,7 @@ export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: Pg
   applyDerived(page, change.subtype, change.payload);
 }
 
-/** All of the memory of which the value is a piece. */
+/** Returns views of the whole buffer that contains the value. */
 function memoryOf({ buffer }: Buffer): Memory {
   if (memory.buffer !== buffer) memory = makeMemory(buffer);
   return memory;

@@ -1,9 +1,10 @@
 /**
- * What of a timeline's history stays readable: every LSN from its horizon on, and below it the points where children branch off and those
- * on which somebody holds a lease.
+ * Defines which history of a timeline stays readable: every LSN from its horizon on, and below the horizon, branch
+ * points and leased LSNs.
  *
- * A lease is held by name, for a time, and renewed. Leases are in memory only: a pageserver that has just started collects nothing until
- * everybody has had the time of a whole lease to take theirs again (GarbageCollection).
+ * A lease belongs to a named holder, and expires unless it is renewed. Leases are held only in memory. After a start,
+ * the pageserver therefore collects no garbage for one lease duration, so that holders can take their leases again
+ * (GarbageCollection).
  */
 
 import { RETENTION_MS } from '../../api/settings/retention.ts';
@@ -12,13 +13,13 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
 const HOUR_MS = 60 * 60_000;
-/** How long a lease lasts that is not renewed, unless the store is told otherwise. */
+/** The default duration of a lease that is not renewed. */
 export const LEASE_MS = 10 * 60_000;
 
-/** Below it, history is gone, save for retained points. */
+/** The garbage collection horizon. History below it is unreadable, except at branch points and leased LSNs. */
 export interface Horizon {
   readonly lsn: Lsn;
-  /** The time whose state it is, by the clocks of commits, in milliseconds since 1970. */
+  /** The time that the horizon corresponds to, by commit timestamps, in milliseconds since 1970. */
   readonly timeMs: number;
   /** The oldest WAL that a replication slot needs, if it is below `lsn`. That WAL is kept, but its pages are not. */
   readonly slotLsn?: Lsn | undefined;
@@ -32,16 +33,16 @@ interface Lease {
 export class Leases {
   readonly durationMs: number;
   readonly #now: () => number;
-  /** By timeline, then by holder. */
+  /** The leases, by timeline and then by holder. */
   readonly #leases = new Map<string, Map<string, Lease>>();
 
-  /** `now` is in milliseconds since any moment, and never steps: a clock that is set must not end leases. */
+  /** `now` must be a monotonic clock in milliseconds, so that setting the system clock cannot expire leases. */
   constructor(now: () => number, durationMs: number) {
     this.#now = now;
     this.durationMs = durationMs;
   }
 
-  /** Holds `lsn` in the place of what the holder held before, for `durationMs`. */
+  /** Leases `lsn` for `durationMs`, replacing the holder's previous lease on this timeline. */
   take(timelineId: string, holder: string, lsn: Lsn): void {
     const expiresAtMs = this.#now() + this.durationMs;
     let leases = this.#leases.get(timelineId);
@@ -73,7 +74,7 @@ export function historyGone(timelineId: string, lsn: Lsn, oldestLsn: Lsn, horizo
   return gone(timelineId, formatLsn(lsn), oldestLsn, horizon);
 }
 
-/** The same for a time, in milliseconds since 1970. */
+/** Builds the `history-gone` error for a time in milliseconds since 1970. */
 export function timeGone(
   timelineId: string,
   timeMs: number,
@@ -91,7 +92,7 @@ function gone(timelineId: string, what: string, oldestLsn: Lsn, horizon: Horizon
   );
 }
 
-/** Throws `bad-request` for a window that is not offered. */
+/** Returns `retentionMs`. Throws `bad-request` if the retention period is out of range. */
 export function checkRetentionMs(retentionMs: number): number {
   if (retentionMs >= RETENTION_MS.min && retentionMs <= RETENTION_MS.max) return retentionMs;
   throw new StrataError(

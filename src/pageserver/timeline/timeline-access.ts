@@ -1,4 +1,7 @@
-/** A timeline as ingest writes it, and as readers see it; timeline.ts is the one that lasts. */
+/**
+ * The interfaces through which ingest writes a timeline and readers read it. timeline.ts has the durable
+ * implementation.
+ */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -11,51 +14,72 @@ import type { KeyImage } from './read.ts';
 export type KeyValue = readonly [key: Key, value: Buffer];
 
 /**
- * Takes the changes of WAL records, in the order of the log. Everything but `putBulk` is synchronous: a record is taken whole or,
- * after `discard`, not at all.
+ * Receives the changes of WAL records, in WAL order. All methods except `putBulk` are synchronous. A record is applied
+ * completely or, after `discard`, not at all.
  */
 export interface TimelineWriter extends Pick<TimelineReader, 'pgVersion' | 'lastRecordLsn' | 'getPages'> {
-  /** Stores an encoded value (value.ts; copied) of `key` under `lsn`, the end of the record it comes from. Not visible before `advance`. */
+  /**
+   * Stores a copy of an encoded value (value.ts) under `key` and `lsn`, the end of its record. It becomes visible with
+   * `advance`.
+   */
   put(key: Key, lsn: Lsn, value: Buffer): void;
-  /** Stores a record as a change of one of its blocks, as if it were encoded (value.ts) and put under its end. */
+  /**
+   * Stores a record as a change of one of its blocks. Equivalent to encoding it (value.ts) and calling `put` at its end
+   * LSN.
+   */
   putRecord(record: WalRecord, block: WalBlock, needsNoPrior: boolean): void;
   /**
-   * Stores more values under `endLsn` than memory should hold: what belongs to the record that ends there and is taken next, before it is. Keys rise, each once,
-   * and the record itself puts none between the first and the last. They are visible with the `advance` to `endLsn`, and never were when that does
-   * not come. A second call is instead of the first.
+   * Stores values that are too large for memory, for the next record, which ends at `endLsn`. Keys must be strictly
+   * ascending, and the record itself must put no key between the first and the last. The values become visible with the
+   * `advance` to `endLsn`, and are dropped if that never happens. A second call replaces the first.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void>;
-  /** The newest image of `key`, puts that are not yet visible included; undefined when the key does not exist. Not to be changed by the caller. */
+  /**
+   * Returns the newest image of `key`, including puts that are not visible yet, or undefined if the key does not exist.
+   * The caller must not modify it.
+   */
   get(key: Key): Buffer | undefined;
-  /** The keys that exist, sorted, puts that are not yet visible included. */
+  /** Returns the existing keys in the range in order, including puts that are not visible yet. */
   scan(range: KeyRange): KeyImage[];
-  /** Makes everything up to `endLsn` visible and wakes who waits for it. `recordStartLsn` is where the record that ends at `endLsn` starts. */
+  /**
+   * Makes everything up to `endLsn` visible, and wakes its waiters. `recordStartLsn` is the start of the record that
+   * ends at `endLsn`.
+   */
   advance(endLsn: Lsn, recordStartLsn: Lsn): void;
-  /** Forgets the puts since the last `advance`: for a record that could not be taken. */
+  /** Discards the puts since the last `advance`, after a record has failed to ingest. */
   discard(): void;
   /**
-   * Set by ingest. To be called, between two records, before what was put is written out as a layer: ingest then puts, under
-   * `lastRecordLsn`, what it still gathers in memory (the last piece of the WAL index), so that the layer is complete without it.
+   * Set by ingest, and called between records before a flush. Ingest then puts the tail of the WAL index, which it
+   * holds in memory, at `lastRecordLsn`, so that the layer is self-contained.
    */
   beforeFlush?: () => void;
-  /** Set by ingest: the part of the WAL index that it still gathers in memory. To be used at once: it changes with the next record. */
+  /**
+   * Set by ingest. Returns the tail of the WAL index that it holds in memory. The next record changes it, so use it
+   * immediately.
+   */
   indexTail?: () => WalIndexChunk | undefined;
-  /** For a branch that has no record of its own yet: the last chunk of the WAL index up to where it begins. Undefined for every other timeline. */
+  /**
+   * For a branch with no records of its own yet, returns the last WAL index chunk up to the branch point. Otherwise
+   * returns undefined.
+   */
   inheritedIndex?(): WalIndexChunk | undefined;
 }
 
-/** Reads a timeline as it was at an LSN, through its ancestors. An LSN above `lastRecordLsn` has to be waited for first. */
+/**
+ * Reads a timeline, including its ancestors, as of an LSN. The caller must first wait for any LSN above
+ * `lastRecordLsn`.
+ */
 export interface TimelineReader {
   readonly pgVersion: PgVersion;
-  /** End of the last record that is visible. */
+  /** The end of the last visible record. */
   readonly lastRecordLsn: Lsn;
-  /** Start of that record: what the next record's xl_prev has to be. */
+  /** The start of the last visible record, which is the next record's xl_prev. */
   readonly lastRecordStartLsn: Lsn;
-  /** The value as it was at `lsn`; undefined when the key did not exist. Not to be changed by the caller. */
+  /** Returns the value at `lsn`, or undefined if the key did not exist. The caller must not modify it. */
   getImage(key: Key, lsn: Lsn): Buffer | undefined;
-  /** `count` pages from `firstBlk` on, one after the other; zeroes for those that have no value or lie past the fork's end. */
+  /** Returns `count` consecutive pages from `firstBlk`. Pages without a value or beyond the fork's end are zeros. */
   getPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn): Buffer;
-  /** The keys that existed at `lsn`, sorted. */
+  /** Returns the keys in the range that existed at `lsn`, in order. */
   scan(range: KeyRange, lsn: Lsn): KeyImage[];
   /** Resolves when `lsn` is visible; rejects with `timeout`, or `unavailable` on abort and when ingest has stopped. */
   waitLsn(lsn: Lsn, timeoutMs: number, signal?: AbortSignal): Promise<void>;

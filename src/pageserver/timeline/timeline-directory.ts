@@ -1,11 +1,14 @@
-/** The folder of a timeline: removing it so that a crash on the way leaves a timeline that is known to be deleted. */
+/** Removes a timeline's directory in an order that leaves it recognisably deleted after a crash. */
 
 import { readdir, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { syncDirectory } from '../../base/disk/durable-file.ts';
 import { TIMELINE_INDEX_NAME } from './timeline-index.ts';
 
-/** Removes what a timeline's folder holds, the index last. Missing files, or a missing folder, are none of its concern. */
+/**
+ * Removes a timeline's files, the index last, and then its directory. Missing files or a missing directory are not
+ * errors.
+ */
 export async function removeTimelineDirectory(directory: string): Promise<void> {
   const names = await readdir(directory).catch((error: unknown) => {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return [];

@@ -1,17 +1,21 @@
 /**
- * A timeline's index: the file that says what the timeline is and which layers it consists of. What it does not name does not exist.
+ * A timeline's index is the file that holds its metadata and lists its layers. A layer that it does not list is not
+ * part of the timeline.
  *
  *   line 1   `strata-timeline-index 1 <length of the rest in bytes> <CRC32C of the rest, 8 hex digits>`
- *   rest     JSON: TimelineIndex, where LSNs are text of 16 hex digits, and each layer is [file name, size in bytes]
+ *   rest     JSON: TimelineIndex, with LSNs as 16 hex digits, and each layer as [file name, size in bytes]
  *
- * The file is only ever replaced whole: written beside it, fsynced, renamed, and the folder fsynced. So a crash leaves the old or
- * the new; layer files that it does not name are remains of a flush that did not end, and are removed at start.
+ * The file is replaced atomically: a temporary file is written, fsynced and renamed, and then the directory is fsynced.
+ * A crash leaves either the old or the new index. Unlisted layer files are left from an unfinished flush, and are
+ * removed at startup.
  *
- * Invariant: with the layers, and the ancestor's history up to ancestor.lsn, every LSN from the horizon (without one: from ancestor.lsn, or
- * from startLsn for a timeline without an ancestor) to diskConsistentLsn can be read. What came later must be pulled from the safekeepers again.
+ * Invariant: the listed layers, plus the ancestor's history up to ancestor.lsn, can serve every LSN from the horizon to
+ * diskConsistentLsn. Without a horizon, the range starts at ancestor.lsn, or at startLsn for a root timeline. Later WAL
+ * must be fetched again from the safekeepers.
  *
- * A major upgrade creates a timeline whose pgVersion differs from its ancestor's, and whose startLsn lies beyond ancestor.lsn. No WAL covers that gap. Its first delta
- * layers do, with all their values at startLsn (import/upgrade.ts).
+ * A major upgrade creates a timeline whose pgVersion differs from its ancestor's, and whose startLsn lies beyond
+ * ancestor.lsn. No WAL covers that gap. The timeline's first delta layers cover it, with all their values at startLsn
+ * (import/upgrade.ts).
  */
 
 import { crc32c } from '../../base/crc32c.ts';
@@ -34,26 +38,29 @@ export interface TimelineIndex {
   readonly timelineId: string;
   readonly pgVersion: PgVersion;
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
-  /** Where the timeline's own WAL begins: its ancestor.lsn, or the end of the last record of the cluster that was imported or upgraded. */
+  /**
+   * The start of the timeline's own WAL: ancestor.lsn, or the end of the last record of the imported or upgraded
+   * cluster.
+   */
   readonly startLsn: Lsn;
   /** Start of the record that ends at startLsn. */
   readonly startRecordLsn: Lsn;
   readonly diskConsistentLsn: Lsn;
   /** Start of the record that ends at diskConsistentLsn. */
   readonly diskConsistentRecordLsn: Lsn;
-  /** Below it, history is gone, save for points that are retained (retention.ts). */
+  /** The garbage collection horizon. History below it is unreadable, except at retained points (retention.ts). */
   readonly horizon?: Horizon | undefined;
-  /** Set before anything is removed: from then on the timeline does not exist, whatever files are left. */
+  /** Set before any file is removed. The timeline then no longer exists, whatever files remain. */
   readonly isDeleted: boolean;
   readonly layers: readonly LayerDescription[];
 }
 
-/** The timeline's own values lie after this LSN. It is below startLsn only after a major upgrade. */
+/** Returns the LSN after which the timeline's own values lie. It is below startLsn only after a major upgrade. */
 export function branchLsnOf({ ancestor, startLsn }: TimelineIndex): Lsn {
   return ancestor?.lsn ?? startLsn;
 }
 
-/** Neither the history that the index keeps nor a replication slot needs the timeline's WAL before this LSN. */
+/** Returns the LSN before which neither the retained history nor a replication slot needs the timeline's WAL. */
 export function oldestWalLsnOf({ horizon, startLsn }: TimelineIndex): Lsn {
   return horizon?.slotLsn ?? horizon?.lsn ?? startLsn;
 }
@@ -64,7 +71,7 @@ interface HorizonJson {
   slotLsn?: string;
 }
 
-/** The index as JSON; remote/remote-index.ts has it as well. */
+/** The JSON form of the index, which remote/remote-index.ts also uses. */
 export interface TimelineIndexJson {
   tenantId: string;
   timelineId: string;
@@ -83,7 +90,7 @@ export function encodeTimelineIndex(index: TimelineIndex): Buffer {
   return encodeChecked(MAGIC, VERSION, timelineIndexToJson(index));
 }
 
-/** Throws `internal`, naming the file, when the bytes are not a whole index of a known version. */
+/** Decodes an index file. Throws `internal` with the file name if it is corrupt or has an unknown version. */
 export function decodeTimelineIndex(bytes: Buffer, file: string): TimelineIndex {
   const damaged = (reason: string): StrataError =>
     new StrataError('internal', `timeline index ${file} is corrupt: ${reason}`);
@@ -109,14 +116,17 @@ export function timelineIndexToJson(index: TimelineIndex): TimelineIndexJson {
   };
 }
 
-/** JSON after a line that says what it is, its length and its CRC32C. */
+/** Encodes JSON after a header line with its magic string, version, length and CRC32C. */
 export function encodeChecked(magic: string, version: number, json: unknown): Buffer {
   const rest = Buffer.from(`${JSON.stringify(json)}\n`);
   const checksum = crc32c(rest).toString(16).padStart(8, '0');
   return Buffer.concat([Buffer.from(`${magic} ${version} ${rest.length} ${checksum}\n`), rest]);
 }
 
-/** What `read` makes of the JSON. Throws what `damaged` makes of the reason when the bytes are not what encodeChecked makes, or `read` throws. */
+/**
+ * Verifies the output of `encodeChecked`, and passes its JSON to `read`. If either step fails, throws the error that
+ * `damaged` builds.
+ */
 export function decodeChecked<T>(
   bytes: Buffer,
   magic: string,
@@ -171,7 +181,7 @@ function horizonFromJson({ lsn, timeMs, slotLsn }: HorizonJson): Horizon {
 
 const LAYER_NAME = /^([0-9a-f]{36})-([0-9a-f]{36})__([0-9A-F]{16})(?:-([0-9A-F]{16}))?(?:\.(\d+))?$/;
 
-/** The layer that has this file name. */
+/** Parses a layer file name into a layer description. */
 export function parseLayer(
   name: string,
   sizeBytes: number,

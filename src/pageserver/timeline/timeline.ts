@@ -1,15 +1,15 @@
 /**
- * A timeline: one line of history, as ingest writes it and everybody else reads it.
+ * A timeline is one line of history, which ingest writes and all other code reads.
  *
- * Changes go to the open memory layer. When it is large or old enough it is frozen and flushed to a delta layer; then the timeline's
- * index names that layer, and diskConsistentLsn moves up to its end. A process that dies comes back at diskConsistentLsn, and
- * pulls from the safekeepers what came after.
+ * Changes go into the open memory layer. When that is large or old enough, it is frozen and flushed to a delta layer.
+ * The timeline's index then lists the new layer, and diskConsistentLsn advances to its end. After a crash, the timeline
+ * resumes at diskConsistentLsn, and fetches later WAL from the safekeepers.
  *
  * Invariants:
- * - A value is visible when `lastRecordLsn` has reached its LSN, and then never changes. (The WAL index is the one exception: its last
- *   chunk is put again, longer, under lastRecordLsn before a flush.)
- * - A memory layer is dropped only when the index that names its layer file is durable.
- * - Reads are synchronous, so that a flush that ends never changes what one read sees.
+ * - A value becomes visible when `lastRecordLsn` reaches its LSN, and never changes afterwards. The only exception is
+ *   the last chunk of the WAL index, which is put again, extended, at lastRecordLsn before a flush.
+ * - A memory layer is dropped only once the index that lists its layer file is durable.
+ * - Reads are synchronous, so a completing flush never changes what a read sees.
  */
 
 import assert from 'node:assert/strict';
@@ -60,15 +60,15 @@ export interface TimelineOptions {
   readonly layerCache: LayerCache;
   readonly limits: TimelineLimits;
   readonly now: () => number;
-  /** Bytes of all timelines' memory layers, kept up to date by each. */
+  /** The total size of all timelines' memory layers. Each timeline updates it. */
   readonly memory: { bytes: number };
-  /** Called after each flush, with the error when it failed; it is tried again. */
+  /** Called after each flush, with the error if it failed. A failed flush is retried. */
   readonly onFlush: (timeline: Timeline, error: unknown) => void;
-  /** Points below a timeline's horizon that stay readable. */
+  /** Returns the LSNs below a timeline's horizon that must stay readable. */
   readonly retainedLsns: (timeline: Timeline) => readonly Lsn[];
   /** Called after each change of the index. */
   readonly onIndex?: (timeline: Timeline) => void;
-  /** Called when the object store has more of it for good. */
+  /** Called when more of the timeline is confirmed durable in the object store. */
   readonly onRemote?: (timeline: Timeline) => void;
   /** Called when the horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
@@ -78,13 +78,16 @@ export interface TimelineOptions {
 export interface TimelineLimits {
   /** The open layer is frozen and flushed when it holds this much. */
   readonly flushBytes: number;
-  /** … or when so much WAL has come since it was opened, whatever of it became values: safekeepers keep it until it is flushed. */
+  /**
+   * The open layer is also flushed after this much WAL, however few values it produced, because safekeepers retain WAL
+   * until it is flushed.
+   */
   readonly flushWalBytes: number;
-  /** Frozen layers that may wait for their flush before ingest has to wait. */
+  /** The most frozen layers that may await their flush before ingest pauses. */
   readonly frozenLayersMax: number;
 }
 
-/** Above every LSN: reads what was put but is not yet visible. */
+/** An LSN above all others, for reading puts that are not visible yet. */
 const UNCOMMITTED_LSN = Number.MAX_SAFE_INTEGER;
 let timelineCount = 0;
 
@@ -105,23 +108,23 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   readonly #frozen: FlushQueue;
   /** The open layer and the frozen ones, newest first. */
   #memoryLayers: MemoryLayer[];
-  /** What was put in bulk for the record that comes next. */
+  /** The bulk layers written for the next record. */
   #bulk: { readonly endLsn: Lsn; readonly layers: readonly LayerDescription[] } | undefined;
   #bulkWriting: Promise<void> | undefined;
   #lineage: Lineage | undefined;
   #areAncestorsVisible = false;
-  /** For the LSN that ingest has reached. */
+  /** The requests that are waiting for ingest to reach an LSN. */
   readonly waiters: LsnWaiters;
   #indexWritten: Promise<void> = Promise.resolve();
   #ingestError: Error | undefined;
   #background: { readonly done: Promise<void>; readonly cancel: () => void } | undefined;
   #stopped: 'closed' | 'detached' | 'deleted' | undefined;
-  /** In force at once; in the index a little later. */
+  /** The horizon in effect. It applies immediately, and is written to the index shortly afterwards. */
   #horizon: Horizon | undefined;
   #remoteConsistentLsn: Lsn;
   #remoteOldestLsn: Lsn;
 
-  /** `localFiles`: names of files in the directory; absent, all layers are taken to be there. */
+  /** `localFiles` lists the files in the directory. If it is omitted, all layers are assumed to be local. */
   constructor(
     directory: string,
     index: TimelineIndex,
@@ -167,7 +170,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#index.pgVersion;
   }
 
-  /** The durable state. */
+  /** The timeline's durable state. */
   get index(): TimelineIndex {
     return this.#index;
   }
@@ -184,7 +187,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#index.diskConsistentLsn;
   }
 
-  /** What is in the object store for good: no pageserver will need this timeline's WAL below it again. */
+  /**
+   * The LSN up to which the timeline is confirmed durable in the object store. No pageserver will need to ingest
+   * earlier WAL again.
+   */
   get remoteConsistentLsn(): Lsn {
     return this.#remoteConsistentLsn;
   }
@@ -208,29 +214,29 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#memoryLayers;
   }
 
-  /** Bytes that wait to be flushed. */
+  /** The size of all unflushed memory layers. */
   get memoryBytes(): number {
     return this.#memoryLayers.reduce((sum, layer) => sum + layer.sizeBytes, 0);
   }
 
-  /** Bytes of the open layer. */
+  /** The size of the open memory layer. */
   get openBytes(): number {
     return this.#open.sizeBytes;
   }
 
-  /** When the oldest put that is not yet in a layer being flushed was made; undefined when there is none. */
+  /** The creation time of the open layer, or undefined if it is empty. */
   get openSinceMs(): number | undefined {
     return this.#open.isEmpty ? undefined : this.#open.createdAtMs;
   }
 
-  /** Nearest first. */
+  /** Returns the timeline's ancestors, nearest first. */
   ancestors(): Timeline[] {
     const found: Timeline[] = [];
     for (let { ancestor } = this; ancestor !== undefined; { ancestor } = ancestor) found.push(ancestor);
     return found;
   }
 
-  /** The ancestors, nearest first, and up to where this timeline inherits from each. */
+  /** Returns the ancestors, nearest first, each with the LSN up to which this timeline inherits from it. */
   ancestry(): { timeline: Timeline; endLsn: Lsn }[] {
     let endLsn = this.branchLsn;
     return this.ancestors().map((timeline) => {
@@ -244,32 +250,32 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#horizon;
   }
 
-  /** The oldest LSN from which on all can be read, here and in the ancestors. */
+  /** The oldest LSN from which all history is readable, including inherited history. */
   get oldestLsn(): Lsn {
     if (this.#horizon !== undefined) return this.#horizon.lsn;
     let oldestLsn = this.branchLsn;
     for (const ancestor of this.ancestors()) {
-      // An ancestor whose horizon has passed the branch point has that point left, and nothing below it for sure.
+      // If an ancestor's horizon has passed the branch point, only that point is guaranteed to be readable.
       if (ancestor.#horizon !== undefined) return Math.min(oldestLsn, ancestor.#horizon.lsn);
       oldestLsn = ancestor.branchLsn;
     }
     return oldestLsn;
   }
 
-  /** The horizon that `oldestLsn` is because of, if it is because of one. */
+  /** The horizon that determines `oldestLsn`, if any. */
   get oldestHorizon(): Horizon | undefined {
     const { oldestLsn } = this;
     return [this, ...this.ancestors()].find((timeline) => timeline.horizon?.lsn === oldestLsn)?.horizon;
   }
 
-  /** Points below the horizon that stay readable: children, leases. */
+  /** Returns the LSNs that stay readable below the horizon: branch points and leases. */
   retainedLsns(): readonly Lsn[] {
     return this.#options.retainedLsns(this);
   }
 
-  /** Throws `history-gone` when the state at `lsn` may no longer be all there. */
+  /** Throws `history-gone` if the state at `lsn` may have been garbage-collected. */
   assertReadable(lsn: Lsn): void {
-    if (this.#stopped === 'detached') throw this.#stoppedError(); // Its memory layers are gone.
+    if (this.#stopped === 'detached') throw this.#stoppedError(); // A detached timeline has dropped its memory layers.
     if (lsn >= (this.#horizon?.lsn ?? this.#index.startLsn)) return;
     const timeline = this.ownerOf(lsn);
     if (lsn >= timeline.#index.startLsn) {
@@ -278,14 +284,17 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     throw historyGone(this.timelineId, lsn, this.oldestLsn, this.oldestHorizon);
   }
 
-  /** This timeline or the ancestor whose history has the state at `lsn`: below its start a timeline is what the ancestor was. */
+  /**
+   * Returns the timeline that stores the state at `lsn`: this one, or an ancestor if `lsn` is before this timeline's
+   * start.
+   */
   ownerOf(lsn: Lsn): Timeline {
     if (lsn >= this.#index.startLsn) return this;
     const ancestors = this.ancestors();
     return ancestors.find((ancestor) => lsn >= ancestor.#index.startLsn) ?? ancestors.at(-1) ?? this;
   }
 
-  /** Durable when it resolves; in force before. */
+  /** Advances the horizon. It takes effect immediately, and is durable when the promise resolves. */
   async setHorizon(horizon: Horizon): Promise<void> {
     assert(horizon.lsn >= (this.#horizon?.lsn ?? 0), 'the horizon never goes back');
     assert(horizon.lsn <= this.diskConsistentLsn, 'the horizon is in layers');
@@ -312,12 +321,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#stopped === 'detached';
   }
 
-  /** Why ingest has stopped, if it has. */
+  /** The error that stopped ingest, if any. */
   get ingestError(): Error | undefined {
     return this.#ingestError;
   }
 
-  /** Why the last flush failed, if it did. */
+  /** The error of the last flush, if it failed. */
   get flushError(): Error | undefined {
     return this.#frozen.error;
   }
@@ -334,7 +343,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.memory.bytes += this.#open.putRecord(record, block, needsNoPrior);
   }
 
-  /** Writes layers, which the index names when it names what else is put for the record. A crash before that leaves files that it does not name. */
+  /**
+   * Writes bulk layers. The index lists them together with the record's other values. A crash before that leaves only
+   * unreferenced files.
+   */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void> {
     const done = this.#writeBulk(pieces, endLsn, signal);
     this.#bulkWriting = done.catch(() => {});
@@ -347,7 +359,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // Of a repair: it begins where a flush ended, which has left a whole chunk.
+    // A repair's shadow begins where a flush ended, and that flush stored the complete chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
@@ -362,7 +374,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.waiters.reached(endLsn);
   }
 
-  /** Freezes the open layer when it is large enough, or when much WAL has come. To be called between two records. */
+  /** Freezes the open layer if it has reached its size or WAL limit. Call between records. */
   freezeIfFull(): void {
     const { flushBytes, flushWalBytes } = this.#options.limits;
     const isMuchWal = this.#lastRecordLsn - this.#open.lsnStart >= flushWalBytes;
@@ -375,7 +387,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.memory.bytes += this.#open.sizeBytes - before;
   }
 
-  /** Resolves when ingest may go on, or the timeline is stopped; undefined when it may at once. While flushes fail it waits: memory is bounded. */
+  /**
+   * Returns undefined if ingest may continue, or else a promise that resolves when it may or the timeline stops. Ingest
+   * thus waits while flushes fail, which bounds memory.
+   */
   writable(): Promise<void> | undefined {
     return this.#frozen.isFull ? this.#frozen.room() : undefined;
   }
@@ -393,7 +408,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return pages;
   }
 
-  /** As getPages, into `out` from `offset` on. */
+  /** Like `getPages`, but writes the pages into `out` at `offset`. */
   readPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {
     this.assertReadable(lsn);
     if (fork.spc === 0) return this.#readSlruPages(fork, firstBlk, count, lsn, out, offset);
@@ -406,7 +421,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return fork.spc !== 0 && this.#options.reader.isScan(this.lineage, fork, count, lsn, this.versions);
   }
 
-  /** Passes what `readPages` would build a relation's pages from to `collector`. */
+  /** Passes the values from which `readPages` would build each page to `collector`. */
   collectPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, collector: PageCollector): void {
     this.assertReadable(lsn);
     this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.versions, collector);
@@ -431,7 +446,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return candidateKeys(this.lineage, range, lsn);
   }
 
-  /** Whether `lsn` can be read now: ingested, here and in the ancestors. */
+  /** Returns true if this timeline and its ancestors have ingested everything up to `lsn`. */
   isVisible(lsn: Lsn): boolean {
     return lsn <= this.#lastRecordLsn && this.#invisibleAncestor(lsn) === undefined && this.#stopped === undefined;
   }
@@ -445,7 +460,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     await this.#waitOwn(lsn, timeoutMs, signal);
   }
 
-  /** This timeline's history and what it inherits. */
+  /** The lineage for reads: this timeline's own history, followed by the inherited ones. */
   get lineage(): Lineage {
     this.#lineage ??= makeLineage(
       this,
@@ -454,15 +469,15 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#lineage;
   }
 
-  // ---- lifetime
+  // ---- lifecycle
 
-  /** Stops ingest of this timeline: its waiters are told why. Undefined: it goes on. */
+  /** Stops this timeline's ingest and fails its waiters with `error`. Passing undefined lets ingest resume. */
   setIngestError(error: Error | undefined): void {
     this.#ingestError = error;
     if (error !== undefined) this.waiters.fail(this.#stoppedError());
   }
 
-  /** Starts a new open layer and has the old one flushed. To be called between two records. */
+  /** Starts a new open layer, and queues the old one for flushing. Call between records. */
   freeze(): void {
     this.#freeze([]);
   }
@@ -478,16 +493,19 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#frozen.push({ layer, bulk, lastRecordLsn, lastRecordStartLsn });
   }
 
-  /** Makes everything that is visible now durable in layers. Rejects when writing fails; it is tried again in the background. */
+  /**
+   * Makes everything that is visible now durable in layers. Rejects if the flush fails, which is then retried in the
+   * background.
+   */
   async flush(): Promise<void> {
     this.freeze();
     await this.#frozen.flushed();
   }
 
   /**
-   * Has the index name `added`, which are durable, in the place of `removed`, and then removes the files of those. Reads see the old
-   * layers or the new ones, which must have the same to tell of every LSN that may be read. When it rejects, the files of `added` are gone, unless the index on
-   * disk names them all the same.
+   * Replaces the `removed` layers in the index with the durable `added` layers, and then deletes the old files. A read
+   * sees either set, so both must give the same results at every readable LSN. On failure, the `added` files are
+   * deleted unless the index on disk may reference them.
    */
   async replaceLayers(removed: readonly LayerDescription[], added: readonly LayerDescription[]): Promise<void> {
     const names = new Set(removed.map((layer) => layerPath(this.directory, layer)));
@@ -515,13 +533,13 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     }
   }
 
-  /** The layer of this timeline's own whose file this is. */
+  /** Returns this timeline's own layer with the given path. */
   findLayer(path: string): LayerFile | undefined {
     for (const layer of this.layerMap.all()) if (layer.path === path) return layer;
     return undefined;
   }
 
-  /** Runs work of this timeline in the background, after which `close` and `delete` wait; `cancel` is called when they do. */
+  /** Runs background work for this timeline. `close` and `delete` call `cancel`, and then wait for the work to end. */
   inBackground(work: () => Promise<void>, cancel: () => void): Promise<void> {
     if (this.#stopped !== undefined) return Promise.resolve();
     const done = work().finally(() => (this.#background = undefined));
@@ -529,7 +547,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return done;
   }
 
-  /** Flushes and closes. What cannot be written comes again from the safekeepers. */
+  /** Flushes and closes the timeline. If the flush fails, its WAL is ingested again at the next start. */
   async close(): Promise<void> {
     if (this.#stopped !== undefined) return;
     try {
@@ -545,7 +563,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     await this.#indexWritten;
   }
 
-  /** Forgets everything: a durable tombstone first, then the files. */
+  /** Deletes the timeline: first writes a durable tombstone, then removes the files. */
   async delete(): Promise<void> {
     await this.#stop('deleted');
     if (!this.#index.isDeleted) await this.#writeIndex((index) => ({ ...index, isDeleted: true, layers: [] }));
@@ -567,7 +585,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#memoryLayers = [];
   }
 
-  // ---- inside
+  // ---- internals
 
   async #writeBulk(
     pieces: AsyncIterable<readonly KeyValue[]>,
@@ -575,7 +593,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     signal: AbortSignal | undefined,
   ): Promise<void> {
     this.assertRunning();
-    // Older values of the same keys are looked for in layers after these, and must not be found in memory before them.
+    // Flush first. Reads search memory before layer files, so older values in memory would hide the bulk values.
     await this.flush();
     const layers = await writeBulkLayers(pieces, {
       directory: this.directory,
@@ -591,7 +609,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#bulk = { endLsn, layers };
   }
 
-  /** The record of what was put in bulk was taken: all of it becomes visible, and goes to the index together. */
+  /**
+   * Adopts the bulk layers once their record is ingested. They become visible, and enter the index, together with the
+   * record.
+   */
   #takeBulk(endLsn: Lsn, layers: readonly LayerDescription[]): void {
     assert(endLsn === this.#lastRecordLsn, 'what was put in bulk belongs to the record that comes next');
     assert(this.#frozen.layers.length === 0, 'nothing older is in memory');
@@ -604,8 +625,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Puts images of pages under the LSN of the last record. Full page writes are off, so pages that change often would grow long chains
-   * of records; a read ends at the image, which replaces nothing. A page that cannot be read now is left as it is: whoever reads it gets the error.
+   * Puts images of hot pages at the last record's LSN. Full-page writes are off, so a frequently changed page would
+   * otherwise build a long chain of records. The image shortens reads, but replaces no value. A page that cannot be
+   * read now is skipped, and its next reader gets the error.
    */
   #putImages(keys: readonly Key[]): void {
     for (const key of keys) {
@@ -651,7 +673,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     layer.release();
   }
 
-  /** Replaces the index by what `change` makes of it; one change at a time. */
+  /** Durably replaces the index with the result of `change`. Index writes are serialized. */
   #writeIndex(change: (index: TimelineIndex) => TimelineIndex): Promise<void> {
     const written = this.#indexWritten.then(async () => {
       const index = change(this.#index);
@@ -663,7 +685,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return written;
   }
 
-  /** Whether the index on disk names one of the layers, or cannot be read. */
+  /** Returns true if the index on disk references any of the layers, or cannot be read. */
   async #mayNameOnDisk(layers: readonly LayerDescription[]): Promise<boolean> {
     const path = join(this.directory, TIMELINE_INDEX_NAME);
     const names = new Set(layers.map((layer) => layerFileName(layer)));
@@ -679,7 +701,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return new LayerFile(layerPath(this.directory, description), description, this.#options.layerCache);
   }
 
-  /** The nearest ancestor that has not ingested yet what is inherited of it. */
+  /** Returns the nearest ancestor that has not yet ingested the history that a read at `lsn` inherits from it. */
   #invisibleAncestor(lsn: Lsn): { timeline: Timeline; lsn: Lsn } | undefined {
     if (this.#areAncestorsVisible) return undefined;
     let endLsn = Math.min(lsn, this.branchLsn);

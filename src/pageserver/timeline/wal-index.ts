@@ -1,46 +1,51 @@
 /**
- * The WAL index of a timeline: where every record ends, and when every commit happened.
+ * A timeline's WAL index records where every WAL record ends, and when every commit happened.
  *
- * It answers two questions exactly: which record is the last at an LSN (a branch can only begin where a record ends, and a forged
- * checkpoint has to name the record before it), and which LSN is the state of a time.
+ * It answers two questions exactly. One is which record is the last at an LSN: a branch must begin at the end of a
+ * record, and a forged checkpoint must link to the previous record. The other is which LSN corresponds to a time.
  *
- * WAL is divided into buckets of 64 KiB; all records that start in a bucket make one chunk, an image under the key
- * { kind: WAL index, spc: high half, db: low half of the bucket's number }. A bucket in which no record starts has no chunk. Bytes of a
- * chunk, little-endian, varint as in LEB128:
+ * WAL is divided into buckets of 64 KiB. The records that start in a bucket form one chunk, stored as an image under
+ * the key { kind: WAL index, spc: high half, db: low half of the bucket number }. A bucket in which no record starts
+ * has no chunk. A chunk is little-endian, with LEB128 varints:
  *
  *   offset  size  field
  *        0     1  version, 2
- *        1     6  LSN where the first record starts
- *        7     8  f64: the latest commit time before this chunk since the clock was last set back, in microseconds since 2000-01-01;
- *                 NaN when there is no commit
- *       15     6  where the clock was last set back before this chunk: the LSN where that commit's record starts; 0 when it never was
+ *        1     6  start LSN of the first record
+ *        7     8  f64: the latest commit time before this chunk and since the clock was last set back, in
+ *                 microseconds since 2000-01-01; NaN if there is no such commit
+ *       15     6  start LSN of the last commit before this chunk at which the clock was set back; 0 if none
  *       21     -  varint number of records, varint number of commits
- *        -     -  each record: varint (end - end of the record before) / 8; for the first, counted from where it starts.
- *                 Where a record does not start right behind the one before (save for a page header), a 0 and
- *                 varint (start - end of the record before) / 8 come first, and its length is counted from its start.
- *        -     -  each commit: varint index of its record, less that of the commit before; zigzag varint of its time, less that of the
- *                 commit before (the first: less the latest time before the chunk, or 0)
+ *        -     -  per record: varint (end - previous record's end) / 8; the first counts from its own start.
+ *                 A record that does not directly follow the previous one (apart from a page header) is preceded
+ *                 by 0 and varint (start - previous record's end) / 8, and its length counts from its start.
+ *        -     -  per commit: varint (record index - previous commit's record index), then zigzag varint
+ *                 (time - previous commit's time). The first subtracts the latest time before the chunk, or 0.
  *
- * One byte for a record of up to 1 KiB and about five for a commit: 1 to 2 % of the WAL, less where records are large.
+ * A record of up to 1 KiB takes one byte, and a commit about five more. The index is thus 1 to 2% of the WAL, or less
+ * if records are large.
  *
- * Times are compared in the order of the log, as Postgres' recovery_target_time does it: the state of time t ends just before the first commit
- * that is later than t. Postgres reads a commit's time before it puts the commit into the log, so of commits that ran at once the log's order may
- * not be that of their times. Then no state has every commit up to t and none after; this one has every commit that was in the log, so every
- * one that a client was told of, at t, and none that is later than t.
+ * Times are compared in WAL order, as with Postgres' recovery_target_time: the state at time t ends just before the
+ * first commit later than t. Postgres reads a commit's time before it inserts the record, so concurrent commits may be
+ * logged out of time order. Then no state has exactly the commits up to t. The chosen state has every commit that was
+ * in the WAL at t, and so every acknowledged commit, and no commit later than t.
  *
- * A commit that is SET_BACK_US or more earlier than the latest before it shows that the clock was set back. A clock that is set back was ahead:
- * the times after it are the true ones. So the log is divided there, times are compared within a division, and t is looked up in the newest one
- * that began at or before t. What a clock that was ahead gave a time to that came again later is reached by its LSN only.
+ * A commit at least SET_BACK_US earlier than the latest previous commit means that the clock was set back. The clock is
+ * assumed to have been ahead, so the times after the step are the correct ones. The WAL is split into *divisions* at
+ * such steps, and t is looked up in the newest division that began at or before t. States whose timestamps recur in a
+ * later division can be reached only by LSN.
  *
- * What makes this a binary search is that within a division each chunk has the latest time before it, which never decreases; each chunk says where
- * its division began, so divisions are found from the newest to the oldest.
+ * Each chunk stores the latest time before it, which never decreases within a division, so a lookup is a binary search.
+ * Each chunk also stores where its division began, so divisions are traversed from newest to oldest.
  *
- * Invariants: records enter in the order of the log. The chunk of the last bucket is in memory (the tail) until a record starts in a
- * later bucket or the timeline is flushed; `flush` writes it as it is, and it is written again, longer, later. A timeline's index answers for the
- * WAL after the timeline's start only: before it, its ancestor's does, since what the ancestor had in memory at the branch point is
- * not in the history that the child inherits. The child's first chunk goes on from the ancestor's as it was at the branch point.
+ * Invariants:
+ * - Records enter the index in WAL order.
+ * - The chunk of the last bucket (the *tail*) stays in memory until a record starts in a later bucket or the timeline
+ *   is flushed. A flushed tail is later written again, extended.
+ * - A timeline's index covers only the WAL after the timeline's start. Earlier LSNs use the ancestor's index, because
+ *   the child does not inherit the tail that the ancestor had in memory at the branch point. The child's first chunk
+ *   continues the ancestor's chunk as of the branch point.
  *
- * Sources: XLogReadRecord in xlogreader.c (where a record ends), RecordTransactionCommit in xact.c (commit times).
+ * Postgres sources: XLogReadRecord in xlogreader.c (record ends), RecordTransactionCommit in xact.c (commit times).
  */
 
 import assert from 'node:assert/strict';
@@ -53,11 +58,14 @@ import type { Key } from '../key.ts';
 const BUCKET_SIZE = 65536;
 const CHUNK_VERSION = 2;
 const CHUNK_HEADER_SIZE = 21;
-/** Version 1 had no LSN of a clock that was set back. */
+/** The header size in version 1, which lacked the LSN of the last clock step. */
 const CHUNK_HEADER_SIZE_1 = 15;
-/** Far above the time for which a backend may be held up between reading the clock and writing its commit, below what people set clocks by. */
+/**
+ * The backward step in commit times that counts as a clock change. It is far above a backend's delay between reading
+ * the clock and logging its commit, and below typical manual adjustments.
+ */
 export const SET_BACK_US = 10_000_000;
-/** The time before any commit: less than every time. */
+/** The time before any commit, which is less than every real time. */
 export const NO_TIME = -Infinity;
 
 export class WalIndexError extends Error {
@@ -66,13 +74,13 @@ export class WalIndexError extends Error {
 
 /** A decoded chunk. Record i starts at `starts[i]` and ends at `ends[i]`. */
 export interface WalIndexChunk {
-  /** Latest commit time before the chunk since the clock was last set back, or NO_TIME. */
+  /** The latest commit time before the chunk and since the clock was last set back, or NO_TIME. */
   readonly timeBefore: number;
-  /** Where the commit starts at which the clock was last set back before the chunk; 0 when it never was. */
+  /** The start of the last commit before the chunk at which the clock was set back, or 0 if there is none. */
   readonly setBackLsn: Lsn;
   readonly starts: readonly Lsn[];
   readonly ends: readonly Lsn[];
-  /** Index of the record and time of each commit, in order. */
+  /** The record index and time of each commit, in WAL order. */
   readonly commits: readonly { readonly record: number; readonly timeUs: number }[];
 }
 
@@ -88,11 +96,11 @@ export function bucketOfChunkKey(key: Key): number {
   return key.spc * 2 ** 32 + key.db;
 }
 
-/** How the times of commits stand at a place in the log. */
+/** The state of the commit clock at a position in the WAL. */
 export interface ClockState {
   /** The latest commit time since the clock was last set back; NO_TIME before any commit. */
   readonly latestUs: number;
-  /** As in WalIndexChunk. */
+  /** The start of the last commit at which the clock was set back, or 0 if there is none. */
   readonly setBackLsn: Lsn;
 }
 
@@ -100,7 +108,7 @@ export function isSetBack(latestUs: number, commitTimeUs: number): boolean {
   return commitTimeUs <= latestUs - SET_BACK_US;
 }
 
-/** After the chunk's first `recordCount` records. */
+/** Returns the clock state after the chunk's first `recordCount` records. */
 export function clockAfter(chunk: WalIndexChunk, recordCount = chunk.ends.length): ClockState {
   let { timeBefore: latestUs, setBackLsn } = chunk;
   for (const { record, timeUs } of chunk.commits) {
@@ -112,7 +120,7 @@ export function clockAfter(chunk: WalIndexChunk, recordCount = chunk.ends.length
   return { latestUs, setBackLsn };
 }
 
-/** The chunk as it was when its last record was the last that ends at or before `lsn`; undefined when there is none. */
+/** Returns the chunk truncated to the records that end at or before `lsn`, or undefined if there are none. */
 export function chunkUpTo(chunk: WalIndexChunk, lsn: Lsn): WalIndexChunk | undefined {
   const count = chunk.ends.findLastIndex((end) => end <= lsn) + 1;
   if (count === 0) return undefined;
@@ -124,14 +132,14 @@ export function chunkUpTo(chunk: WalIndexChunk, lsn: Lsn): WalIndexChunk | undef
   };
 }
 
-/** Collects the records of the last bucket, as the bytes that they are in its chunk: one or two for most of them. */
+/** Collects the records of the last bucket in their encoded form, which is one or two bytes for most records. */
 export class WalIndexTail {
   #before: ClockState;
   #now: ClockState;
   #bucketEnd: Lsn = 0;
   readonly #chunk = new ChunkEncoder();
 
-  /** Goes on where `chunk`, the last that was written, ends. */
+  /** Continues from `chunk`, the last chunk that was written. */
   constructor(chunk: WalIndexChunk | undefined) {
     this.#before = { latestUs: chunk?.timeBefore ?? NO_TIME, setBackLsn: chunk?.setBackLsn ?? 0 };
     this.#now = chunk === undefined ? this.#before : clockAfter(chunk);
@@ -141,7 +149,10 @@ export class WalIndexTail {
     }
   }
 
-  /** Adds a record; `commitTimeUs` when it is a commit. Returns the chunk before it, with its key's bucket, when the record begins another. */
+  /**
+   * Adds a record; pass `commitTimeUs` if it is a commit. If the record starts a new bucket, returns the completed
+   * chunk and its bucket.
+   */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs?: number): { bucket: number; bytes: Buffer } | undefined {
     let complete: { bucket: number; bytes: Buffer } | undefined;
     const chunk = this.#chunk;
@@ -162,18 +173,18 @@ export class WalIndexTail {
     return complete;
   }
 
-  /** Where the last record ends; undefined when there is none. */
+  /** The end of the last record, or undefined if the tail is empty. */
   get lastEnd(): Lsn | undefined {
     return this.#chunk.count === 0 ? undefined : this.#chunk.lastEnd;
   }
 
-  /** What a chunk of the records so far decodes to; undefined when there are none. */
+  /** The tail as a decoded chunk, or undefined if it is empty. */
   get chunk(): WalIndexChunk | undefined {
     const encoded = this.encode();
     return encoded && decodeChunk(encoded.bytes);
   }
 
-  /** The chunk of the records so far. */
+  /** Encodes the records so far as a chunk. Returns undefined if the tail is empty. */
   encode(): { bucket: number; bytes: Buffer } | undefined {
     if (this.#chunk.count === 0) return undefined;
     const { latestUs, setBackLsn } = this.#before;
@@ -187,7 +198,7 @@ export function encodeChunk(chunk: WalIndexChunk): Buffer {
   return encoder.encode(chunk.timeBefore, chunk.setBackLsn);
 }
 
-/** Makes the bytes of a chunk, a record at a time. */
+/** Encodes a chunk incrementally, one record at a time. */
 class ChunkEncoder {
   count = 0;
   firstStart: Lsn = 0;
@@ -198,7 +209,7 @@ class ChunkEncoder {
   #lastCommit = 0;
   #lastTimeUs = 0;
 
-  /** Forgets everything, for the next chunk. */
+  /** Resets the encoder for the next chunk. */
   begin(): void {
     this.count = 0;
     this.#records.at = 0;
@@ -220,7 +231,7 @@ class ChunkEncoder {
     this.count++;
   }
 
-  /** The record that is added next is a commit. `timeBefore` is that of the chunk. */
+  /** Marks the next added record as a commit. `timeBefore` is the latest commit time before the chunk. */
   addCommit(timeUs: number, timeBefore: number): void {
     if (this.#commitCount === 0) {
       this.#lastCommit = 0;
@@ -300,7 +311,7 @@ export function decodeChunk(bytes: Buffer): WalIndexChunk {
   return { timeBefore: Number.isNaN(timeBefore) ? NO_TIME : timeBefore, setBackLsn, starts, ends, commits };
 }
 
-/** LEB128, exact up to 2^53: bit operators would stop at 2^32. */
+/** Writes LEB128 varints, exact up to 2^53. Bit operators alone would handle only 32 bits. */
 class VarintWriter {
   bytes: Buffer = Buffer.alloc(64);
   at = 0;

@@ -1,6 +1,7 @@
 /**
- * Searches in the WAL index: from an LSN to the last record at it, from a time to an LSN, and from an LSN to a time. Through ancestors: each
- * timeline answers for the WAL after its own start. (wal-index.ts has the format, and what the state of a time is.)
+ * Searches in the WAL index: from an LSN to the last record at or before it, from a time to an LSN, and from an LSN to
+ * a time. Each timeline covers the WAL after its own start, so searches continue in its ancestors. wal-index.ts defines
+ * the format, and the state at a time.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -18,15 +19,15 @@ import {
 } from './wal-index.ts';
 import type { ClockState, WalIndexChunk } from './wal-index.ts';
 
-/** A timeline with its ancestors, as searches need them. */
+/** The parts of a timeline and its ancestors that searches need. */
 export interface IndexedTimeline {
   readonly reader: TimelineReader;
-  /** Its own history begins here: the branch point, or for a timeline without ancestor the end of the record it was imported at. */
+  /** The start of the timeline's own history: the branch point or, without an ancestor, the LSN of the import. */
   readonly startLsn: Lsn;
-  /** What ingest has not written into the index yet (`Ingest.indexTail`). */
+  /** The tail of the index, which ingest has not stored yet (`Ingest.indexTail`). */
   readonly tail?: WalIndexChunk | undefined;
   readonly ancestor?: IndexedTimeline | undefined;
-  /** Where its history is kept from, if that is past its start: the index may lack what is below. */
+  /** The garbage collection horizon, if any. The index may lack entries below it. */
   readonly horizonLsn?: Lsn | undefined;
 }
 
@@ -36,8 +37,8 @@ export interface RecordPosition {
 }
 
 /**
- * The record that ends last at or before `lsn`: where a branch "at `lsn`" really begins, and the record before it. An LSN past the
- * last record gives the last record. Throws WalIndexError when `lsn` is before all history.
+ * Returns the last record that ends at or before `lsn`. A branch "at `lsn`" really begins at the end of that record. An
+ * LSN beyond the last record gives the last record. Throws WalIndexError if `lsn` is before all history.
  */
 export function resolveLsn(timeline: IndexedTimeline, lsn: Lsn): RecordPosition {
   let upTo = lsn;
@@ -51,14 +52,17 @@ export function resolveLsn(timeline: IndexedTimeline, lsn: Lsn): RecordPosition 
 
 export interface TimestampPosition {
   /**
-   * present: `lsn` is just before the first later commit. future: no commit is later, `lsn` is the last record's end. past: every commit
-   * that is known is later, `lsn` is where history begins. nodata: no commit is known, `lsn` is the last record's end.
+   * How the time relates to the known commits:
+   * - `present`: `lsn` is just before the first later commit.
+   * - `future`: no commit is later, and `lsn` is the end of the last record.
+   * - `past`: every known commit is later, and `lsn` is the start of the history.
+   * - `nodata`: no commit is known, and `lsn` is the end of the last record.
    */
   readonly kind: 'present' | 'future' | 'past' | 'nodata';
   readonly lsn: Lsn;
 }
 
-/** The LSN of the state of a time (microseconds since 2000-01-01; wal-index.ts says what that is). */
+/** Returns the LSN of the state at a time in microseconds since 2000-01-01, as defined in wal-index.ts. */
 export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
   const headLsn = timeline.reader.lastRecordLsn;
   let endLsn = headLsn;
@@ -78,8 +82,9 @@ export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): Time
 }
 
 /**
- * `lsnForTimestamp` for who wants to read or keep that state: where the commit before the later one ends, as far as that is the timeline's own and kept. What follows it is nobody's yet, but may
- * have undone something already: DROP DATABASE takes the files away before it commits.
+ * Like `lsnForTimestamp`, for callers that read or retain the state. It steps back to the end of the previous commit,
+ * but not before the timeline's start or horizon. WAL after that commit is uncommitted, but may already be destructive:
+ * DROP DATABASE removes its files before it commits.
  */
 export function stateOfTime(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
   const { kind, lsn } = lsnForTimestamp(timeline, timeUs);
@@ -91,8 +96,9 @@ export function stateOfTime(timeline: IndexedTimeline, timeUs: number): Timestam
 const CHUNKS_SEARCHED = 1000;
 
 /**
- * The time of the state at `lsn`, in microseconds since 2000-01-01: that of the latest commit in it, since the clock was last set back. Undefined
- * when there is no commit that is known. `lsnForTimestamp` of it has everything that the state at `lsn` has, unless the clock was set back after it.
+ * Returns the time of the state at `lsn`, in microseconds since 2000-01-01: that of its latest commit since the clock
+ * was last set back. Returns undefined if no commit is known. Unless the clock was set back later, `lsnForTimestamp` of
+ * the result includes all commits of that state.
  */
 export function timestampOfLsn(timeline: IndexedTimeline, lsn: Lsn): number | undefined {
   const { latestUs } = clockAt(timeline, lsn);
@@ -100,8 +106,8 @@ export function timestampOfLsn(timeline: IndexedTimeline, lsn: Lsn): number | un
 }
 
 /**
- * The end of the last commit in the state at `lsn`: nothing after it, up to `lsn`, is visible to anybody. `lsn` itself when there is none near, within
- * CHUNKS_SEARCHED pieces of the index.
+ * Returns the end of the last commit at or before `lsn`. No change between there and `lsn` is visible to any
+ * transaction. Returns `lsn` itself if the last CHUNKS_SEARCHED chunks have no commit.
  */
 export function lastCommitEnd(timeline: IndexedTimeline, lsn: Lsn): Lsn {
   let upTo = lsn;
@@ -116,7 +122,10 @@ export function lastCommitEnd(timeline: IndexedTimeline, lsn: Lsn): Lsn {
   return lsn;
 }
 
-/** What ingest goes on from that takes the first record of a timeline after `lsn`: the chunk of the last record at `lsn`, up to it. */
+/**
+ * Returns the chunk of the last record at `lsn`, truncated after that record. Ingest of a branch at `lsn` continues
+ * from it.
+ */
 export function chunkAt(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | undefined {
   const owner = ownerOf(timeline, lsn);
   const chunk = lastChunkWithEndAtMost(owner, lsn);
@@ -129,16 +138,16 @@ export function clockAt(timeline: IndexedTimeline, lsn: Lsn): ClockState {
   return clockAfter(chunk, countUpTo(chunk.ends, lsn));
 }
 
-/** The timeline whose own WAL ends at `lsn`. */
+/** Returns the timeline whose own WAL contains the record that ends at `lsn`. */
 function ownerOf(timeline: IndexedTimeline, lsn: Lsn): IndexedTimeline {
   let owner = timeline;
   while (lsn <= owner.startLsn && owner.ancestor !== undefined) owner = owner.ancestor;
   return owner;
 }
 
-/** The time of the commit that starts at `startLsn`; undefined when the index no longer has it. */
+/** Returns the time of the commit that starts at `startLsn`, or undefined if the index no longer has it. */
 function timeOfCommit(timeline: IndexedTimeline, startLsn: Lsn): number | undefined {
-  // A record that starts where a timeline does is that timeline's.
+  // A record that starts exactly at a timeline's start belongs to that timeline.
   const found = chunkAtOrBefore(ownerOf(timeline, startLsn + 1), walIndexBucket(startLsn));
   const record = found?.chunk.starts.indexOf(startLsn) ?? -1;
   return found?.chunk.commits.find((commit) => commit.record === record)?.timeUs;
@@ -164,8 +173,9 @@ function lastChunkWithEndAtMost(timeline: IndexedTimeline, lsn: Lsn): WalIndexCh
 }
 
 /**
- * Where the state before the first commit later than `timeUs` ends, of the commits that start at or after `fromLsn` and end at or before `endLsn`;
- * that there is one, and that the clock was not set back between, is known. `timeBefore` is the latest before it.
+ * Returns the LSN just before the first commit later than `timeUs`, among the commits between `fromLsn` and `endLsn`.
+ * The caller guarantees that such a commit exists, and that the clock was not set back in the range. The result's
+ * `timeBefore` is the latest commit time before that commit.
  */
 function firstLater(
   timeline: IndexedTimeline,
@@ -173,7 +183,7 @@ function firstLater(
   endLsn: Lsn,
   timeUs: number,
 ): { lsn: Lsn; timeBefore: number } {
-  // Of a timeline and its ancestors, the oldest that has a later one.
+  // Find the oldest timeline in the ancestry that has a later commit.
   let owner = timeline;
   let ownEndLsn = endLsn;
   for (let at: IndexedTimeline | undefined = timeline; at !== undefined; at = at.ancestor) {
@@ -183,7 +193,7 @@ function firstLater(
     endLsn = at.startLsn;
     if (fromLsn >= at.startLsn || at.ancestor === undefined || clockAt(at.ancestor, endLsn).latestUs <= timeUs) break;
   }
-  // Of buckets up to `low` it is known that they hold no later commit, of those up to `high` that they do.
+  // Binary search. Buckets up to `low` have no later commit, and buckets up to `high` include one.
   let low = walIndexBucket(Math.max(owner.startLsn, owner.horizonLsn ?? 0, fromLsn)) - 1;
   let high = Math.max(low + 1, walIndexBucket(ownEndLsn));
   while (high - low > 1) {
@@ -196,7 +206,7 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // Only an index begins with a later time: that of an imported cluster, or one that lacks what was before its horizon.
+  // A chunk can start with a later time only at the beginning of the index: after an import, or at the horizon.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;
@@ -211,7 +221,7 @@ function firstLater(
   );
 }
 
-/** The latest time up to the end of the chunk, of commits that start at or after `fromLsn` and end at or before `endLsn`. */
+/** Returns the latest commit time up to the end of the chunk, among the commits between `fromLsn` and `endLsn`. */
 function latestIn(chunk: WalIndexChunk, fromLsn: Lsn, endLsn: Lsn): number {
   let latest = chunk.starts[0]! > fromLsn ? chunk.timeBefore : NO_TIME;
   for (const { record, timeUs } of chunk.commits) {
@@ -232,7 +242,7 @@ function chunkAtOrBefore(
   const lsn = reader.lastRecordLsn;
   const direct = reader.getImage(walIndexChunkKey(bucket), lsn);
   if (direct !== undefined) return { bucket, chunk: decodeChunk(direct) };
-  // A record that covers whole buckets leaves them without a chunk: look back in growing steps.
+  // Buckets inside a large record have no chunk, so search backwards in growing steps.
   for (let end = bucket, width = 16; end > 0; width *= 16) {
     const start = Math.max(0, end - width);
     const last = reader.scan({ start: walIndexChunkKey(start), end: walIndexChunkKey(end) }, lsn).at(-1);
@@ -242,7 +252,7 @@ function chunkAtOrBefore(
   return undefined;
 }
 
-/** How many of the rising `ends` are at or below `lsn`. */
+/** Returns how many of the ascending `ends` are at or below `lsn`. */
 function countUpTo(ends: readonly Lsn[], lsn: Lsn): number {
   let low = 0;
   let high = ends.length;

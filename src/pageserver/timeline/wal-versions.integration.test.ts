@@ -18,7 +18,7 @@ const TENANT_ID = 'c'.repeat(32);
 const KEY = relationBlockKey(1663, 5, 100, 0, 0);
 const SEGMENT_BYTES = 0x1000000;
 
-/** Appends the major to the page, which thus lists the rules by which its records were replayed. */
+/** A fake redo that appends the major version to the page, so that the page shows how each record was replayed. */
 const replay: Replay = (page, _value, _lsn, pgVersion) => void (page[page.indexOf(0)] = pgVersion);
 
 test('each record is replayed as the major that wrote it, across two upgrades, a restart and compaction', async (t) => {
@@ -69,7 +69,7 @@ test('each record is replayed as the major that wrote it, across two upgrades, a
   timelines = await open();
   assertReplayed();
 
-  // With that many records, the merge builds an image from the whole history.
+  // Write enough records that compaction builds an image from the whole history.
   const missingRuns = RUNS_TO_MERGE - deltaRuns(latest().index.layers).length;
   for (let run = 0; run < missingRuns; run++) await write(latest(), TAIL_RECORDS_MAX);
   await timelines.compaction.settled();

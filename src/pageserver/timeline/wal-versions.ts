@@ -8,10 +8,10 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import type { TimelineIndex } from './timeline-index.ts';
 
-/** Plain data, which can be sent to another thread. */
+/** The major versions along a lineage. It is plain data, so that it can be sent to another thread. */
 export interface WalVersions {
   readonly pgVersion: PgVersion;
-  /** The LSN of the first state of this major; 0 if there was no upgrade. */
+  /** The LSN of the first state of this major version, or 0 if there was no upgrade. */
   readonly fromLsn: Lsn;
   readonly earlier: WalVersions | undefined;
 }

@@ -1,19 +1,25 @@
 /**
- * Reads are synchronous; a layer that is not here, or is damaged, ends one with an error. Here the layer is brought back, and the read made again, until
- * it finds everything whole.
+ * Reads are synchronous, so they throw when they meet a missing or corrupt layer. This module restores the layer and
+ * retries the read until it succeeds.
  */
 
 import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
 
-/** Resolves when the layer is whole again, or rejects with why that cannot be. */
+/** Restores a layer. Rejects with the reason if that is impossible. */
 export type Repair = (damage: LayerDamagedError) => Promise<void>;
 
-/** Layers that one read may find damaged, one after the other. */
+/** The most corrupt layers that one read may repair. */
 const REPAIRS_MAX = 16;
-/** Layers that one read may find absent: each is fetched, and may have been taken away again by the time that the last one is here. */
+/**
+ * The most downloads for one read. It is high because a downloaded layer may be evicted again before the last one
+ * arrives.
+ */
 const FETCHES_MAX = 100_000;
 
-/** Throws what `read` throws; the damage, when it cannot be repaired; what the object store said, when an absent layer cannot be fetched. */
+/**
+ * Runs `read`, restoring layers as needed. Throws the errors of `read`, the corruption error if a repair fails, or the
+ * store's error if a download fails.
+ */
 export async function readWhole<T>(read: () => T | Promise<T>, repair: Repair): Promise<T> {
   const bound = new RepairBound(repair);
   for (;;) {
@@ -26,7 +32,7 @@ export async function readWhole<T>(read: () => T | Promise<T>, repair: Repair): 
   }
 }
 
-/** The repairs that one read may cause. */
+/** Counts and limits the repairs and downloads of one read. */
 export class RepairBound {
   readonly #repair: Repair;
   #repairCount = 0;

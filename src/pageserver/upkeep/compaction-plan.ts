@@ -1,26 +1,28 @@
 /**
- * Which layers to merge, and when: decided from sizes alone.
+ * Decides which layers to compact and when, from their sizes alone.
  *
- * Delta layers with one LSN range are a *run*; a flush makes a run of one layer. The runs of a timeline follow each other in LSN. A merge
- * takes a suffix of them, the newest `n` runs, and makes one run of it: it begins at the oldest run that is no larger than all the
- * newer ones together. So each run that stays is larger than all the newer ones together, sizes at least double from run to run, and a value is
- * rewritten about once for each doubling of the history.
+ * Delta layers with the same LSN range form a *run*, and each flush creates one. A timeline's runs are consecutive in
+ * LSN. A merge combines the newest `n` runs into one, starting at the oldest run that is no larger than all newer runs
+ * together. Every remaining run is thus larger than all newer runs together. Sizes at least double from run to run, and
+ * a value is rewritten about once per doubling of the history.
  *
- * While much WAL comes a merge waits for more runs, or for a pause: it would take the processors from those who write, and one merge of many runs is less work than several of few.
+ * Under heavy ingest, a merge waits for more runs or for a pause. It would take CPU from writers, and one merge of many
+ * runs is cheaper than several merges of few.
  *
- * Invariant, when nothing is left to merge: there are at most RUNS_TO_MERGE - 1 + log2(bytes of all deltas / RUN_BYTES_MIN) runs.
+ * Invariant: when no merge is pending, there are at most RUNS_TO_MERGE - 1 + log2(total delta bytes / RUN_BYTES_MIN)
+ * runs.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { LayerDescription, LayerKind } from '../layers/layer-format.ts';
 
-/** A merge is worth its while from this many runs on. */
+/** The fewest runs that are worth merging. */
 export const RUNS_TO_MERGE = 4;
-/** No merge of so many waits. */
+/** A merge of this many runs starts without waiting for a pause. */
 export const RUNS_TO_HURRY = 12;
-/** Of WAL, for a run that says that much is coming. */
+/** A newest run that covers at least this much WAL indicates heavy ingest. */
 export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
-/** Smaller runs count as being of this size. */
+/** Smaller runs are treated as having this size. */
 export const RUN_BYTES_MIN = 1024 * 1024;
 
 export interface LayerRun {
@@ -35,7 +37,7 @@ export function deltaRuns(layers: readonly LayerDescription[]): LayerRun[] {
   return runsOf(layers, 'delta');
 }
 
-/** The same of image layers: what an import made. A merge can take them as if they were deltas of one LSN. */
+/** Returns the runs of image layers, which imports create. A merge can treat them as deltas of a single LSN. */
 export function imageRuns(layers: readonly LayerDescription[]): LayerRun[] {
   return runsOf(layers, 'image');
 }
@@ -58,7 +60,7 @@ function runsOf(layers: readonly LayerDescription[], kind: LayerKind): LayerRun[
     .sort((a, b) => a.lsnStart - b.lsnStart);
 }
 
-/** The runs to merge into one, oldest first; undefined when reads are cheap enough as it is. */
+/** Returns the runs to merge, oldest first, or undefined if there are too few to be worth it. */
 export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | undefined {
   let newerBytes = 0;
   let first = runs.length;
@@ -70,13 +72,13 @@ export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | unde
   return runs.length - first >= RUNS_TO_MERGE ? runs.slice(first) : undefined;
 }
 
-/** Whether the merge of these runs is better left until their timeline is written less. */
+/** Returns true if merging these runs should wait until the timeline's ingest slows down. */
 export function mayWait(runs: readonly LayerRun[]): boolean {
   const { lsnStart, lsnEnd } = runs.at(-1)!;
   return runs.length < RUNS_TO_HURRY && lsnEnd - lsnStart >= BUSY_RUN_BYTES;
 }
 
-/** How many runs there can be when nothing is left to merge. */
+/** Returns the most runs that can exist when no merge is pending. */
 export function runCountMax(deltaBytes: number): number {
   return RUNS_TO_MERGE + Math.ceil(Math.log2(Math.max(1, deltaBytes / RUN_BYTES_MIN)));
 }

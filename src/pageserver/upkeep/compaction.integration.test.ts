@@ -240,7 +240,7 @@ describe('compaction', () => {
     };
     for (let i = 0; i < RUNS_TO_MERGE - 1; i++) await write();
     const before = new Set(readdirSync(root.directory));
-    // The index is surely the old one: the next is written under this name first.
+    // Block the temporary index file, so that the index on disk is certainly still the old one.
     const next = join(root.directory, 'index.partial');
     mkdirSync(next);
     await assert.rejects(

@@ -1,13 +1,18 @@
 /**
- * Compaction of all timelines of a pageserver: which one is next, its merge, and the switch to the merged layers.
+ * Schedules and runs the compaction of all timelines of a pageserver, and switches them to the merged layers.
  *
- * A timeline is looked at after each of its flushes, or, while much WAL comes, in its next pause. One merge at a time, each timeline in its turn; but beside a large one, which takes minutes, small ones
- * of timelines that have nothing to do with it. A merge that fails is tried again after the timeline's next flush, and
- * harms nothing, as its layers count only once the timeline's index names them.
+ * A timeline is checked after each flush or, under heavy ingest, at its next pause. Merges run one at a time, in turn.
+ * The exception is a large merge, which takes minutes: small merges of unrelated timelines run alongside it. A failed
+ * merge is retried after the timeline's next flush. It does no harm, because its layers take effect only once the index
+ * lists them.
  *
- * Steps, between any two of which a crash may fall: 'compaction begins', new layers durable ('compacted layers written'), the index names them
- * instead of the old ones ('compacted index written'), each old file is removed ('compacted layer removed'). What a crash leaves without
- * a name in the index is removed at start.
+ * A crash can occur between any of these steps:
+ * - 'compaction begins'
+ * - 'compacted layers written': the new layers are durable.
+ * - 'compacted index written': the index lists them instead of the old layers.
+ * - 'compacted layer removed': one old file is deleted.
+ *
+ * Startup removes any files that the index does not list.
  */
 
 import type { Logger } from '../../base/log.ts';
@@ -31,16 +36,16 @@ import { layerPath } from '../layers/layer-format.ts';
 export interface CompactionOptions {
   readonly compactor: Compactor;
   readonly log: Logger;
-  /** What of a timeline's history must stay readable; undefined: all of it. */
+  /** Returns the part of a timeline's history that must stay readable, or undefined for all of it. */
   readonly retentionOf: (timeline: Timeline) => Retention | undefined;
-  /** Fetches a layer that is not here. */
+  /** Downloads a layer that is not on disk. */
   readonly fetch: Repair;
-  /** Makes a damaged layer whole that a merge has met. */
+  /** Repairs a corrupt layer that a merge has found. */
   readonly repair?: (damage: LayerDamagedError) => Promise<void>;
   readonly onStep?: OnStep;
-  /** More than this is a large merge. */
+  /** The input size above which a merge counts as large. */
   readonly largeBytes: number;
-  /** So long with little WAL is a pause. */
+  /** How long a timeline must receive little WAL to count as paused. */
   readonly pauseMs: number;
 }
 
@@ -50,18 +55,21 @@ export class Compaction {
   readonly #options: CompactionOptions;
   readonly #largeBytes: number;
   readonly #waiting = new Set<Timeline>();
-  /** Those that are looked at in their next pause. */
+  /** The timelines whose merge is deferred until their next pause. */
   readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
   readonly #runs = new SingleRun(
     () => this.#run(),
     () => this.#waiting.size > 0,
   );
-  /** The timeline of which a large merge is under way, and the small ones beside it: they begin while it runs, and whatever comes next waits for them. */
+  /**
+   * The timeline with a running large merge. `#small` is the small merges that started alongside it, which the next
+   * exclusive task waits for.
+   */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;
-  /** What was asked for last. */
+  /** The most recently queued exclusive task. */
   #last: Promise<unknown> = Promise.resolve();
-  /** The highest that a merge of the timeline has had. */
+  /** The highest revision that a merge of each timeline has used. */
   readonly #revisions = new WeakMap<Timeline, number>();
   #isClosed = false;
 
@@ -70,7 +78,7 @@ export class Compaction {
     this.#largeBytes = options.largeBytes;
   }
 
-  /** Has the timeline looked at: soon, or in its next pause. */
+  /** Schedules a merge of the timeline if it needs one: soon, or at its next pause. */
   request(timeline: Timeline): void {
     const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
     if (runs === undefined) return;
@@ -95,7 +103,7 @@ export class Compaction {
     this.#startSmall();
   }
 
-  /** Resolves when no merge is under way or wanted. None waits for a pause meanwhile. */
+  /** Resolves when no merge is running or pending. Starts deferred merges immediately. */
   async settled(): Promise<void> {
     do {
       for (const timeline of this.#putOff.keys()) this.#hurry(timeline);
@@ -105,7 +113,7 @@ export class Compaction {
     } while (this.#putOff.size > 0);
   }
 
-  /** No merge begins any more; the one under way ends with its timeline. */
+  /** Prevents new merges. A running merge is cancelled when its timeline closes. */
   close(): void {
     this.#isClosed = true;
     this.#waiting.clear();
@@ -113,7 +121,10 @@ export class Compaction {
     this.#putOff.clear();
   }
 
-  /** Merges runs of the timeline into one, when it is its turn: those that `choose` then takes of all runs, oldest first. False when it takes none. */
+  /**
+   * Queues a merge of the runs that `choose` selects when its turn comes. `choose` gets all runs, oldest first.
+   * Resolves to false if it selects none.
+   */
   merge(timeline: Timeline, choose: (runs: readonly LayerRun[]) => readonly LayerRun[] | undefined): Promise<boolean> {
     return this.exclusively(async () => {
       const runs = timeline.isStopped || this.#isClosed ? undefined : choose(deltaRuns(timeline.index.layers));
@@ -129,7 +140,7 @@ export class Compaction {
     });
   }
 
-  /** Does what replaces layers, after all that was asked for before: one such thing at a time. */
+  /** Runs work that replaces layers, after all such work that was queued earlier. */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#last.then(() => this.#small).then(work);
     this.#last = done.catch(() => {});
@@ -139,7 +150,7 @@ export class Compaction {
   async #run(): Promise<void> {
     for (const timeline of this.#waiting) {
       this.#waiting.delete(timeline);
-      // What it needs beyond one merge comes after the others'.
+      // If the timeline needs another merge, it is queued behind the other timelines.
       await this.merge(timeline, planMerge)
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
@@ -151,7 +162,7 @@ export class Compaction {
     this.#small = this.#runSmall().finally(() => (this.#small = undefined));
   }
 
-  /** Never rejects. */
+  /** Runs small merges alongside the large one. Never rejects. */
   async #runSmall(): Promise<void> {
     for (let next = this.#nextSmall(); next !== undefined; next = this.#nextSmall()) {
       const { timeline, runs } = next;
@@ -162,7 +173,10 @@ export class Compaction {
     }
   }
 
-  /** A merge reads what is inherited, so none runs beside that of an ancestor or a descendant. */
+  /**
+   * Picks the next small merge. A merge reads inherited layers, so it must not run alongside a merge of an ancestor or
+   * descendant.
+   */
   #nextSmall(): { readonly timeline: Timeline; readonly runs: readonly LayerRun[] } | undefined {
     const large = this.#large;
     if (large === undefined || this.#isClosed) return undefined;
@@ -192,18 +206,18 @@ export class Compaction {
     this.#options.log.error({ timelineId: timeline.timelineId, err: error }, 'compaction failed');
   }
 
-  /** Not waited for: it is done when it is its turn, and the merge tried again. */
+  /** Starts a repair without awaiting it, because it is queued behind this merge. The merge is retried afterwards. */
   #repair(timeline: Timeline, damage: LayerDamagedError): void {
     this.#options.repair?.(damage).then(
       () => this.request(timeline),
-      () => {}, // Who repairs has said why.
+      () => {}, // The repair has already logged its error.
     );
   }
 
   async #merge(timeline: Timeline, runs: readonly LayerRun[], cancel: Int32Array): Promise<void> {
     const { log, retentionOf, onStep } = this.#options;
     const startMs = performance.now();
-    // The merge reads files only: what is inherited must be in files.
+    // The merge reads only files, so ancestors must flush the inherited history first.
     for (const { timeline: ancestor, endLsn } of timeline.ancestry()) {
       if (ancestor.diskConsistentLsn < endLsn) await ancestor.flush();
     }
@@ -244,8 +258,8 @@ export class Compaction {
   }
 
   /**
-   * No two merges have the same: when the index could not be replaced for certain, the one on disk may name what a merge has written, and the next one
-   * must neither overwrite nor remove that.
+   * Returns a unique revision for a merge. After an index write with an unknown outcome, the index on disk may list an
+   * earlier merge's layers, which the next merge must not overwrite or remove.
    */
   #nextRevision(timeline: Timeline, runs: readonly LayerRun[]): number {
     const revisions = runs.flatMap((run) => run.layers.map((layer) => layer.revision ?? 0));
@@ -254,7 +268,10 @@ export class Compaction {
     return revision;
   }
 
-  /** The merge reads files: those of its runs that are not here are fetched first, others when it comes upon them. Nothing is evicted meanwhile. */
+  /**
+   * Runs the merge. Evicted input layers are downloaded first, and other layers when the merge needs them. Nothing is
+   * evicted meanwhile.
+   */
   async #mergeWhole(timeline: Timeline, job: MergeJob): Promise<LayerDescription[]> {
     const { compactor, fetch } = this.#options;
     const bound = new RepairBound(fetch);

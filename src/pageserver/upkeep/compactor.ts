@@ -1,7 +1,9 @@
 /**
- * Where merges run: in a thread of their own, so that page reads and ingest stay smooth; or, for tests and tools, in this one.
+ * Runs merges in a worker thread, so that they do not delay page reads and ingest. Tests and tools can run them on the
+ * calling thread instead.
  *
- * The thread is started when it is first needed, and again when it died or has rested. Merges that run at the same time take turns in it, a few milliseconds each.
+ * The thread starts on first use, and again after it has died or was stopped for being idle. Concurrent merges share it
+ * in slices of a few milliseconds.
  */
 
 import { Worker } from 'node:worker_threads';
@@ -12,7 +14,10 @@ import type { MergeJob } from './merge.ts';
 import type { Replay } from '../timeline/read.ts';
 
 export interface Compactor {
-  /** The merged layers, durable under their names. Rejects with MergeCancelled when the job was cancelled, LayerAbsentError when a file is not here. */
+  /**
+   * Returns the merged layers, which are durable. Rejects with MergeCancelled if the job was cancelled, or
+   * LayerAbsentError if a file is missing.
+   */
   merge(job: MergeJob): Promise<LayerDescription[]>;
   close(): Promise<void>;
 }
@@ -29,7 +34,7 @@ export function inlineCompactor(replay: Replay): Compactor {
   return { merge: (job) => mergeLayers(job, replay), close: () => Promise.resolve() };
 }
 
-/** To the thread; `id` is in the answer. */
+/** A message to the merge thread. Its reply has the same `id`. */
 export interface MergeRequest {
   readonly id: number;
   readonly job: MergeJob;
@@ -60,7 +65,7 @@ export class ThreadCompactor implements Compactor {
     return promise;
   }
 
-  /** Ends the thread unless it is at work. */
+  /** Stops the thread if no merge is running. */
   async rest(): Promise<void> {
     if (this.#running.size > 0) return;
     const worker = this.#worker;

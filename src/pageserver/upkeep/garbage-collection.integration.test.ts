@@ -29,7 +29,7 @@ describe('garbage collection', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);
-  /** By timeline id, where the history window begins. */
+  /** The LSN at which each timeline's retention period begins, by timeline ID. */
   const windowStart = new Map<string, number>();
   let slotLsns: readonly number[] = [];
 
@@ -69,7 +69,7 @@ describe('garbage collection', () => {
     return timelines.create({ ...ids, ancestorLsn: lsn, ancestorRecordLsn: lsn - 8 });
   }
 
-  /** `count` records that each replace the first block. */
+  /** Writes `count` records that each replace the first block. */
   function write(timeline: Timeline, count: number): void {
     for (let i = 0; i < count; i++) {
       const lsn = timeline.lastRecordLsn + 8;
@@ -142,7 +142,7 @@ describe('garbage collection', () => {
             const size = model.read(SIZE, model.lastRecordLsn)?.readUInt32LE(0) ?? 0;
             if (what < 8) {
               const next = a % 4;
-              // As ingest does: what a fork grows over begins anew.
+              // As in ingest, each block that a fork grows over is reset with a tombstone.
               for (let blk = size; blk < next; blk++) put(BLOCKS[blk]!, encodeTombstone());
               put(SIZE, next === 0 ? encodeTombstone() : encodeCountImage(next));
             } else if (what < 15) {
@@ -279,7 +279,7 @@ describe('garbage collection', () => {
     const ends: number[] = [];
     const add = (timeline: Timeline, writer: WalIndexWriter, i: number): void => {
       const startLsn = timeline.lastRecordLsn;
-      // From one record in a bucket to many, and some that are larger than a bucket.
+      // Vary the record size from many per bucket to larger than a bucket.
       const lsn = startLsn + 8 * (i % 50 === 7 ? 20_000 : 20 + ((i * 37) % 3000));
       writer.append(startLsn, lsn, i % 3 === 0 ? i * 1000 : undefined);
       timeline.put(OTHERS[0]!, lsn, encodeImage(Buffer.from([i])));
@@ -390,7 +390,7 @@ describe('garbage collection', () => {
     await root.flush();
     nowMs += LEASE_MS;
     windowStart.set(id(1), root.lastRecordLsn);
-    // A folder stands where the index is written.
+    // A directory at the temporary index path makes the index write fail.
     const partial = join(root.directory, 'index.partial');
     mkdirSync(partial);
     await timelines.garbage.run(timelines.all(), true);

@@ -12,7 +12,7 @@ import type { WalReceiver } from '../../ingest/wal-receiver.ts';
 export interface MethodsOptions {
   readonly timelines: Timelines;
   readonly receiver: WalReceiver;
-  /** The object store, where there is one. */
+  /** The object store, if one is configured. */
   readonly remote?: Remotes;
   readonly log: Logger;
 }

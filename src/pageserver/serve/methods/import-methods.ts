@@ -22,7 +22,7 @@ interface RunningImport {
 export function importMethods({ timelines, receiver, log, repairing }: MethodContext) {
   const imports = new Map<string, RunningImport>();
   return {
-    /** What importTimeline would find; nothing is changed. */
+    /** Checks a data directory as `importTimeline` would, without changing anything. */
     inspectImport({ dataDirectory }: { dataDirectory: string }): RpcReply {
       const { pgVersion, systemId, relationBytes, notes } = importable(() => inspectDataDirectory(dataDirectory));
       const result: ImportableCluster = { pgVersion, systemId: systemId.toString(), relationBytes, notes };
@@ -85,12 +85,12 @@ export function importMethods({ timelines, receiver, log, repairing }: MethodCon
       return { result: {} };
     },
 
-    /** How far an import is that runs; null when none does. */
+    /** Returns the progress of the timeline's running import, or null if there is none. */
     importProgress({ timelineId }: TimelineParams): RpcReply {
       return { result: imports.get(timelineId)?.progress ?? null };
     },
 
-    /** Has an import that runs fail, with nothing left. */
+    /** Cancels a running import, which then fails and leaves nothing behind. */
     cancelImport({ timelineId }: TimelineParams): RpcReply {
       imports.get(timelineId)?.cancelled.abort(new StrataError('unavailable', 'the import was cancelled'));
       return { result: {} };

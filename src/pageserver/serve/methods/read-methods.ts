@@ -28,10 +28,11 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         const bytes = timeline.getImage(CHECKPOINT_STATE_KEY, newestLsn);
         if (bytes === undefined) return null;
         const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
-        if (checkpointLsn < startLsn) return null; // It is in another timeline's WAL.
-        // A shutdown checkpoint changes nothing: the state after it is that before it. An online one began at its redo point.
+        if (checkpointLsn < startLsn) return null; // The checkpoint record is in an ancestor's WAL.
+        // A shutdown checkpoint changes nothing, so the state at its end can be used. An online checkpoint began at its
+        // redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
-        // The log is kept from the segment on in which readable history begins.
+        // WAL is retained from the start of the segment in which the readable history begins.
         const isKept = lsn >= timeline.oldestLsn && segmentStart(checkPoint.redo) >= segmentStart(timeline.oldestLsn);
         return !isKept ? null : { lsn, checkpointLsn, redoLsn: checkPoint.redo, newestLsn };
       });

@@ -15,7 +15,7 @@ const SLICE_MS = 5;
 export function upkeepMethods({ timelines, remote, log, repairing }: MethodContext) {
   const sizes = new StorageSizes();
   return {
-    /** Holds an LSN for `holder`, so that garbage collection leaves all that can be read there. */
+    /** Leases an LSN for `holder`, so that garbage collection keeps it readable. */
     leaseLsn({ timelineId, lsn, holder }: LsnParams & { holder: string }): RpcReply {
       timelines.lease(timelines.get(timelineId), holder, lsn);
       const result: LsnLease = { durationMs: timelines.leases.durationMs };
@@ -44,7 +44,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
         );
       }
       const own = timelines.ofTenant(tenantId);
-      // What is in memory only has no layers to collect.
+      // Flush first, because garbage collection works only on layer files.
       for (const timeline of own) await timeline.flush();
       await garbage.run(own, true);
       return { result: {} };
@@ -64,7 +64,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
         try {
           result.push(await repairing(() => sizes.of(timeline, timelines.childCount(timelineId))));
         } catch (error) {
-          if (!timeline.isStopped) throw error; // Deleted meanwhile.
+          if (!timeline.isStopped) throw error; // The timeline was deleted concurrently.
         }
       }
       return { result };
@@ -82,7 +82,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
     }: TimelineParams & { file: string; offset: number }): Promise<RpcReply> {
       const layers = [...timelines.get(timelineId).layerMap.all()];
       const layer = layers.find(({ path }) => basename(path) === basename(file));
-      if (layer === undefined) return { result: {} }; // It was replaced meanwhile.
+      if (layer === undefined) return { result: {} }; // The layer has already been replaced.
       await timelines.repair(new LayerDamagedError(layer.path, offset, 'detected by scrub'));
       return { result: {} };
     },
