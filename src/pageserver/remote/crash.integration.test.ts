@@ -149,7 +149,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   for (const [number, step] of [...REMOTE_STEPS, ...LOCAL].entries()) {
     const isOfStart = REMOTE_STEPS.indexOf(step as (typeof REMOTE_STEPS)[number]) < 5;
     const count = isOfStart ? 1 : 1 + ((seed + number) % 2);
-    test(`acknowledged data survives a crash at "${step}"${count === 1 ? '' : `, the ${count}. time`}`, { timeout: 5 * REACH_MS }, async () => {
+    test(`recovery at "${step}"${count === 1 ? '' : `, the ${count}. time`}`, { timeout: 5 * REACH_MS }, async () => {
       if (!existsSync(join(directory, 'store'))) await write('index uploaded', 3);
       if (step === 'local timeline removed') use(await diskOfBefore());
       if (OF_EMPTY_DISKS.includes(step)) use(newDisk());
@@ -160,7 +160,7 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   for (let round = 0; round < randomRounds; round++) {
     const changes = (seed * 31 + round * 677) % CHANGES;
-    test(`acknowledged data survives a crash before write number ${changes + 1}`, { timeout: 2 * REACH_MS }, async (context) => {
+    test(`a crash before write ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
       if (faulty === undefined) return context.skip('there is no C compiler');
       faulty.killAfter(changes);
       assert(await write('', 0, faulty.environment));
@@ -168,7 +168,7 @@ describe(`crash safety of the object store, with and without the local disk (see
     });
   }
 
-  test('the writers made progress between the crashes', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the killed writers still made progress', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
 /** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */

@@ -85,7 +85,7 @@ function infomasks(page: Buffer): number[] {
   return Array.from({ length: pageMaxOffset(page) }, (_, index) => pageItem(page, index + 1).readUInt16LE(20));
 }
 
-test('only a final outcome becomes a hint, and nothing else changes', () => {
+test('only a committed or aborted XID gets a hint, and no other bit changes', () => {
   const cases: readonly (readonly [...Tuple, added: number])[] = [
     [COMMITTED, 0, 0x0800, 0x0100],
     [ABORTED, 0, 0x0800, 0x0200],
@@ -107,7 +107,7 @@ test('only a final outcome becomes a hint, and nothing else changes', () => {
   assert.deepEqual(served(page), pageOf(cases.map(([xmin, xmax, infomask, added]) => [xmin, xmax, infomask | added])));
 });
 
-test('`old` leaves out transactions that may still count as running', () => {
+test('the `old` mode gives no hints to transactions that may still count as running', () => {
   const page = pageOf([COMMITTED, ABORTED].map((xid) => [xid, 0, 0x0800]));
   const old = (oldestActiveXid: number) =>
     infomasks(served(page, source({ oldestActiveXid }), { ...RANGE, hints: 'old' }));
@@ -131,7 +131,7 @@ test('XIDs get hints across a wraparound, but not outside the range of clog', ()
   assert.deepEqual(infomasks(served(page, timeline)), [0x800, 0x900, 0x800, 0x900, 0x900, 0x800]);
 });
 
-test('pages stay exact if the client wants no hints, or if they are not heap pages', () => {
+test('a page is unchanged if the client wants no hints, or if it is not a heap page', () => {
   const tuples: Tuple[] = [
     [COMMITTED, 0, 0x0800],
     [COMMITTED, 0, 0x0800],
@@ -158,7 +158,7 @@ test('a page is served without hints if clog is unreadable', () => {
   assert.deepEqual(served(page, { ...source(), getImage }), page);
 });
 
-test('pd_prune_xid stays only on pages that the timeline has written itself and that may have dead tuples', () => {
+test("pd_prune_xid is kept only on the timeline's own pages that may have dead tuples", () => {
   const pruneXid = (xmax: number, lsn: number, timeline = source()): number => {
     const page = pageOf([[COMMITTED, xmax, 0]]);
     setPageLsn(page, lsn);

@@ -88,21 +88,21 @@ describe('a page service with threads', () => {
     rmSync(directory, { recursive: true });
   });
 
-  test('answers scans and single pages in the order of their requests', async () => {
+  test('scans and single-page requests are answered in order', async () => {
     await restartThreads();
     const counts = [64, 128, 17, 256, 40, 33, 1, 64, 1, 1, 128, 16];
     await Promise.all(counts.map((count, i) => check(i * 13, count)));
     assert(threads.outcomes.length >= 6 && threads.outcomes.every(Boolean));
   });
 
-  test('answers a scan whose thread ends while it builds the pages', async () => {
+  test('a scan is answered even if its thread exits while building the pages', async () => {
     threads.onRead = () => void threads.stop();
     await check(5, 100);
     threads.onRead = undefined;
     assert.equal(threads.outcomes.at(-1), false);
   });
 
-  test('repairs a corrupt block that a thread finds, and then serves the right pages', async () => {
+  test('a corrupt block found by a thread is repaired, and the correct pages are served', async () => {
     await restartThreads();
     const { path } = [...timeline.layerMap.all()][0]!;
     const intact = readFileSync(path);
@@ -122,7 +122,7 @@ describe('a page service with threads', () => {
     assert.deepEqual([threads.outcomes, repairCount], [[false], 1]);
   });
 
-  test('fails a scan with a record that cannot be replayed, and answers the next one', async () => {
+  test('a record that cannot be replayed fails its scan, but not the next request', async () => {
     const lsn = timeline.lastRecordLsn + 8;
     timeline.put(relationBlockKey(1663, 5, 100, 0, 150), lsn, encodeRecord(Buffer.alloc(3), lsn - 8, 0, false));
     timeline.advance(lsn, lsn - 8);

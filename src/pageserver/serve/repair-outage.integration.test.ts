@@ -59,7 +59,7 @@ for (const [name, spoil] of [
   });
 }
 
-test('a repair reads from the next safekeeper when one sends no WAL, and fails when none does', async (context) => {
+test('readWalOfAny skips a silent safekeeper, and times out if all are silent', async (context) => {
   const { timelines, timeline } = await openSpoiled(context, () => {});
   await timelines.close();
   const stalled = await serveWal(context, timeline, () => 'stall');
@@ -77,7 +77,7 @@ for (const [name, aheadBytes] of [
   ['as much as', 0],
   ['more than', 1_000],
 ] as const) {
-  test(`ingest leaves a silent safekeeper for one that has committed ${name} it has`, async (context) => {
+  test(`ingest switches from a silent safekeeper to one that has committed ${name} it has`, async (context) => {
     const { timelines, timeline } = await openSpoiled(context, () => {});
     // The first safekeeper to get a read request never responds.
     let lost: number | undefined;

@@ -20,7 +20,7 @@ const REACH_MS = 60_000;
 /** The repair steps, plus the compaction steps that also install rebuilt layers and remove the old ones. */
 const STEPS: readonly Step[] = [...REPAIR_STEPS, 'compacted index written', 'compacted layer removed'];
 
-describe('a store that is killed while it repairs a layer comes back whole', () => {
+describe('crash safety of layer repair', () => {
   let scratch: string;
   let sound: Repairable;
 
@@ -35,7 +35,7 @@ describe('a store that is killed while it repairs a layer comes back whole', () 
 
   for (const [number, step] of STEPS.entries()) {
     const count = 1 + (number % 3);
-    test(`at "${step}", the ${count}. time`, { timeout: 2 * REACH_MS }, async () => {
+    test(`recovery from a crash at "${step}", occurrence ${count}`, { timeout: 2 * REACH_MS }, async () => {
       const directory = join(scratch, 'damaged');
       const { lines, wasItself } = await runUntilKilled(WRITER, [directory, step, count], REACH_MS);
       assert(wasItself, `it never came to "${step}"`);

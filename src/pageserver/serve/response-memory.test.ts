@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ResponseMemory } from './response-memory.ts';
 
-test('a response has the length that is asked for, and memory that nobody else has until it is given back', () => {
+test('a response buffer has the requested length, and is reused only after giveBack', () => {
   const memory = new ResponseMemory();
   for (const count of [1, 2, 3, 16, 17, 64, 128, 255, 256]) {
     const first = memory.take(count);

@@ -20,7 +20,7 @@ const FORKS: readonly RelationFork[] = [100, 101, 102].map((rel) => ({ spc: 1663
 const IMPORTED_BLOCKS = 7;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('what timelines take', () => {
+describe('storage sizes of timelines', () => {
   let directory: string;
   let timelines: Timelines;
   /** The blocks that each timeline has written itself. */
@@ -76,7 +76,7 @@ describe('what timelines take', () => {
     return { logicalBytes: logical * BLOCK_SIZE, sharedBytes: (logical - changed) * BLOCK_SIZE };
   }
 
-  test('sizes that are counted on from what is known are those that reading everything gives', async () => {
+  test('incrementally computed sizes match a full count', async () => {
     const step = fc.record({
       kind: fc.constantFrom('write', 'write', 'write', 'branch', 'flush', 'ask', 'forget'),
       pick: fc.nat(100),
@@ -107,7 +107,7 @@ describe('what timelines take', () => {
     );
   });
 
-  test('branches that nobody has written to are counted from what their parent is', async () => {
+  test("an unmodified branch has its parent's size at the branch point", async () => {
     const root = timelines.get(id(1));
     let branches = await Promise.all(Array.from({ length: 20 }, (_, i) => branch(100 + i, root)));
     write(root, FORKS[1]!, 3, 0);

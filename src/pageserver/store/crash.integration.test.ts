@@ -25,7 +25,7 @@ const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
 /** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;
 
-describe(`a killed store comes back whole (seed ${seed})`, () => {
+describe(`crash safety of the local store (seed ${seed})`, () => {
   const model = newModel();
   let scratch: string;
   let directory: string;
@@ -45,7 +45,7 @@ describe(`a killed store comes back whole (seed ${seed})`, () => {
 
   for (const [number, step] of LOCAL_STEPS.entries()) {
     const count = ONCE.includes(step) ? 1 : 1 + ((seed + number) % 3);
-    test(`at "${step}", the ${count}. time`, { timeout: 2 * REACH_MS }, async () => {
+    test(`recovery from a crash at "${step}", occurrence ${count}`, { timeout: 2 * REACH_MS }, async () => {
       const { lines, wasItself } = await runUntilKilled(WRITER, [directory, seed, step, count], REACH_MS);
       assert(wasItself, `it never came to "${step}"`);
       await check(lines, step);
@@ -54,7 +54,7 @@ describe(`a killed store comes back whole (seed ${seed})`, () => {
 
   for (let round = 0; round < randomRounds; round++) {
     const changes = (seed * 31 + round * 173) % CHANGES;
-    test(`before it changes the disk for the ${changes + 1}. time`, { timeout: 2 * REACH_MS }, async (context) => {
+    test(`a crash before disk write ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
       if (disk === undefined) return context.skip('there is no C compiler');
       disk.killAfter(changes);
       const { lines, wasItself } = await runUntilKilled(WRITER, [directory, seed, ''], REACH_MS, disk.environment);
@@ -63,5 +63,5 @@ describe(`a killed store comes back whole (seed ${seed})`, () => {
     });
   }
 
-  test('much was written meanwhile', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the killed writers still made progress', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });

@@ -95,9 +95,9 @@ class Writer {
 }
 
 // Run the tests concurrently, because they mostly wait for flush retries.
-describe(`a store on a disk that fails (seed ${seed})`, { concurrency: 4 }, () => {
+describe(`a store on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
-    test(`${fault}: for a moment, and for long`, async (context) => {
+    test(`the store survives brief and lasting ${fault}`, async (context) => {
       const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
       context.after(() => rmSync(scratch, { recursive: true, force: true }));
       const directory = join(scratch, 'store');
@@ -127,7 +127,7 @@ describe(`a store on a disk that fails (seed ${seed})`, { concurrency: 4 }, () =
 });
 
 test(
-  'a full disk, a real one, stops nothing but what needs space, and is taken up again',
+  'a full disk blocks only writes, which resume once there is space',
   { timeout: 120_000 },
   async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-full-'));

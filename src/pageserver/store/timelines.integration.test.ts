@@ -71,7 +71,7 @@ describe('timelines', () => {
     rmSync(directory, { recursive: true });
   });
 
-  test('an imported state is read at its LSN, survives a restart, and cannot be read before it', async () => {
+  test('an imported state is readable at its LSN, and survives a restart', async () => {
     const entries: [Key, Buffer][] = [
       [databaseKey(1663, 5), Buffer.from('map')],
       [relationSizeKey(1663, 5, 1259, 0), encodeCountImage(2).subarray(1)],
@@ -89,7 +89,7 @@ describe('timelines', () => {
     await assert.rejects(importRoot(1), { code: 'conflict' });
   });
 
-  test('creating a branch is repeatable, refuses other parameters, and needs an LSN that the ancestor has', async () => {
+  test('creating a branch is idempotent, and rejects conflicting parameters or invalid LSNs', async () => {
     const root = await importRoot();
     root.put(databaseKey(1, 1), LSN + 8, encodeImage(Buffer.from('x')));
     root.advance(LSN + 8, LSN);
@@ -104,7 +104,7 @@ describe('timelines', () => {
     await assert.rejects(branch(3, 2, LSN), { code: 'bad-request' });
   });
 
-  test('a timeline with children is not deleted; one that is deleted is gone for good', async () => {
+  test('a timeline with children cannot be deleted, and a deletion is permanent', async () => {
     await importRoot();
     await branch(2, 1, LSN);
     await assert.rejects(timelines.delete(id(1)), { code: 'conflict' });
@@ -120,7 +120,7 @@ describe('timelines', () => {
     assert.deepEqual([...timelines.all()], []);
   });
 
-  test('at start, what no index names is removed and a damaged index harms its own branch only', async () => {
+  test('startup removes stray files, and a corrupt index affects only its own lineage', async () => {
     await importRoot(1);
     await importRoot(2);
     await branch(3, 2, LSN);
@@ -140,7 +140,7 @@ describe('timelines', () => {
     assert.equal(timelines.get(id(1)).lastRecordLsn, LSN);
   });
 
-  test('WAL that changes no page is flushed too when there is much of it, so that it can leave the safekeepers', async () => {
+  test('a large amount of WAL triggers a flush even if it changes no page', async () => {
     await timelines.close();
     await open({ flushWalBytes: 1_000 });
     const root = await importRoot();
@@ -160,7 +160,7 @@ describe('timelines', () => {
     assert.deepEqual(root.index.layers, []);
   });
 
-  test('a wait ends when the LSN is visible here and in the ancestors, by timeout, by abort, and when ingest stops', async () => {
+  test('waitLsn ends on visibility in all ancestors, timeout, abort or stopped ingest', async () => {
     const root = await importRoot();
     root.advance(LSN + 8, LSN);
     await root.flush();
@@ -185,7 +185,7 @@ describe('timelines', () => {
     await ready;
   });
 
-  test('an error of replay fails the read, and nothing of it is kept', async () => {
+  test('a redo error fails the read, and no partial result is cached', async () => {
     const root = await importRoot();
     const key = relationBlockKey(1, 1, 1, 0, 0);
     root.put(key, LSN + 8, encodePoke('derived', 5, 1));
@@ -195,7 +195,7 @@ describe('timelines', () => {
     assert.equal(root.getImage(key, LSN + 8)?.[5], 1);
   });
 
-  test('at rest a large open layer is flushed, and a small one stays', async () => {
+  test('when idle, a large open layer is flushed but a small one is not', async () => {
     const [large, small] = [await importRoot(1), await importRoot(2)];
     for (const [timeline, count] of [
       [large, 1000],
@@ -211,7 +211,7 @@ describe('timelines', () => {
     assert.deepEqual(large.getImage(relationBlockKey(1663, 5, 1259, 0, 7), LSN + 16), Buffer.alloc(8192, 7));
   });
 
-  test('a page that changes often gets images as it does, and reads end at them, flushed or not', async () => {
+  test('a frequently changed page gets images during ingest, which bound its replay', async () => {
     const root = await importRoot();
     const key = relationBlockKey(1, 1, 1, 0, 3);
     const count = 2 * HOT_CHANGES_MAX + 50;
@@ -233,7 +233,7 @@ describe('timelines', () => {
     assert.equal(replayed.length, 50);
   });
 
-  test('the store agrees with the model over puts, discards, flushes, branches, deletions and restarts', async () => {
+  test('the store matches the model across puts, flushes, branches and restarts', async () => {
     const keys = [
       relationSizeKey(1663, 5, 100, 0),
       relationBlockKey(1663, 5, 100, 0, 0),
@@ -411,7 +411,7 @@ describe('timelines', () => {
     );
   });
 
-  test('a thousand nested branches load at once and are read through', async () => {
+  test('1,000 nested branches load and can be read through', async () => {
     const key = databaseKey(1, 1);
     await importRoot(1, [[key, Buffer.from('deep')]]);
     for (let n = 2; n <= 1001; n++) await branch(n, n - 1, LSN);
@@ -422,7 +422,7 @@ describe('timelines', () => {
     assert.equal(deepest.lineage.length, 2, 'ancestors without history of their own are not visited');
   });
 
-  test('hundreds of nested branches that each changed something are read through by looking into few of them', async () => {
+  test('a read through hundreds of modified nested branches visits only a few of them', async () => {
     const key = (blk: number): Key => relationBlockKey(1663, 5, 100, 0, blk);
     await importRoot(1, [[key(0), Buffer.alloc(8192, 1)]]);
     const model = new Map<number, number>([[0, 1]]);

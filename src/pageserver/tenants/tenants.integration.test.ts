@@ -82,7 +82,7 @@ describe('a project that moves between pageservers', () => {
     rmSync(root, { recursive: true, force: true, maxRetries: 5 });
   });
 
-  test('leaves the disk of the previous pageserver', async () => {
+  test("a moved project is removed from the previous pageserver's disk", async () => {
     await attach(second);
     await first.tenants.detach(attachment);
     assert.deepEqual(first.tenants.list(), []);
@@ -90,7 +90,7 @@ describe('a project that moves between pageservers', () => {
   });
 
   for (const prefix of [LAYERS_PREFIX, INDEXES_PREFIX]) {
-    test(`is uploaded again by the handover if the object store has lost ${prefix}`, async () => {
+    test(`a handover uploads the project again if the store has lost ${prefix}`, async () => {
       await lose(prefix);
       await first.tenants.handOver(attachment);
       await attach(second);
@@ -99,7 +99,7 @@ describe('a project that moves between pageservers', () => {
     });
   }
 
-  test('does not bring back a timeline that is deleted during the handover', async (context) => {
+  test('a timeline that is deleted during the handover stays deleted', async (context) => {
     const timeline = first.timelines.get(TIMELINE);
     const lsn = START_LSN + RECORD_BYTES;
     for (const [key, value] of putsOf(1, lsn)) timeline.put(key, lsn, value);
@@ -118,7 +118,7 @@ describe('a project that moves between pageservers', () => {
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
   });
 
-  test('releases WAL up to a confirmed horizon only, also while it is idle and after a move', async () => {
+  test('WAL is released only up to a confirmed horizon, also when idle or after a move', async () => {
     const [kept, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
     for (const lsn of [kept, end]) {
@@ -144,7 +144,7 @@ describe('a project that moves between pageservers', () => {
     assert.equal(await released(first), kept, 'it is fenced');
   });
 
-  test('stays on a disk that has its last copy after a failover, and can move back', async () => {
+  test("a disk keeps a project's last copy after a failover, and the project can move back", async () => {
     await lose('');
     await attach(second);
     await first.tenants.detach(attachment);

@@ -9,7 +9,7 @@ function frozen(lsn: number): FrozenLayer {
   return { layer: new MemoryLayer(lsn, 0), bulk: [], lastRecordLsn: lsn, lastRecordStartLsn: lsn - 8 };
 }
 
-test('a layer that comes in the moment in which the last one is done is written too', async () => {
+test('a layer that is queued just as the last flush finishes is also flushed', async () => {
   for (let steps = 0; steps < 12; steps++) {
     let count = 0;
     const queue: FlushQueue = new FlushQueue({

@@ -34,7 +34,7 @@ const LSN = 0x1000000;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('sizes at least double from run to run when nothing is left to merge, whatever the flushes were', () => {
+test('the run count stays logarithmic in the total size, for any sequence of flushes', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 64 * RUN_BYTES_MIN }), { maxLength: 300 }), (sizes) => {
       let runs: LayerRun[] = [];
@@ -136,7 +136,7 @@ describe('compaction', () => {
     },
   );
 
-  test('while much WAL comes a merge waits for many runs, or for a pause', async () => {
+  test('under heavy ingest, a merge waits for many runs or for a pause', async () => {
     const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
     const writeRuns = async (count: number): Promise<void> => {
       const root = timelines.get(ID);
@@ -160,7 +160,7 @@ describe('compaction', () => {
     while (runCount() > 1) await sleep(5);
   });
 
-  test('a page that changes in every layer gets an image, so that its chain does not grow with the history', async () => {
+  test('a page that changes in every layer gets an image, which bounds its chain', async () => {
     await open();
     const root = await importRoot();
     const key = relationBlockKey(1663, 5, 100, 0, 0);
@@ -178,7 +178,7 @@ describe('compaction', () => {
   });
 
   test(
-    'small merges do not wait for a large one, but those of its ancestors and descendants do',
+    'a large merge blocks small merges only on its ancestors and descendants',
     { timeout: 60_000 },
     async () => {
       const gate = Promise.withResolvers<void>();
@@ -229,7 +229,7 @@ describe('compaction', () => {
     },
   );
 
-  test('what a merge has written is left alone by the next when nobody knows which index is on disk', async () => {
+  test("a merge's output survives the next merge if the index on disk may reference it", async () => {
     await open();
     const root = await importRoot();
     const write = async (): Promise<void> => {
@@ -263,7 +263,7 @@ describe('compaction', () => {
     assert(!root.index.layers.some((layer) => layerFileName(layer) === written[0]));
   });
 
-  test('merges run in a thread, a closed store gives them up, and the folder holds what the index names', async () => {
+  test('merges run in a thread, and leave only the files that the index lists', async () => {
     await open(new ThreadCompactor());
     const root = await importRoot();
     for (let i = 0; i < 9; i++) {

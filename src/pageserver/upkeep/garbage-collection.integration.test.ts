@@ -84,7 +84,7 @@ describe('garbage collection', () => {
     return page;
   }
 
-  test('what is retained reads as before and all else is refused, whatever is leased, branched, deleted and collected', async () => {
+  test('retained LSNs read unchanged and all others are rejected, in random histories', async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 90 }), async (steps) => {
@@ -203,7 +203,7 @@ describe('garbage collection', () => {
     );
   });
 
-  test('overwritten pages and dropped forks are freed; what a branch point needs goes with its branch', async () => {
+  test('overwritten pages and dropped forks are freed, unless a branch point needs them', async () => {
     const root = await importRoot();
     write(root, 20);
     const branchLsn = root.lastRecordLsn;
@@ -231,7 +231,7 @@ describe('garbage collection', () => {
     assert(bytes() < 1500, 'a dropped fork has no pages');
   });
 
-  test('what was imported goes too, once it is overwritten, but for what a branch point needs', async () => {
+  test('overwritten imported pages are freed, unless a branch point needs them', async () => {
     const imported = Array.from({ length: 40 }, (_, blk) => relationBlockKey(1663, 5, 200, 0, blk));
     const root = await timelines.import(
       { tenantId: TENANT, timelineId: id(1), pgVersion: 17, lsn: LSN, recordLsn: LSN - 8 },
@@ -271,7 +271,7 @@ describe('garbage collection', () => {
     assert.equal(again.getImage(BLOCKS[1]!, again.lastRecordLsn), undefined);
   });
 
-  test('the WAL index goes below the horizon, and finds the same as before at and above it and at retained LSNs', async () => {
+  test('the WAL index is trimmed below the horizon, without changing retained lookups', async () => {
     const root = await importRoot();
     const index = new WalIndexWriter(root);
     root.beforeFlush = () => index.flush();
@@ -364,7 +364,7 @@ describe('garbage collection', () => {
     assert.equal(await keptFor([LSN + 40]), undefined, 'a slot that lags beyond the limit keeps nothing');
   });
 
-  test('nothing is collected until leases have had time to be taken again after a start', async () => {
+  test('after a start, nothing is collected until holders could renew their leases', async () => {
     const root = await importRoot();
     write(root, 50);
     await root.flush();
@@ -384,7 +384,7 @@ describe('garbage collection', () => {
     assert.throws(() => root.getImage(BLOCKS[0]!, LSN + 80), { code: 'history-gone' }, 'the lease has expired');
   });
 
-  test('nothing is left out before the horizon is durable, even when writing it has failed once', async () => {
+  test('no history is dropped before the horizon is durable, even after a failed write', async () => {
     const root = await importRoot();
     write(root, 50);
     await root.flush();
@@ -411,7 +411,7 @@ describe('garbage collection', () => {
     assert.equal(timelines.get(id(1)).index.horizon?.lsn, windowStart.get(id(1)));
   });
 
-  test('while windows are damaged, the longest is kept for everybody', async () => {
+  test('if the retention file is corrupt, every project gets the longest retention period', async () => {
     timelines.retention.set(TENANT, RETENTION_MS.min);
     await timelines.close();
     const file = join(directory, 'retention');
@@ -428,7 +428,7 @@ describe('garbage collection', () => {
     assert.equal(timelines.retention.of('b'.repeat(32)), RETENTION_MS.max, 'nobody has told');
   });
 
-  test('a window is kept over a restart, and only offered windows are taken', async () => {
+  test('a retention period survives a restart, and an out-of-range one is rejected', async () => {
     timelines.retention.set(TENANT, RETENTION_MS.min);
     await timelines.close();
     await open();
