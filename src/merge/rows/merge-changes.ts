@@ -121,7 +121,7 @@ export class ChangeMerge {
   readonly tables: MergedTable[] = [];
   readonly written: WrittenTable[] = [];
   readonly remembered: RememberedTable[] = [];
-  /** The number of differences that verification still found (`MergeOutcome.remaining`). */
+  /** The number of written rows that differed from their expected values when read back (`MergeOutcome.remaining`). */
   remaining = 0;
   /** The merge rules that match nothing in this database (`OpenMerge.idleRules`). */
   idleRules: readonly string[] | undefined;

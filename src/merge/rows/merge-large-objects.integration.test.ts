@@ -1,4 +1,6 @@
-/** Large objects come along in a merge as rows do. Three databases of a stock Postgres are the sides. */
+/**
+ * Tests that large objects are merged like rows. The base, source and target are three databases of a stock Postgres.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -43,7 +45,7 @@ const OBJECTS = `SELECT oid::int, CASE WHEN length(lo_get(oid)) < 50 THEN encode
     ARRAY(SELECT each::text FROM unnest(lomacl) AS each ORDER BY 1), obj_description(oid, 'pg_largeobject')
   FROM pg_largeobject_metadata ORDER BY oid`;
 const objectsOf = (database: string) => run(database, OBJECTS);
-/** As lo_open() has it. */
+/** The write mode flag of `lo_open()`. */
 const INV_WRITE = 0x20000;
 const make = (...oids: readonly number[]): string =>
   oids.map((oid) => `SELECT lo_from_bytea(${oid}, 'object ${oid}')`).join('; ');

@@ -1,6 +1,7 @@
 /**
- * Brings into a database the large objects that another has changed since a base, as rows are merged: what both have changed, each otherwise, is a conflict. Their
- * catalogs are written directly: Postgres' functions would lock each object that goes, or is given to others, and has room for some thousand locks.
+ * Merges the source's changes to large objects, like rows: different changes to the same object are a conflict. The
+ * catalogs are written directly, because Postgres' functions lock each object that is dropped or changes its owner, and
+ * the lock table has only a few thousand entries.
  */
 import assert from 'node:assert/strict';
 import type { Client, DatabaseError } from 'pg';
@@ -19,12 +20,15 @@ const COUNTED = { insert: 'inserted', update: 'updated', delete: 'deleted' } as 
 const [CONTENT, OWNER, GRANTS, COMMENT] = [1, 2, 3, 4] as const;
 
 const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[])';
-/** lo_unlink() keeps no lock on the catalogs until its commit: only its row tells. */
+/**
+ * Locks the metadata rows, which is the only way to wait for a concurrent `lo_unlink()`. That function holds no table
+ * lock until its commit.
+ */
 const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
-/** Whose they are, and who else has rights to them. */
+/** Deletes the objects' metadata rows, with their owners and grants. */
 const DISOWN = `WITH objects AS (DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]))
   DELETE FROM pg_shdepend WHERE classid = ${CLASS} AND objid = ANY ($1) AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
-/** Others are as `$1` is. */
+/** Creates the objects in `$2` with the same owner and grants as the object `$1`. */
 const OWN_ALIKE = `WITH objects AS (
     INSERT INTO pg_largeobject_metadata (oid, lomowner, lomacl)
     SELECT other, lomowner, lomacl FROM pg_largeobject_metadata, unnest($2::oid[]) AS other WHERE oid = $1)
@@ -35,7 +39,7 @@ const UNCOMMENT = `DELETE FROM pg_description WHERE classoid = ${CLASS} AND objo
 const COMMENT_ON = `INSERT INTO pg_description (objoid, classoid, objsubid, description)
   SELECT oid, ${CLASS}, 0, text FROM unnest($1::oid[], $2::text[]) AS comments (oid, text) WHERE text IS NOT NULL`;
 
-/** Copied at a time: 1 MB. */
+/** The number of chunks to copy at a time, which is 1 MB. */
 const PAGES = 512;
 const PAGE = `concat_ws(' ', loid, pageno, md5(data))`;
 const IS_BETWEEN =
@@ -43,7 +47,10 @@ const IS_BETWEEN =
 const START = [0, -1] as const;
 const END = [2 ** 32 - 1, 2 ** 31 - 1] as const;
 
-/** In sessions of superusers, in the transactions of the merge. `oids`: those that can differ. `count`: is told how many have changed. */
+/**
+ * Merges large objects. Requires superuser sessions in the merge's transactions. `oids` are the objects that may
+ * differ, and `count` receives the number of changes.
+ */
 export async function mergeLargeObjects(
   sides: MergedSides,
   oids: Oids,
@@ -69,7 +76,8 @@ export async function mergeLargeObjects(
   for (const some of oidsHere) await ours.query(HOLD, [some]);
   let isLocked = false;
   for (const some of oidsHere) {
-    // Postgres takes the same lock to read an object as to write it: so this comes last.
+    // Objects that exist in the target come last, because changing them needs a lock that also blocks readers of large
+    // objects.
     if (!isLocked) await lockTables(ours, ['pg_largeobject', 'pg_largeobject_metadata'], 'EXCLUSIVE');
     isLocked = true;
     await apply(some, await readLargeObjects(ours, some));
@@ -81,7 +89,7 @@ function oidOf(change: RowChange): string {
   return (change.kind === 'insert' ? change.after : change.before)[0]!;
 }
 
-/** `present`: as they are in ours. */
+/** `present` has the objects as they currently are in the target. */
 async function applyChanges(
   changes: readonly RowChange[],
   present: ReadonlyMap<string, Cells>,
@@ -110,7 +118,7 @@ async function applyChanges(
   await refuseMissingRoles(ours, [...wanted.values()], conflicts);
   if (conflicts.all.length > 0) return;
 
-  /** Undefined is what an object has that is not here. */
+  /** An object that the target lacks has undefined cells, so all its columns count as different. */
   const withOther = (...columns: readonly number[]): string[] =>
     [...wanted].flatMap(([oid, cells]) => (columns.some((at) => cells[at] !== present.get(oid)?.[at]) ? [oid] : []));
   const [owned, commented] = [withOther(OWNER, GRANTS), withOther(COMMENT)];
@@ -125,14 +133,14 @@ async function applyChanges(
   await ours.query('DELETE FROM pg_largeobject WHERE loid = ANY ($1::oid[])', [deleted]);
   const copied = withOther(CONTENT);
   await copyContent(copied, theirs, ours);
-  // The second diff. No trigger can have had a hand in it.
+  // Verify the written objects. No trigger can affect them, so a mismatch is a bug.
   const found = await readLargeObjects(ours, [...deleted, ...copied]);
   for (const oid of [...deleted, ...copied]) {
     assert(found.get(oid)?.[CONTENT] === wanted.get(oid)?.[CONTENT], `large object ${oid} is as it was written`);
   }
 }
 
-/** By itself, or as somebody has settled it. */
+/** Decides how to apply a change, using the stored resolutions for any conflict. */
 function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflicts): RowAction {
   const found = decide(change, ours, { rules: new Map() });
   const rules = new Map<number, CellRule>();
@@ -154,7 +162,7 @@ function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflic
   return found.conflicts.length === 0 ? found.action : decide(change, ours, { prefer, rules }).action;
 }
 
-/** Both branches go on from the same counter, so this is what new objects usually come to. */
+/** Both branches allocate OIDs from the same counter value, so their new large objects usually collide. */
 function twoObjects(oid: string): ConflictMessage {
   return conflictMessage('largeObjectCreatedInBoth', oid);
 }
@@ -178,7 +186,9 @@ function describe(
   };
 }
 
-/** No rule computes a value. */
+/**
+ * Returns the object's cells after the action. They are plain values, because no merge rule applies to large objects.
+ */
 function cellsAfter(action: Extract<RowAction, { kind: 'insert' | 'update' }>, present: Cells | undefined): Cells {
   if (action.kind === 'insert') return action.cells as Cells;
   return present!.map((cell, at) => (action.cells.has(at) ? (action.cells.get(at) as string | null) : cell));
@@ -199,13 +209,13 @@ async function refuseMissingRoles(ours: Client, objects: readonly Cells[], confl
   }
 }
 
-/** Makes them, but for their content. All have the same owner and grants. */
+/** Creates large objects without content. All of them get the same owner and grants. */
 async function own(ours: Client, [first, ...others]: readonly string[], cells: Cells): Promise<void> {
   try {
     await ours.query(`SET LOCAL ROLE ${quoteName(cells[OWNER]!)}`);
     await ours.query('SELECT lo_create($1)', [first]);
     await ours.query('SET LOCAL ROLE none');
-    // Since Postgres 18 there are default privileges.
+    // Read the grants that `lo_create` added from default privileges (Postgres 18 and later), in order to revoke them.
     const given = grantsIn((await readLargeObjects(ours, [first!])).get(first!)!);
     const object = `LARGE OBJECT ${first}`;
     const nameOf = (role: string | null): string => (role === null ? 'PUBLIC' : quoteName(role));
@@ -226,7 +236,7 @@ async function own(ours: Client, [first, ...others]: readonly string[], cells: C
   }
 }
 
-/** Only pages that differ are written. */
+/** Copies the objects' content, writing only the chunks that differ. */
 async function copyContent(oids: readonly string[], from: Client, to: Client): Promise<void> {
   if (oids.length === 0) return;
   await from.query(`DECLARE pages NO SCROLL CURSOR FOR

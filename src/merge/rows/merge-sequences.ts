@@ -1,7 +1,9 @@
 /**
- * Of each sequence the side that is further goes on, in the direction in which it counts. With ids apart each does, where there is room for that.
+ * Merges sequence values. Each sequence continues from whichever side has advanced further in its direction. With
+ * disjoint sequences, the target also stays in its own range if the bounds allow that.
  *
- * Sequences go by their names. Where a column has another one than it had, or than a side has, they go by the column too, and by its values.
+ * Sequences are matched by name. If a column's sequence differs from the base's or the other side's, it is also matched
+ * by column, and advanced past the column's values.
  */
 import type { Client } from 'pg';
 import type { RowMerge, SequenceState } from '../../api/row-comparison.ts';
@@ -15,15 +17,15 @@ import type { MergeRole } from '../core/users-rights.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface SequenceMerge {
-  /** For ours, last of all: no rollback takes a sequence back. */
+  /** The statements for the target. They must run last, because a rollback does not undo `setval`. */
   readonly statements: readonly string[];
   readonly notes: readonly string[];
 }
 
-/** The columns that have sequences, before the schema of ours changes. */
+/** The columns that have sequences on each side, before the target's schema changes. */
 export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, NumberedColumn>> {
   readonly baseTables: readonly Table[];
-  /** Of the sequences of ours that the merge may drop. */
+  /** The states of the target's sequences that the merge may drop. */
   readonly states: ReadonlyMap<string, SequenceState>;
   readonly hasStatements: boolean;
 }
@@ -31,15 +33,15 @@ export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, 
 const CYCLIC = `SELECT nspname AS schema, relname AS name FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE seqcycle`;
 const BOUNDS = `SELECT seqincrement > 0 AS "isRising", seqmin::text AS min, seqmax::text AS max FROM pg_sequence WHERE seqrelid = to_regclass($1)`;
 const NAME = '"(?:[^"]|"")+"';
-/** Of a sequence, or of an identity. */
+/** Matches a statement that changes the bounds of a sequence or of an identity column. */
 const NEW_BOUNDS = new RegExp(
   `^ALTER (?:SEQUENCE (${NAME}\\.${NAME})|TABLE (${NAME}\\.${NAME}) ALTER COLUMN (${NAME})) [A-Za-z\\d -]*M(?:IN|AX)VALUE [A-Z\\d -]*(?<!RESTART)$`,
 );
-/** SEQ_LOG_VALS */
+/** Postgres' SEQ_LOG_VALS: how many sequence values it logs to the WAL in advance. */
 const LOGGED_IN_ADVANCE = 32;
 const NUMBERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint', 'numeric']);
 
-/** `statements`: that will change the schema of ours. */
+/** `statements` are the statements that will change the target's schema. */
 export async function readNumbered(
   sides: MergedSides,
   baseTables: readonly Table[],
@@ -55,7 +57,10 @@ export async function readNumbered(
   return { base: base!, theirs: theirs!, ours: ours!, baseTables, states, hasStatements: statements.length > 0 };
 }
 
-/** Postgres refuses bounds that a sequence is not within. One that has not reached them yet starts there; one that is past them would give numbers twice. */
+/**
+ * Adds RESTART to statements whose new bounds the sequence has not reached yet, because Postgres rejects bounds that
+ * exclude the current value. A sequence that is past the bounds is not restarted, because it would repeat values.
+ */
 export async function withRestarts(
   { theirs, ours }: MergedSides,
   numbered: Numbered,
@@ -78,7 +83,7 @@ export async function withRestarts(
   return all;
 }
 
-/** For the rule renumber, which draws numbers while rows come: a sequence that the merge has just made is at its start. */
+/** Advances newly created sequences before rows are merged, because the `renumber` rule takes values from them. */
 export async function placeSequences(
   sides: MergedSides,
   numbered: Numbered,
@@ -89,7 +94,7 @@ export async function placeSequences(
   for (const statement of await byColumns(sides, numbered, steps, role)) await sides.ours.query(statement);
 }
 
-/** When the schema and the rows have come. */
+/** Plans the final sequence values. Call it after the schema and the rows are merged. */
 export async function mergeSequences(
   sides: MergedSides,
   written: Written,
@@ -126,7 +131,10 @@ export async function mergeSequences(
   return { statements, notes };
 }
 
-/** The base is read from the WAL, so it can be ahead of a running source by the values that Postgres logs in advance. */
+/**
+ * Returns true if the source moved the sequence backwards. The base is read from the WAL, so it can be ahead of a
+ * running source by the values that Postgres logs in advance.
+ */
 async function isSetBack(
   theirs: Client,
   sequence: string,
@@ -153,7 +161,7 @@ async function byColumns(
   for (const [key, column] of numbered.hasStatements ? await readNumberedColumns(sides.ours) : numbered.ours) {
     if (!hasAnother(numbered, key, column)) continue;
     const [sequence, { isRising, isCyclic, min, max }] = [nameOf(column.sequence), column.sequence];
-    // What counts the other way has no numbers in common with it.
+    // Ignore a side's sequence that counts in the other direction, because it shares no values with this one.
     const [their, our] = [numbered.theirs, numbered.ours].map((side) =>
       side.get(key)?.sequence.isRising === isRising ? side.get(key)!.sequence : undefined,
     );
@@ -177,7 +185,10 @@ async function byColumns(
   return statements;
 }
 
-/** Oids tell that within one database only. */
+/**
+ * Returns true if the column's sequence differs from the one that it had in the base or on either side. OIDs are
+ * comparable only within the target.
+ */
 function hasAnother({ base, theirs, ours, baseTables }: Numbered, key: string, column: NumberedColumn): boolean {
   const isOther = (other: NumberedColumn | undefined): boolean =>
     other !== undefined &&
@@ -198,7 +209,10 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
     WHERE seqrelid = ${literal(sequence)}::regclass AND NOT is_called AND ${lastValue} BETWEEN seqmin AND seqmax`;
 }
 
-/** Never back. It goes `steps` beyond the state, where there is room for that. */
+/**
+ * Returns SQL that advances a sequence to the given state, but never moves it back. It advances `steps` ranges further
+ * if the bounds allow that.
+ */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;
   return `SELECT setval(seqrelid, goal::bigint, ${isCalled})

@@ -1,4 +1,7 @@
-/** Brings one table's changes into the target: each row that theirs changed is looked at as it is there now, and written in the role of a replica. */
+/**
+ * Merges one table's changes into the target. Each row that the source changed is compared with its current state in
+ * the target, and written in replica mode.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, DatabaseError } from 'pg';
 import type {
@@ -46,7 +49,10 @@ import { type CellRule, decide, type Decision, type MergedCell, type Settling, S
 import { updateUntouched } from './untouched-rows.ts';
 
 const BATCH_ROWS = 500;
-/** Rows in which the same columns have changed are written together; where these are few, with all others. */
+/**
+ * Updates with the same changed columns are written as a group. A group with less than this fraction (1/n) of the batch
+ * takes the general path.
+ */
 const GROUPS_MAX = 16;
 
 const NO_KEY = conflictMessage('noKey');
@@ -63,26 +69,26 @@ const NO_SUM = conflictMessage('sumMayBeApplied');
 const CONVERTED = conflictMessage('sumOfConvertedValues');
 const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
-/** In the numbers that rows have in ours. */
+/** A row change, with its IDs translated to the target's. */
 export type MergedChange = RowChange & {
-  /** As it is in theirs, if that is otherwise. */
+  /** The untranslated change, if it differs. */
   readonly source?: RowChange;
-  /** It is since a pick (picked-before.ts). */
+  /** True if the change is relative to an earlier cherry-pick rather than to the base (picked-before.ts). */
   readonly isPicked?: boolean;
 };
 
 export interface TableMergeOptions {
-  /** Of each compared column. */
+  /** The merge rule of each compared column. */
   readonly rules: readonly (MergeRule | undefined)[];
-  /** `RowMerge.isBaseUnsure` */
+  /** True if the merge base is uncertain (`RowMerge.isBaseUnsure`). */
   readonly isBaseUnsure: boolean;
-  /** In the words of columnKey(). */
+  /** The columns that the schema merge adds, as `columnKey()` values. */
   readonly newColumns: ReadonlySet<string>;
-  /** `RetypedColumns.converted` */
+  /** The columns whose values both sides converted (`RetypedColumns.converted`). */
   readonly converted: ReadonlySet<string>;
-  /** `ToolTable.conflictAdvice` */
+  /** A migration tool's hint for conflicts in this table (`ToolTable.conflictAdvice`). */
   readonly conflictAdvice: string | undefined;
-  /** `RowMerge.listedRows` */
+  /** How many of the written rows to list in the result (`RowMerge.listedRows`). */
   readonly listedRows: number | undefined;
 }
 
@@ -96,28 +102,31 @@ export class TableMerge {
   readonly #rules: Settling['rules'];
   readonly #isBaseUnsure: boolean;
   readonly #conflicts: Conflicts;
-  /** Of each compared column, where it is in the target's; undefined: nowhere. */
+  /** The index of each compared column in the target's columns, or undefined if the target lacks it. */
   readonly #places: readonly (number | undefined)[];
-  /** Of each compared column, whether the target has it by this merge: its cells there are nobody's change. */
+  /** For each compared column, whether this merge adds it to the target. Its cells there never count as changed. */
   readonly #isNew: readonly boolean[];
-  /** Of each compared column, the side that alone has it: its cells count, in a row that both have made too. */
+  /**
+   * For each compared column, the only side that has it, if any. That side's cell wins, even in a row that both sides
+   * inserted.
+   */
   readonly #onlyIn: readonly (MergeSide | undefined)[];
   readonly #keyAt: readonly number[];
-  /** The compared columns that the target had before. */
+  /** The indexes of the compared columns that the target had before the merge. */
   readonly #sharedAt: readonly number[];
   readonly #ownRows: string;
   readonly #columns: string;
-  /** New rows, and those that change their place in an index. */
+  /** Inserts, and updates that change a row's value in a unique index. They are written after all other changes. */
   readonly #placed: Statement[] = [];
   readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
   readonly #missing: MissingColumns;
   readonly #secondDiff: SecondDiff;
   readonly #listed: ListedRows;
   readonly #told: TableConflicts;
-  /** Undefined if the table has advice of its own. */
+  /** Undefined for a migration tool's table, which has its own hints. */
   readonly #ambiguous: AmbiguousChanges | undefined;
   readonly #backfills: Backfills;
-  /** For statements that run what users have put into the table. */
+  /** Sets the owner's search path for statements that can run the table's user code. */
   readonly #withPath: WithPath;
 
   constructor(
@@ -189,7 +198,7 @@ export class TableMerge {
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
-  /** When all changes are applied. */
+  /** Writes the deferred rows and adds the notes. Call it after all changes are applied. */
   async finish(): Promise<void> {
     this.#missing.report(this.#conflicts);
     await this.#deleteWhole();
@@ -201,7 +210,10 @@ export class TableMerge {
     if (this.#conflicts.all.length === 0) this.#conflicts.notes.push(...(await this.#backfills.notes(inserted)));
   }
 
-  /** By the second diff. Gives how many rows differ; that is a conflict, unless it is settled for what is here. */
+  /**
+   * Reads the written rows back and returns how many differ from their expected values. Any difference is a conflict,
+   * unless it is resolved in favour of the target.
+   */
   async verify(): Promise<number> {
     await this.#secondDiff.compare();
     const { remaining, example } = this.#secondDiff;
@@ -221,7 +233,10 @@ export class TableMerge {
     await this.#secondDiff.expect(written.map(({ change, cells }) => expectedRow(this.#keyOfChange(change), cells)));
   }
 
-  /** Most rows: ours has not changed the same cells, and no unique index looks at these. Gives the others. */
+  /**
+   * The fast path: applies updates whose cells the target has not changed and no unique index covers. Returns the
+   * remaining changes.
+   */
   async #updateUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
     const written = new Set<RowChange>();
     const groups = Map.groupBy(changes, changedPlaces);
@@ -239,7 +254,7 @@ export class TableMerge {
       }));
       let found: ReadonlySet<number> = new Set();
       await this.#client.query('SAVEPOINT merged');
-      // After a violation, whoever looks at each row tells which one it is.
+      // After a violation, the rows take the general path, which identifies the offending row.
       await this.#tryToEnd(async () => {
         found = await this.#withPath(() => updateUntouched(this.#client, { ...this.#keyed, columns, rows }));
         await this.#client.query('RELEASE merged');
@@ -261,7 +276,7 @@ export class TableMerge {
   }
 
   async #applyBatch(changes: readonly MergedChange[]): Promise<void> {
-    // Rows that one subtransaction locks and another one writes would each need a multixact.
+    // Lock and write the rows in the same subtransaction. Otherwise each row would need a multixact.
     await this.#client.query('SAVEPOINT merged');
     const present = await this.#present(changes);
     const statements: Statement[] = [];
@@ -272,7 +287,7 @@ export class TableMerge {
       if (found === undefined && this.#isOnlyFilled(change)) continue;
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
-      // A column that was not there has not been changed there.
+      // A column that the target did not have counts as unchanged there.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
       const { action, conflicts } = this.#decide(change, ours);
       for (const conflict of conflicts) {
@@ -298,7 +313,10 @@ export class TableMerge {
     await this.#expect(statements.filter((each) => !refused.has(each)));
   }
 
-  /** The update only fills columns that an undo brings back, or new columns whose default gave each row its own value. */
+  /**
+   * Returns true if the update only fills columns that an undo restores, or new columns whose default gave each row its
+   * own value.
+   */
   #isOnlyFilled(change: RowChange): boolean {
     const { table, beforeTable, afterTable } = this.#pair;
     const isFilled = (at: number): boolean => {
@@ -314,7 +332,7 @@ export class TableMerge {
     return { ...withKnownCells(change, ours), source: withKnownCells(change.source!, ours) };
   }
 
-  /** By itself, by rules, or as somebody has settled it. */
+  /** Decides how to apply a change, using the merge rules and then the stored resolutions. */
   #decide(
     change: MergedChange,
     ours: Cells | undefined,
@@ -346,7 +364,7 @@ export class TableMerge {
       this.#told.isSettledWith(conflict, this.#columnAt(column)!, settlement.value);
       return this.#ruleFor(column, settlement);
     }
-    // A side for all else leaves the keys that only the other has changed.
+    // With the `json` rule, a general preference decides only the keys that both sides changed, not the whole value.
     const rule = this.#rules.get(column);
     const isByKey = rule?.rule === 'json' && !this.#conflicts.isSettledAlone(conflict);
     return isByKey ? { ...rule, prefer: settlement.take } : this.#ruleFor(column, settlement);
@@ -370,14 +388,15 @@ export class TableMerge {
   }
 
   /**
-   * After all others of the table. If they can in no other way, rows leave their places, then all take the new ones. Where one cannot and is settled for ours, ours'
-   * row stays, and nobody else gets its place: the others begin anew. Gives those that are written.
+   * Writes the inserts and the updates of unique values, and returns those that succeeded. If the rows collide with
+   * each other, the updated rows are first deleted and then reinserted. If one fails and is resolved in favour of the
+   * target, the target's row and its unique value stay, and the other rows are retried.
    */
   async #place(): Promise<readonly Statement[]> {
     let rows: readonly Statement[] = this.#placed;
     if (rows.some(({ left }) => left !== undefined)) {
       if (await this.#placeAtOnce(rows)) return rows;
-      // Who has waited for a row to refer to would find that it is gone, and not the new one.
+      // Lock the table. A client that waited to reference a deleted and reinserted row would not find the new version.
       if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
     }
     for (let direction = 1; ; direction = -direction) {
@@ -387,7 +406,8 @@ export class TableMerge {
       rows = rows.filter((row) => !refused.has(row));
       if (this.#conflicts.all.length > 0 || ![...refused].some(({ left }) => left !== undefined)) break;
       await this.#client.query('ROLLBACK TO placed; RELEASE placed');
-      // So that most of those that want the place of another come after it: in one of the two directions, where all have moved up or down.
+      // Sort the rows, alternating the direction, so that if all values shifted up or down, each row follows the one
+      // whose value it takes.
       const placeOf = ({ left }: Statement): string => left?.place ?? '';
       rows = rows.toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
     }
@@ -395,7 +415,7 @@ export class TableMerge {
     return rows;
   }
 
-  /** Whether no row is in the way of another. */
+  /** Tries to write all rows with plain UPDATE and INSERT. Returns false if that violates a constraint. */
   async #placeAtOnce(rows: readonly Statement[]): Promise<boolean> {
     const [moved, others] = [true, false].map((isMoved) => rows.filter(({ left }) => (left !== undefined) === isMoved));
     const updates = moved!.flatMap(({ left }) => left!.stay ?? []);
@@ -451,7 +471,7 @@ export class TableMerge {
     return this.#target.columns.map((_, place) => cells.get(place) ?? null);
   }
 
-  /** By place in the target. */
+  /** Re-keys cells by their index in the target's columns. */
   #inTarget(cells: ReadonlyMap<number, MergedCell>): ReadonlyMap<number, MergedCell> {
     const found = new Map<number, MergedCell>();
     for (const [at, cell] of cells) {
@@ -462,7 +482,7 @@ export class TableMerge {
     return found;
   }
 
-  /** The rows with the changes' keys, as they are now, and stay. */
+  /** Reads and locks the target's current rows that have the keys of the changes. */
   async #present(changes: readonly RowChange[]): Promise<Map<string, Cells>> {
     const keys = changes.map((change) => this.#keyOfChange(change));
     const text = `SELECT ${this.#columns} FROM ${this.#ownRows} WHERE ${hasKeyIn(this.#keyed.key, keys)} FOR UPDATE`;
@@ -471,7 +491,7 @@ export class TableMerge {
     return new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
   }
 
-  /** Without a key, equal rows count. */
+  /** Applies changes to a table without a key, treating its rows as a multiset. */
   #applyWhole(changes: readonly RowChange[]): void {
     for (const change of changes) {
       if (change.kind === 'insert') {
@@ -511,7 +531,10 @@ export class TableMerge {
     return refused;
   }
 
-  /** All at once; when one fails, one by one, so that each violation is told. Gives those that were refused. */
+  /**
+   * Runs the statements together, and bisects after a failure so that each violation is reported. Returns the rejected
+   * statements.
+   */
   async #execute(statements: readonly Statement[]): Promise<readonly Statement[]> {
     if (statements.length === 0) return [];
     const error = await this.#violationBy(statements.map(({ sql }) => sql));
@@ -538,13 +561,13 @@ export class TableMerge {
     return [statement];
   }
 
-  /** Nothing is done then. */
+  /** Runs the statements. On a constraint violation, rolls them back and returns the error. */
   async #violationBy(statements: readonly RowSql[]): Promise<DatabaseError | undefined> {
     await this.#client.query('SAVEPOINT merged');
     return this.#tryToEnd(() => this.#write(statements));
   }
 
-  /** In a savepoint, which it releases. */
+  /** Writes the rows, and releases the savepoint that the caller created. */
   async #write(statements: readonly RowSql[]): Promise<void> {
     for (let at = 0; at < statements.length; at += BATCH_ROWS) {
       const some = statements.slice(at, at + BATCH_ROWS);
@@ -556,7 +579,10 @@ export class TableMerge {
     await this.#client.query('RELEASE merged');
   }
 
-  /** In a savepoint, which `work` releases. */
+  /**
+   * Runs `work`, which must release the caller's savepoint. On a constraint violation, rolls back to that savepoint and
+   * returns the error.
+   */
   async #tryToEnd(work: () => Promise<unknown>): Promise<DatabaseError | undefined> {
     try {
       await work();
@@ -568,14 +594,17 @@ export class TableMerge {
     }
   }
 
-  /** What cannot be done; settled for ours, it need not be. Gives the index of the conflict. */
+  /**
+   * Reports a change that cannot be applied, unless it is resolved in favour of the target. Returns the conflict's
+   * index.
+   */
   #refuse(
     kind: MergeConflictKind,
     change: MergedChange,
     ours: Cells | undefined,
     cause?: ConflictMessage,
   ): number | undefined {
-    // Without a key a changed row is one that is gone and another that is new.
+    // Without a key, an update is a delete and an insert, so skipping only the insert would lose the row.
     const isLoss = this.#keyAt.length === 0 && change.kind === 'insert' && this.counts.deleted > 0;
     const why = isLoss
       ? { message: `${cause?.message}; ${NO_KEY.message}`, idText: `${cause?.idText}; ${NO_KEY.idText}` }
@@ -590,7 +619,7 @@ export class TableMerge {
     if (change.kind !== 'delete') this.written.heldBack.push(this.#asInTarget(change.after));
   }
 
-  /** In the target, of a compared one. */
+  /** Returns the target's column for a compared column, if it has one. */
   #columnAt(at: number): Column | undefined {
     const place = this.#places[at];
     return place === undefined ? undefined : this.#target.columns[place];
@@ -608,23 +637,26 @@ export class TableMerge {
 interface Statement {
   readonly sql: RowSql;
   readonly counted: 'inserted' | 'updated' | 'deleted';
-  /** The place that ours' row has to leave before. */
+  /** Set for an update that changes a unique value, which the target's row may have to vacate first. */
   readonly left?: {
     readonly leave: RowSql;
     readonly comeBack: RowSql;
-    /** Changes it where it is; absent: no UPDATE may. */
+    /** Updates the row in place. Absent if the row changes a column that UPDATE cannot set. */
     readonly stay?: RowSql;
-    /** The new one: what unique indexes look at. */
+    /** The row's new values in the columns of unique indexes. */
     readonly place: string;
     readonly row: PlacedCells;
   };
-  /** That it writes; undefined: it deletes the row. */
+  /** The cells that the statement writes. Undefined for a delete. */
   readonly cells: PlacedCells | undefined;
   readonly change: MergedChange;
   readonly ours: Cells | undefined;
 }
 
-/** Of an update that no pick has brought before, each after a comma. */
+/**
+ * Returns the indexes of an update's changed columns, each preceded by a comma. Empty for other changes and for
+ * cherry-picked rows.
+ */
 function changedPlaces(change: MergedChange): string {
   if (change.kind !== 'update' || change.isPicked === true) return '';
   let places = '';

@@ -1,7 +1,7 @@
 /**
- * The tables that migration tools maintain, and how each tool identifies a row. tool-tables.ts merges them.
+ * Describes the bookkeeping tables of migration tools, and how each tool identifies a row. tool-tables.ts merges them.
  *
- * Most tools let users choose the name and the schema of the table, so the columns identify it.
+ * Most tools let users choose the table's name and schema, so a table is recognized by its columns.
  */
 import type { Cells } from '../../api/row-comparison.ts';
 import { literal } from '../../postgres/sql-text.ts';
@@ -17,11 +17,14 @@ export interface AddedRows {
 }
 
 export interface ToolTable {
-  /** Matches `schema.table`, which may then have more columns. If absent, the table has exactly `columns`. */
+  /**
+   * A pattern for `schema.table`. A matching table may have extra columns. If absent, the table must have exactly
+   * `columns`.
+   */
   readonly name?: RegExp;
-  /** The first column is the primary key. */
+  /** The table's columns, of which the first is the primary key. */
   readonly columns: readonly [string, ...string[]];
-  /** The values by which the tool finds a row. */
+  /** Returns the values by which the tool looks up a row. */
   readonly identity: (row: NamedCells) => Cells;
   /** The column that names a migration. Absent if the rows are not migrations. */
   readonly migration?: string;
@@ -29,11 +32,11 @@ export interface ToolTable {
   readonly incidental?: readonly string[];
   /** The column that numbers the runs of the tool. The source's runs follow the target's. */
   readonly batch?: string;
-  /** The table has one row, with the columns `version` and `dirty`. */
+  /** Set if the table has a single row, with the columns `version` and `dirty`. */
   readonly isCurrentVersion?: true;
-  /** The next step if both branches recorded a migration, but differently. */
+  /** The hint for a conflict in which both branches recorded the same migration differently. */
   readonly conflictAdvice?: string;
-  /** What users must do after the merge. `table` is the quoted name. */
+  /** Returns notes on what users must do after the merge. `table` is the quoted name. */
   readonly notes?: (added: AddedRows, table: string) => string[];
 }
 
@@ -94,7 +97,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
     identity: by('key'),
     incidental: ['value', 'created_at', 'updated_at'],
   },
-  // Prisma. It keeps the attempts that were rolled back, and refuses to deploy while a failed attempt is not.
+  // Prisma. It retains the attempts that were rolled back, and refuses to deploy while a failed attempt has not been
+  // rolled back.
   {
     name: /\._prisma_migrations$/,
     columns: ['id', 'checksum', 'migration_name', 'finished_at', 'rolled_back_at'],

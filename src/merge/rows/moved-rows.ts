@@ -1,4 +1,7 @@
-/** To a merge a row with another key is one that is gone and one that is new. Where the other side has changed the old one, its conflict says what seems to have happened. */
+/**
+ * Explains conflicts that a changed key caused. To a merge, a key change is a delete and an insert. If the other side
+ * updated the old row, the conflict's message names the probable new key.
+ */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
 import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -8,15 +11,16 @@ import { lineOf } from '../core/row-statements.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { readCells, type Table } from '../core/tables.ts';
 
-/** Of ours' rows, which no index finds by their cells. */
+/** Maximum number of target rows to search. No index can find rows by their non-key cells. */
 const SEARCHED_ROWS_MAX = 100_000;
 const FOUND_ROWS_MAX = 5000;
 
 type OldChange = Exclude<RowChange, { kind: 'insert' }>;
 
 /**
- * `changes`: deletes of rows that ours changed, and updates of rows that ours lacks. `inserted`: theirs' new rows. A row has moved if exactly one new row is equal to it in
- * all but the key. In the order of `changes`.
+ * Returns an explanation, if any, for each of `changes`: deletes of rows that the target changed, and updates of rows
+ * that the target lacks. `inserted` has the source's new rows. A row has moved if exactly one new row equals it in all
+ * but the key.
  */
 export async function findMoves(
   { base, ours }: { readonly base: Client; readonly ours: Client },

@@ -1,6 +1,7 @@
 /**
- * A pick does not move the base, but of its rows it is the base: what either side does with them afterwards is a change, also where that makes them what they were. So
- * the cells that came are remembered as the source had them: numbers, which the rule `sum` needs, and of others a hash.
+ * A cherry-pick does not advance the merge base, but it acts as the base for its own rows. Any later edit of those rows
+ * is a change, even one that reverts them. The cherry-picked cells are therefore recorded: numbers as values, which the
+ * `sum` rule needs, and other cells as hashes.
  */
 import { hash } from 'node:crypto';
 import type { Client } from 'pg';
@@ -11,14 +12,17 @@ import type { TablePair } from '../diff/table-pairs.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
 import { AS_PICKED, SUMMED_AS } from '../core/three-way.ts';
 
-/** Of a table, by one pick. */
+/** Maximum number of rows that one cherry-pick records per table. */
 const REMEMBERED_ROWS_MAX = 10_000;
 const HAS_ZONE = /:\d\d(?:\.\d+)?[+-]\d\d/;
-/** In the place of a cell of which only a hash is known, or nothing. No text of Postgres begins so. */
+/** The prefix of a cell whose value is unknown or known only by its hash. No Postgres text contains a NUL character. */
 const UNKNOWN = '\0';
 const HASH_CHARACTERS = 11;
 
-/** By place in the compared columns, as `PickedCells` has them; null: the row was deleted. */
+/**
+ * A cherry-picked row's recorded cells (see `PickedCells`), by index in the compared columns. Null if the row was
+ * deleted.
+ */
 type PickedRow = ReadonlyMap<number, string | null> | null;
 
 /** The key of the row that changed, as JSON. */
@@ -27,7 +31,10 @@ export function keyOfChange({ table: { key, columns } }: TablePair, change: RowC
   return JSON.stringify(key.map((name) => row[columns.indexOf(name)]));
 }
 
-/** Of a change since a pick, once ours' row is there: what that still has is known by it. */
+/**
+ * Resolves the hashed base cells of a change since a cherry-pick. A cell whose hash matches the target's current value
+ * gets that value.
+ */
 export function withKnownCells<T extends RowChange>(change: T, ours: Cells | undefined): T {
   if (change.kind === 'insert') return change;
   const known = (cell: string | null, at: number): string | null => {
@@ -37,16 +44,19 @@ export function withKnownCells<T extends RowChange>(change: T, ours: Cells | und
   return { ...change, before: change.before.map(known) };
 }
 
-/** What earlier picks, in either direction, have brought of a table. Without a key, that is unknown. */
+/**
+ * The rows of a table that earlier cherry-picks copied, in either direction. They are unknown for a table without a
+ * key.
+ */
 export class PickedBefore {
-  /** Nobody knows. */
+  /** True if it is unknown which rows were cherry-picked. */
   readonly isUnsure: boolean = false;
   readonly #pair: TablePair;
   readonly #target: Table;
-  /** By keyOfChange(). */
+  /** The cherry-picked rows, keyed by `keyOfChange()`. */
   readonly #rows = new Map<string, PickedRow>();
 
-  /** `isKeyTranslated`: the stored keys may be those of the other branch (tool-tables.ts). */
+  /** `isKeyTranslated` means that the recorded keys may be those of the other branch (tool-tables.ts). */
   constructor(
     pair: TablePair,
     target: Table,
@@ -98,7 +108,10 @@ export class PickedBefore {
     return !this.isEmpty && this.#rows.has(keyOfChange(this.#pair, change));
   }
 
-  /** Of `changes` since the base, what theirs has changed since the picks: that may be a row which is as in the base again. */
+  /**
+   * Converts the source's `changes` since the base into its changes since the cherry-picks. These can include a row
+   * that equals the base again.
+   */
   async *since(changes: AsyncIterable<readonly RowChange[]>, theirs: Client): AsyncGenerator<readonly RowChange[]> {
     const left = new Set(this.#rows.keys());
     for await (const some of changes) {
@@ -122,7 +135,7 @@ export class PickedBefore {
     yield [...left].flatMap((key) => this.#changeOf(key, byKey.get(key), byKey.get(key)));
   }
 
-  /** `base`: of what no pick has brought, as a column that came later. */
+  /** `base` supplies the cells that no cherry-pick recorded, such as those of a column that was added later. */
   #changeOf(row: string, base: Cells | undefined, after: Cells | undefined): RowChange[] {
     const picked = this.#rows.get(row)!;
     if (picked === null) return after === undefined ? [] : [{ kind: 'insert', after }];
@@ -140,11 +153,13 @@ export class PickedBefore {
   }
 }
 
-/** What is to be remembered of this pick. */
+/** Collects the rows to record for the current cherry-pick. */
 export class PickedNow {
   readonly #keyAt: readonly number[];
   readonly #key: readonly Column[];
-  /** Of the others that come: place among the compared ones, and number in the target. */
+  /**
+   * The copied non-key columns, each with its index among the compared columns and its attribute number in the target.
+   */
   readonly #columns: readonly { readonly at: number; readonly number: number; readonly isSummed: boolean }[];
   #rows: NonNullable<PickedCells['cells']>[number][] | null = [];
 
@@ -185,7 +200,7 @@ function hashOf(cell: string | null): string | undefined {
   return cell === null ? undefined : UNKNOWN + hash('sha256', cell, 'base64').slice(0, HASH_CHARACTERS);
 }
 
-/** Types that write their values alike are one. */
+/** Maps types with the same text format to one name. */
 function writtenAs(type: string): string {
   return type.replace(/^(?:smallint|bigint)$/, 'integer').replace(/^character varying(?:\(\d+\))?$/, 'text');
 }

@@ -1,4 +1,4 @@
-/** Which rows of a table a pick is about. */
+/** Determines which rows of a table a cherry-pick selects. */
 import type { Client, DatabaseError } from 'pg';
 import type { Cells, PickedRows } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -9,10 +9,10 @@ import type { Side, TablePair } from '../diff/table-pairs.ts';
 import { AS_TEXT, readCells, type Table } from '../core/tables.ts';
 
 export const CHANGES_MAX = 500_000;
-/** data_exception */
+/** Matches the SQLSTATE class data_exception. */
 export const IS_UNFIT = /^22/;
 
-/** As JSON, in the words of the rows; undefined: all rows are wanted. */
+/** Returns the selected keys as JSON, in the rows' own text format. Undefined if all rows are selected. */
 export async function pickedKeys(
   { base, theirs }: { readonly base: Client; readonly theirs: Client },
   pair: TablePair,
@@ -55,7 +55,7 @@ export async function pickedKeys(
   return found;
 }
 
-/** Of the rows for which the condition is true, as JSON. */
+/** Returns the keys, as JSON, of the rows that satisfy the condition. */
 async function findKeys(
   client: Client,
   table: Table | undefined,
@@ -64,7 +64,7 @@ async function findKeys(
 ): Promise<string[]> {
   if (table === undefined) return [];
   const columns = key.map((name) => read?.get(name) ?? name).join(', ');
-  // Extended: whatever it is, it is one statement.
+  // Use the extended query protocol, so that the user's condition cannot add further statements.
   const extended = { rowMode: 'array', types: AS_TEXT, queryMode: 'extended' } as const;
   const text = `SELECT ${columns} FROM ${ownRows(table)} WHERE (${where}\n) LIMIT ${CHANGES_MAX}`;
   try {

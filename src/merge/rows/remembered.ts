@@ -1,4 +1,7 @@
-/** What earlier merges remember of tables, by the numbers that tables and columns have now: one that was made again since, or is another branch's, is known by its name. */
+/**
+ * Translates what earlier merges recorded about tables to the current OIDs and attribute numbers. A table or column
+ * that was recreated since, or that belongs to another branch, is matched by name.
+ */
 import type { Client } from 'pg';
 import type { EarlierTable, MergeSide, RememberedTable } from '../../api/row-comparison.ts';
 import { RenumberedKey } from './renumber.ts';
@@ -8,7 +11,7 @@ export function namesOf({ schema, name, columns }: Table): NonNullable<Remembere
   return { schema, name, columns: Object.fromEntries(columns.map((each) => [each.number, each.name])) };
 }
 
-/** Without those of tables that are gone. */
+/** Returns the records with current OIDs and attribute numbers, omitting those of dropped tables. */
 export async function asOfNow(
   earlier: readonly EarlierTable[],
   tables: Readonly<Record<MergeSide | 'base', readonly Table[]>>,

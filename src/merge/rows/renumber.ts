@@ -1,8 +1,10 @@
 /**
- * The rule `renumber`: new rows of theirs whose number ours has given out too get the next ones of ours' sequence, and whatever refers to them by a foreign key follows.
+ * The `renumber` rule. A new source row whose ID the target has also used gets the next value of the target's sequence,
+ * and foreign keys that reference it are updated.
  *
- * Theirs keeps its own numbers, so the pairs are remembered, and its later changes are translated by them. A merge in the other direction gives it ours' numbers, and ends
- * that. It is right only if nothing was written under the old ones since the base: such a change would stay with the number, and be another row's then.
+ * The source keeps its own IDs, so the mapping is recorded and translates the source's later changes. A reverse merge
+ * gives the source the target's IDs, which ends the mapping. That is correct only if nothing was written under the old
+ * IDs since the base, because such a change would end up on a different row.
  */
 import type { Client } from 'pg';
 import type { EarlierTable, MergeSide, Renumbered, RowChange } from '../../api/row-comparison.ts';
@@ -15,7 +17,7 @@ import type { TablePair } from '../diff/table-pairs.ts';
 import { type Column, readCells, readJson, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 
-/** From the number that a row has in one branch to the one that it was given in the other. */
+/** Maps a row's ID in one branch to the ID that it was given in the other. */
 export type Ids = ReadonlyMap<string, string>;
 
 /** A table of the target, its key column, and the IDs that change. */
@@ -40,14 +42,14 @@ const REFERENCES = `SELECT json_build_object('from', ${columnOf('conrelid', 'chi
   FROM pg_constraint, unnest(conkey, confkey) AS k (child, parent) WHERE contype = 'f' AND conparentid = 0`;
 
 const BATCH = 5000;
-/** In each, twice as many numbers are drawn. */
+/** Maximum number of rounds of `nextval` calls. Each round takes twice as many values as the previous one. */
 const DRAWS_MAX = 20;
 
-/** The columns that have renumbered ids: keys, and what refers to them. */
+/** The columns that contain renumbered IDs: keys, and the foreign keys that reference them. */
 export class Numbering {
   readonly #columns = new Map<string, Ids>();
 
-  /** `clients`: whose foreign keys are followed. */
+  /** Follows the foreign keys of the databases in `clients`. */
   static async of(keys: readonly RenumberedTable[], clients: readonly Client[]): Promise<Numbering> {
     const numbering = new Numbering();
     if (keys.length === 0) return numbering;
@@ -75,7 +77,7 @@ export class Numbering {
     }
   }
 
-  /** By name. */
+  /** Returns the names of the table's renumbered columns, each with its ID mapping. */
   columnsOf({ schema, name: table, columns }: Table): (readonly [string, Ids])[] {
     return columns.flatMap(({ name }) => {
       const ids = this.#columns.get(columnKey(schema, table, name));
@@ -83,7 +85,10 @@ export class Numbering {
     });
   }
 
-  /** Gives a change of the table as it is in the new numbers: the same, where it has none of them. */
+  /**
+   * Returns a function that translates a change of the table to the new IDs. Without renumbered columns, that is the
+   * identity.
+   */
   translatorOf({ table, afterTable }: TablePair): (change: RowChange) => RowChange {
     const columns = this.columnsOf(afterTable).map(([name, ids]) => [table.columns.indexOf(name), ids] as const);
     if (columns.length === 0) return (change) => change;
@@ -105,7 +110,7 @@ export function renumberingNote(ids: Renumbered['ids']): string {
   return `source row ${from} has id ${to} in the target branch${others}: ${NOT_FOLLOWED}`;
 }
 
-/** What earlier merges into that side have renumbered, of a table of ours. */
+/** Returns the IDs of a target table that earlier merges into `side` renumbered. */
 export function renumberedBefore(
   earlier: readonly EarlierTable[],
   side: MergeSide,
@@ -120,7 +125,7 @@ export function renumberedBefore(
   return column && [table, column, new Map(found.flatMap(({ ids }) => ids))];
 }
 
-/** One table of ours, whose key is one column with numbers from a sequence. */
+/** A target table whose key is a single column with values from a sequence. */
 export class RenumberedKey {
   readonly #client: Client;
   readonly #role: MergeRole | undefined;
@@ -134,7 +139,7 @@ export class RenumberedKey {
     this.#column = column;
   }
 
-  /** Those that rows have here. */
+  /** Returns those of `ids` that rows of the table already use. */
   async taken(ids: readonly string[]): Promise<Set<string>> {
     await this.#role?.actAsOwnerOf(this.#table);
     const found = new Set<string>();
@@ -146,7 +151,10 @@ export class RenumberedKey {
     return found;
   }
 
-  /** For `ids`, in their order. `avoided`: those of all new rows of theirs. They are drawn as any client draws them, so nobody who writes meanwhile gets the same. */
+  /**
+   * Allocates new IDs for `ids`, preserving their order. `avoided` has the IDs of all new source rows. The IDs come
+   * from `nextval`, so no concurrent client gets the same one.
+   */
   async draw(ids: readonly string[], avoided: ReadonlySet<string>): Promise<Renumbered['ids']> {
     const { schema, name } = this.#table;
     const sequence = await this.sequence();
@@ -181,7 +189,10 @@ export class RenumberedKey {
   }
 }
 
-/** A sum of the rows that have one of the old numbers, to tell whether any was written. `cells`: SQL for those that count. */
+/**
+ * Returns a checksum of the rows that have one of the old IDs, to detect whether any was written. `cells` are SQL
+ * expressions for the cells to include.
+ */
 export async function sumOfRenumbered(
   client: Client,
   table: Table | undefined,

@@ -1,6 +1,9 @@
 /**
- * Columns to which one side has given another type. What the other side has written there gets the plain cast, as Postgres does not keep a `USING`. Where the first side's values are
- * not the plain cast of the base's, it may have had one, so that is a conflict. A few differences can count as updates instead. It is also a conflict where a new column has taken the place of the old.
+ * Checks the columns whose type one side changed. Values that the other side wrote get a plain cast, because Postgres
+ * does not record a `USING` clause.
+ *
+ * If the first side's values are not the plain cast of the base's, it may have used `USING`, which is a conflict. A few
+ * differences can count as updates instead. A new column that replaced the old one is also a conflict.
  */
 import { hash } from 'node:crypto';
 import type { Client, DatabaseError } from 'pg';
@@ -19,39 +22,42 @@ import type { Column, Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
-  /** Of ours. */
+  /** Switches the role of the target's session. */
   readonly role: MergeRole | undefined;
-  /** Of the base and theirs. */
+  /** The options for comparing the base with the source. */
   readonly comparison: PairOptions;
   readonly isTargetOfBase: boolean;
 }
 
-/** Columns, as `columnKey()` has them. */
+/** Sets of retyped columns, as `columnKey()` values. */
 export interface RetypedColumns {
-  /** No cast makes their values in the base into the new type, so they are compared as each side has them. */
+  /** Columns whose base values cannot be cast to the new type. They are compared in each side's own type. */
   readonly withoutCast: ReadonlySet<string>;
-  /** Both have converted their values, so the base does not tell what a side has added. */
+  /** Columns whose values both sides converted, so a side's increment cannot be computed from the base. */
   readonly converted: ReadonlySet<string>;
-  /** Only the source has converted the values, and the target has not written the column, or any row if the column identifies rows. */
+  /**
+   * Columns that only the source converted and the target has not written. `table` means that the column identifies
+   * rows, and the target wrote no row at all.
+   */
   readonly unwritten: ReadonlyMap<string, 'column' | 'table'>;
 }
 
 type Place = 'base' | MergeSide;
 
-/** One column, in all three. */
+/** One retyped column in the base, the source and the target. */
 interface Retyped {
   readonly tables: Readonly<Record<Place, Table>>;
   readonly columns: Readonly<Record<Place, Column>>;
   readonly name: string;
-  /** Rows are known by it: it is of the key, or there is none. */
+  /** True if the column identifies rows: it is part of the key, or the table has no key. */
   readonly isIdentity: boolean;
-  /** The sides in which it is another one than in the base. */
+  /** The sides that dropped and recreated the column. */
   readonly remadeIn: readonly MergeSide[];
 }
 
-/** data_exception, cannot_coerce */
+/** Matches the SQLSTATEs data_exception and cannot_coerce. */
 export const NO_CAST = /^(?:22|42846)/;
-/** Enough to see that both sides have done the same. */
+/** The number of converted values to sample, which is enough to see that both sides ran the same conversion. */
 const CONVERSIONS_MAX = 1000;
 const MATCHED_ROWS_MAX = 100_000;
 const MESSAGES: Readonly<Record<MergeSide, ConflictMessage>> = {
@@ -73,7 +79,7 @@ const IN_WRITTEN_ROWS =
   "one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: the other branch's values get a plain cast, so check them if the type was changed with USING";
 const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
 
-/** `pairs`: of the base and theirs. */
+/** `pairs` matches the tables of the base and the source. */
 export async function checkRetyped(
   sides: RetypedSides,
   pairs: readonly TablePair[],
@@ -84,7 +90,7 @@ export async function checkRetyped(
     .filter(({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0)
     .flatMap((pair) => retypedIn(sides, pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
   const check = new RetypedCheck(sides, conflicts);
-  // Rows are found by their keys when the others are looked at.
+  // Check key columns first, because the checks of other columns match rows by key.
   for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);
   if (found.length > 0) await sides.role?.actForAll();
   return check;
@@ -133,17 +139,17 @@ class RetypedCheck implements RetypedColumns {
     const { schema, name: table } = tables.theirs;
     this.#lookForSuccessor(retyped);
     await this.#sides.role?.actAsOwnerOf(tables.ours);
-    // Spares reading the whole table.
+    // If only the target retyped the column and the source did not write it, skip the full table scan.
     const isTheirs = columns.theirs.type !== columns.base.type || retyped.remadeIn.includes('theirs');
     if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
     if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
-    // Whether values fit a user's type is not known until the target has that type.
+    // Whether values fit a user-defined type is unknown until the target has that type.
     const mayNotCast = theirs?.size !== 0 || columns.theirs.bareType.includes('.');
     if (mayNotCast && (await this.#isUnwritten(retyped)))
       this.unwritten.set(columnKey(schema, table, name), retyped.isIdentity ? 'table' : 'column');
-    // Both have run the same migration.
+    // Both sides ran the same migration, so there is no conflict.
     if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
       return;
     for (const [side, other, conversions] of [
@@ -154,7 +160,7 @@ class RetypedCheck implements RetypedColumns {
         await this.#notePlainCast(side, other, retyped);
         continue;
       }
-      // Nobody writes between this look and the ALTER TABLE.
+      // Block writes between this check and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
       const onUpdates = conversions && (await this.#noteOnUpdates(retyped, side, conversions.size));
@@ -170,7 +176,10 @@ class RetypedCheck implements RetypedColumns {
     }
   }
 
-  /** The side's values show no USING, but they may be too few or too simple to show one. A USING rewrites the table. */
+  /**
+   * Adds a note if the side rewrote the table, as a `USING` does. Its values show no conversion, but they may be too
+   * few or too simple to show one.
+   */
   async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
     const { type } = columns[side];
@@ -186,18 +195,21 @@ class RetypedCheck implements RetypedColumns {
     return isOfBase(this.#sides, side) && filesOf(tables[side]) === filesOf(tables.base);
   }
 
-  /** `RetypedColumns.unwritten`. The table stays locked, so that this remains true. */
+  /** Decides `RetypedColumns.unwritten` for a column. The table stays locked, so that the result remains true. */
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
     const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
-    // Otherwise the source's rows are not all read.
+    // All of the source's rows are read only if it rewrote the table or recreated the column.
     const isReadWhole = remadeIn.includes('theirs') || !hasOldFile(tables.base, tables.theirs);
     if (!isOnlyTheirs || !isReadWhole) return false;
     await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
     return (await this.#hasWritten('ours', retyped, columns.ours, true)) === false;
   }
 
-  /** The note if the side's differences from a plain cast count as updates. Most of its values must be as they were. */
+  /**
+   * Returns a note if the side's differences from a plain cast count as updates. That requires most of its values to be
+   * unchanged.
+   */
   async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
     const { columns, remadeIn } = retyped;
     if (differenceCount >= CONVERSIONS_MAX || !(await this.#hasMoreValues(retyped, 2 * differenceCount)))
@@ -216,8 +228,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * A USING clause changes no other column. So this is true if every differing value is in a row that also differs in a
-   * column of unchanged type, and if more rows than those were not written at all.
+   * Returns true if every differing value is in a row that also differs in a column of unchanged type, and if even more
+   * rows were not written at all. A `USING` clause changes no other column, so such differences are updates.
    */
   async #areInWrittenRows(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
     const { tables, columns, name } = retyped;
@@ -243,7 +255,9 @@ class RetypedCheck implements RetypedColumns {
     return this.#hasMoreValues(retyped, writtenCount + differenceCount);
   }
 
-  /** Both have added a column, and in one side it has since taken the place of this one. */
+  /**
+   * Reports a conflict if both sides added a column, and one side has since used its new column to replace this one.
+   */
   #lookForSuccessor({ tables, columns, name, remadeIn }: Retyped): void {
     const [side, both] = remadeIn;
     if (side === undefined || both !== undefined) return;
@@ -264,16 +278,19 @@ class RetypedCheck implements RetypedColumns {
     if (this.#conflicts.sideOf(conflict) === undefined) this.#conflicts.add(conflict, BOTH_SIDES);
   }
 
-  /** Some of the side's values that are not the plain cast of the base's. Undefined: those have none. */
+  /**
+   * Returns a sample of the side's values that are not the plain cast of the base's. Undefined if the base's values
+   * cannot be cast.
+   */
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;
-    // A new type that changes values makes the files anew.
+    // A type change that alters values rewrites the table, so unchanged files mean unchanged values.
     const isAsItWas = columns[side].type === columns.base.type || this.#hasSameFiles(side, tables);
     if (isAsItWas && !retyped.remadeIn.includes(side)) return new Set();
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);
     const at = pair.table.columns.indexOf(name);
-    // Where rows are known by the column, a converted one is gone, and another is new.
+    // If the column identifies rows, a converted row appears as a delete and an insert.
     const isIdentity = pair.table.key.length === 0 || pair.table.key.includes(name);
     const found = new Set<string>();
     let isAnyGone = false;
@@ -288,7 +305,10 @@ class RetypedCheck implements RetypedColumns {
     return isAnyGone ? found : new Set();
   }
 
-  /** Values of the column, or any row if rows are known by it. Undefined: some cannot be cast to the type of `as`. */
+  /**
+   * Returns true if the side wrote the column, or any row if the column identifies rows. Undefined if a value cannot be
+   * cast to the type of `as`.
+   */
   #hasWritten(
     side: MergeSide,
     { tables, name, isIdentity, remadeIn }: Retyped,
@@ -308,7 +328,7 @@ class RetypedCheck implements RetypedColumns {
     );
   }
 
-  /** The one column is read as `as` has it, the others as the second table has them. */
+  /** Pairs two tables. The column `as` is read in the type of `as`, and the others in the second table's types. */
   #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
     const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {
       if (name === as.name) return as;
@@ -319,7 +339,7 @@ class RetypedCheck implements RetypedColumns {
     return pairTables([was], [is], { ...options, columnIn, isCutOff: true }).pairs[0]!;
   }
 
-  /** Of the changes from the base to the side. Undefined: a cast has failed. */
+  /** Returns true if any change from the base to the side satisfies `isOne`. Undefined if a cast failed. */
   async #some(side: MergeSide, pair: TablePair, isOne: (change: RowChange) => boolean): Promise<boolean | undefined> {
     const clients = [this.#sides.base, this.#sides[side]] as const;
     const inBoth = (text: string) => Promise.all(clients.map((client) => client.query(text)));

@@ -1,4 +1,7 @@
-/** Postgres names the first unique index that refuses a row, and no row. This finds all such indexes, and who has the place in each. */
+/**
+ * Postgres reports only the first unique index that rejects a row, and not the conflicting row. This module finds all
+ * such indexes, and the conflicting row in each.
+ */
 import type { Client } from 'pg';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -8,13 +11,13 @@ import { readJson } from '../core/tables.ts';
 
 export interface RefusedRow {
   readonly cells: PlacedCells;
-  /** Postgres' */
+  /** The error message from Postgres. */
   readonly message: string;
 }
 
 interface UniqueIndex {
   readonly name: string;
-  /** Columns, or expressions. */
+  /** The indexed columns or expressions, as SQL. */
   readonly values: readonly string[];
   readonly operators: readonly string[];
   readonly predicate: string;
@@ -28,7 +31,7 @@ const uniqueIndexes = (oid: number): string => `
   FROM pg_index JOIN pg_class i ON i.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) AS place
   WHERE indrelid = ${oid} AND indisunique AND NOT indisexclusion GROUP BY indexrelid, i.relname ORDER BY i.relname`;
 
-/** In the order of `rows`. As the table's owner. */
+/** Returns an explanation for each of `rows`, in the same order. Must run as the table's owner. */
 export async function findRowsInTheWay(
   client: Client,
   keyed: KeyedTable,
@@ -52,7 +55,10 @@ export async function findRowsInTheWay(
   });
 }
 
-/** For a table whose key is one column: the index of a row, and the key of a row that is in its way. */
+/**
+ * Returns pairs of an index into `rows` and the key of an existing row that collides with it. The table's key must be a
+ * single column.
+ */
 export async function findKeysInTheWay(
   client: Client,
   keyed: KeyedTable,
@@ -62,7 +68,7 @@ export async function findKeysInTheWay(
   return found.map(({ at, other }) => [at, other]);
 }
 
-/** `shown` is the SQL that identifies the other row. */
+/** `shown` is the SQL expression that identifies the conflicting row. */
 async function findCollisions(client: Client, keyed: KeyedTable, rows: readonly PlacedCells[], shown: string) {
   const found: { at: number; other: string; index: string }[] = [];
   for (const index of await readJson<UniqueIndex>(client, uniqueIndexes(keyed.table.oid))) {
@@ -72,7 +78,7 @@ async function findCollisions(client: Client, keyed: KeyedTable, rows: readonly 
       const others = await client.query<[number, string]>({ text, rowMode: 'array' });
       for (const [at, other] of others.rows) found.push({ at, other, index: index.name });
     } catch {
-      // It is over a generated column, which no row has before it is written.
+      // The index covers a generated column, whose value is unknown until the row is written.
     }
     await client.query('ROLLBACK TO looking; RELEASE looking');
   }

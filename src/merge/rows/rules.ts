@@ -1,4 +1,6 @@
-/** The rules of a merge, by what they name: `table.column` or `schema.table.column`, and `once` without the column. */
+/**
+ * Looks up merge rules. A rule names `table.column` or `schema.table.column`, except that `once` names only a table.
+ */
 import type { MergeRule } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { unquoted } from '../../postgres/sql-text.ts';
@@ -7,7 +9,7 @@ import type { Table } from '../core/tables.ts';
 type Rules = ReadonlyMap<string, MergeRule>;
 type Named = Pick<Table, 'schema' | 'name'>;
 
-/** Without a column: of the table. */
+/** Returns the rule for a column, or for the table if `column` is omitted. */
 export function ruleOf(rules: Rules, table: Named, column?: string): MergeRule | undefined {
   for (const name of namesOf(table, column)) {
     for (const [given, rule] of rules) if (given === name || unquoted(given) === name) return rule;
@@ -15,7 +17,7 @@ export function ruleOf(rules: Rules, table: Named, column?: string): MergeRule |
   return undefined;
 }
 
-/** Those that name nothing in the tables. */
+/** Returns the names of the rules that match nothing in the tables. */
 export function idleRules(rules: Rules, tables: readonly Table[]): string[] {
   return [...rules]
     .filter(([given, rule]) => {
@@ -29,7 +31,10 @@ export function idleRules(rules: Rules, tables: readonly Table[]): string[] {
     .map(([given]) => given);
 }
 
-/** Without its rule a cell may be merged otherwise, and nobody would know. `idle`: of each database; undefined: it was not looked at. */
+/**
+ * Throws for a rule that matches nothing in any database, because a cell could silently be merged without it. `idle`
+ * has each database's unmatched rules, or undefined if its rows were not merged.
+ */
 export function refuseIdleRules(rules: Rules, idle: readonly (readonly string[] | undefined)[]): void {
   for (const [given, rule] of rules) {
     if (idle.length === 0 || !idle.every((names) => names?.includes(given))) continue;

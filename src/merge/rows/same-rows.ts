@@ -1,6 +1,6 @@
 /**
- * Rows that both sides inserted under different surrogate keys, usually by running the same migration. Two rows are the
- * same if a unique index cannot hold both, and all their other cells except timestamps are equal.
+ * Finds rows that both sides inserted under different surrogate keys, usually by running the same migration. Two rows
+ * are the same if they collide in a unique index, and all their other cells except timestamps are equal.
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
@@ -11,7 +11,7 @@ import { type Column, readCells, type Table } from '../core/tables.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findKeysInTheWay } from './rows-in-the-way.ts';
 
-/** The key of the table, if it is a sequence value or a UUID and the table has another unique index. */
+/** Returns the table's key column if it is a sequence value or a UUID, and the table has another unique index. */
 export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Table): Promise<Column | undefined> {
   const [name, ...others] = pair.table.key;
   const column = target.columns.find((each) => each.name === name);
@@ -19,7 +19,7 @@ export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Tabl
   return column.bareType === 'uuid' || (await sequenceOf(ours, target, column)) !== undefined ? column : undefined;
 }
 
-/** Pairs the key of each of theirs' `inserted` rows with that of the same new row in ours. */
+/** Maps the key of each of the source's `inserted` rows to the key of the same new row in the target. */
 export async function findSameRows(
   sides: { readonly base: Client; readonly ours: Client },
   pair: TablePair,

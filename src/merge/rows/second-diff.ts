@@ -1,6 +1,6 @@
 /**
- * Compares the rows of a table that a merge has written with what they were to become, by reading them again before the commit. They are locked, so whatever differs
- * is the merge's doing, or that of a trigger which is ENABLE ALWAYS.
+ * The verification pass for rows: before the commit, reads the rows that the merge wrote and compares them with their
+ * expected values. The rows are locked, so any difference comes from the merge itself or from an ENABLE ALWAYS trigger.
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
@@ -12,31 +12,34 @@ import { readCells } from '../core/tables.ts';
 
 export interface ExpectedRow {
   readonly key: Cells;
-  /** Of `cells` in the table's columns. Undefined: there is to be no such row. */
+  /** The indexes of `cells` in the table's columns. Undefined if the row is expected to be absent. */
   readonly places: readonly number[] | undefined;
   readonly cells: Cells;
 }
 
 const BATCH_ROWS = 5000;
-/** With more than that, rows are compared now, and not when all tables are written. */
+/** If the buffered rows exceed this size, they are verified at once instead of after all tables are written. */
 const KEPT_CHARACTERS_MAX = 16 * 1024 * 1024;
 
-/** What a rule computes only Postgres knows. */
+/**
+ * Builds the expected row. Cells that a merge rule computes in SQL are omitted, because only Postgres knows their
+ * values.
+ */
 export function expectedRow(key: Cells, cells: PlacedCells | undefined): ExpectedRow {
   const known = [...(cells ?? [])].filter(([, cell]) => cell === null || typeof cell === 'string');
   return { key, places: cells && known.map(([place]) => place), cells: known.map(([, cell]) => cell as string | null) };
 }
 
 export class SecondDiff {
-  /** How many rows differ, and the key of one. */
+  /** The number of differing rows, and the key of one of them. */
   remaining = 0;
   example: Cells = [];
   readonly #client: Client;
   readonly #keyed: KeyedTable;
-  /** By their places. */
+  /** The expected rows, grouped by their list of columns. */
   readonly #rows = new Map<string | undefined, ExpectedRow[]>();
   #characters = 0;
-  /** Of new rows without a key. */
+  /** The `ctid`s of the rows inserted into a table without a key. */
   readonly #ctids: string[] = [];
 
   constructor(client: Client, keyed: KeyedTable) {
@@ -44,7 +47,7 @@ export class SecondDiff {
     this.#keyed = keyed;
   }
 
-  /** Of rows that are written by now. */
+  /** Adds the expected values of rows that have already been written. */
   async expect(rows: readonly ExpectedRow[]): Promise<void> {
     let alike: ExpectedRow[] = [];
     for (const row of rows) {
@@ -63,7 +66,7 @@ export class SecondDiff {
     this.#ctids.push(ctid);
   }
 
-  /** As the table's owner. */
+  /** Verifies the buffered rows. Must run as the table's owner. */
   async compare(): Promise<void> {
     const { key } = this.#keyed;
     const size = key.length === 0 ? Infinity : BATCH_ROWS;
@@ -82,14 +85,14 @@ export class SecondDiff {
     this.#characters = 0;
   }
 
-  /** All have the same places. */
+  /** Returns the rows that differ from the table. All `rows` must have the same `places`. */
   async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
     const { table, key } = this.#keyed;
     const { places } = rows[0]!;
     const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
     const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')} FROM ${ownRows(table)} WHERE ${isWanted}`;
     const found = await readCells(this.#client, text);
-    // Mostly they lie in the order in which they were written.
+    // Fast path: the rows are usually returned in the order in which they were written.
     const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
       found[at]?.every((cell, place) => cell === (place < key.length ? values[place] : cells[place - key.length])) ===
       true;
@@ -108,7 +111,7 @@ export class SecondDiff {
     if (places === undefined) return rows.filter((row) => take(row.key));
     const others = rows.filter((row) => !take([...row.key, ...row.cells]));
     if (others.length === 0) return [];
-    // A type may write a value otherwise than it was given: 7 as 7.00.
+    // Cast the expected values, because a type may print a value differently than it was given, such as 7 as 7.00.
     const names = columns.map((_, at) => `c${at}`);
     const typed = await readCells(
       this.#client,

@@ -1,4 +1,4 @@
-/** What is told of the rows of one table: conflicts, and what is behind them. */
+/** Describes the row conflicts of one table, and explains their causes. */
 import type { Client, DatabaseError } from 'pg';
 import type { Cells, MergeConflictKind, RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -12,10 +12,10 @@ import { findRowsInTheWay, type RefusedRow } from './rows-in-the-way.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
 
-/** Of each kind. */
+/** Maximum number of conflicts of each kind to explain. */
 const EXPLAINED_MAX = 1000;
 
-/** For conflicts that show whole rows. The names of the columns follow. */
+/** Message prefixes for conflicts that show whole rows. The names of the differing columns follow. */
 const DIFFERENCES: Partial<Record<MergeConflictKind, string>> = {
   insert_exists: 'the rows differ in',
   update_missing: 'the target branch deleted the row, and the source branch changed',
@@ -27,7 +27,7 @@ export class TableConflicts {
   readonly #pair: TablePair;
   readonly #keyed: KeyedTable;
   readonly #conflicts: Conflicts;
-  /** By the index of the conflict. */
+  /** The conflicts that await an explanation, keyed by conflict index. */
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
   readonly #advice: string | undefined;
@@ -47,7 +47,10 @@ export class TableConflicts {
     this.#advice = advice;
   }
 
-  /** `change`: with theirs' own numbers. New ones are others at each attempt, and the conflict is to stay the same. */
+  /**
+   * `change` must have the source's own IDs. Renumbered IDs differ in each attempt, and the conflict's ID must be
+   * stable.
+   */
   describe(
     kind: MergeConflictKind,
     change: RowChange,
@@ -79,12 +82,12 @@ export class TableConflicts {
     };
   }
 
-  /** The conflict is about a row that one side has no more. */
+  /** Records that a conflict concerns a row that one side deleted. */
   isGone(index: number, change: Exclude<RowChange, { kind: 'insert' }>): void {
     if (this.#gone.size < EXPLAINED_MAX) this.#gone.set(index, change);
   }
 
-  /** It is about a row that a unique index refuses. */
+  /** Records that a conflict concerns a row that a unique index rejected. */
   isNotUnique(index: number, cells: PlacedCells): void {
     const message = this.#conflicts.all[index]!.message!;
     if (this.#notUnique.size < EXPLAINED_MAX) this.#notUnique.set(index, { cells, message });
@@ -94,7 +97,10 @@ export class TableConflicts {
     this.#settled.push({ id: this.#conflicts.idOf(conflict), column, value });
   }
 
-  /** Before such values are written: Postgres would not say whose they are. */
+  /**
+   * Validates the custom values of resolutions before they are written, because Postgres' error would not name the
+   * conflict.
+   */
   async checkSettled(): Promise<void> {
     for (const { id, column, value } of this.#settled.splice(0)) {
       await this.#sides.ours.query(`SELECT ${literal(value)}::${column.bareType}`).catch((error: DatabaseError) => {
@@ -105,7 +111,10 @@ export class TableConflicts {
     }
   }
 
-  /** Says what differs. A conflict's ID has the source's own IDs, with which the two sides can look equal. */
+  /**
+   * Adds the differing columns to a conflict. Its ID is based on the source's own IDs, under which the two sides can
+   * look equal.
+   */
   explainRow(index: number, change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     const { columns, key } = this.#pair.table;
     const { kind, column, message } = this.#conflicts.all[index]!;
@@ -137,7 +146,7 @@ export class TableConflicts {
     });
   }
 
-  /** Before theirs' new rows are written. */
+  /** Explains the conflicts of deleted rows whose key has changed. Call it before the source's new rows are written. */
   async explainGone(inserted: () => readonly Cells[]): Promise<void> {
     if (this.#gone.size === 0) return;
     const tables = { pair: this.#pair, target: this.#keyed.table };
@@ -145,7 +154,7 @@ export class TableConflicts {
     [...this.#gone.keys()].forEach((index, at) => this.#conflicts.explain(index, moves[at]));
   }
 
-  /** When all are. */
+  /** Explains the unique violations. Call it after all rows are written. */
   async explainNotUnique(): Promise<void> {
     if (this.#notUnique.size === 0) return;
     const others = await findRowsInTheWay(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);

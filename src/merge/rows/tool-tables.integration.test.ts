@@ -1,6 +1,6 @@
 /**
- * The tables of migration tools, as each tool creates and writes them. Each case has a schema of its own, and three
- * databases of a stock Postgres are the sides. The end-to-end tests run Django and Knex themselves.
+ * Tests merges of migration tools' tables, as each tool creates and writes them. Each case has its own schema. The
+ * base, source and target are three databases of a stock Postgres. The end-to-end tests run Django and Knex themselves.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -12,11 +12,11 @@ interface Case {
   readonly base: string;
   readonly ours: string;
   readonly theirs: string;
-  /** Returns one column. */
+  /** A query that returns one column. */
   readonly query: string;
-  /** The rows of `query` in the target, separated by commas. */
+  /** The expected rows of `query` in the target, separated by commas. */
   readonly merged: string;
-  /** The same in the source, after a merge in the opposite direction. The default is `merged`. */
+  /** The expected rows in the source after a reverse merge. Defaults to `merged`. */
   readonly mergedBack?: string;
   readonly note?: RegExp;
 }
@@ -188,7 +188,7 @@ const MERGED: Readonly<Record<string, Case>> = {
   },
 };
 
-/** `merged` is the result with `--theirs`, and `note` matches the message. */
+/** Cases with a conflict. `merged` is the result with `--theirs`, and `note` matches the conflict's message. */
 const CONFLICTS: Readonly<Record<string, Case>> = {
   'Flyway: two migrations have the same version': {
     base: FLYWAY,

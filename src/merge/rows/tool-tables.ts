@@ -1,10 +1,10 @@
 /**
- * Merges the tables of migration tools (migration-tools.ts). Their IDs mean nothing across branches, so rows are matched
- * by what the tool looks up, such as the name of a migration.
+ * Merges the tables of migration tools (migration-tools.ts). Their IDs mean nothing across branches, so rows are
+ * matched by what the tool looks up, such as the name of a migration.
  *
- * The merge reads all three versions of such a table, and gives every row the ID that it has or will have in the target.
- * Foreign keys of the base and the source are translated while they are read. A row of the target never changes its ID,
- * and nothing is stored, so later merges, merges in the opposite direction and undo work in the same way.
+ * The merge reads all three versions of such a table, and gives every row the ID that it has or will have in the
+ * target. Foreign keys of the base and the source are translated as they are read. A target row never changes its ID,
+ * and no mapping is stored, so later merges, reverse merges and undo all work the same way.
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange, RowMerge } from '../../api/row-comparison.ts';
@@ -29,7 +29,7 @@ interface Context {
 
 type Versions = Readonly<Record<keyof MergedSides, readonly NamedCells[]>>;
 
-/** By the ID in the target. */
+/** Rows, keyed by their ID in the target. */
 type RowsById = ReadonlyMap<string, NamedCells>;
 
 interface MatchedTable {
@@ -45,10 +45,10 @@ export const SHARED_MIGRATION =
 
 export class ToolTables {
   readonly #context: Context;
-  /** By the table in the source. */
+  /** The matched tool tables, keyed by the source's table. */
   readonly #matched = new Map<Table, MatchedTable>();
   readonly #keys: RenumberedTable[] = [];
-  /** For the ID map of each table in the source, the one of the base. */
+  /** Maps each table's ID mapping for the source to its ID mapping for the base. */
   readonly #baseIds = new Map<Ids, Ids>();
   #numbering = new Numbering();
 
@@ -56,7 +56,10 @@ export class ToolTables {
     this.#context = context;
   }
 
-  /** Reads the tools' tables that changed or that a changed table references. Returns the pairs with the target's IDs. */
+  /**
+   * Reads the tool tables that changed or that a changed table references. Returns the pairs, translated to the
+   * target's IDs.
+   */
   async translate(pairs: readonly TablePair[], targetOf: (table: Table) => Table | undefined): Promise<TablePair[]> {
     const { sides, merge, role } = this.#context;
     for (const pair of changedOrReferenced(pairs, targetOf)) {
@@ -93,7 +96,10 @@ export class ToolTables {
     return this.#matched.has(pair.afterTable) || columns.some(([name]) => pair.table.key.includes(name));
   }
 
-  /** Replaces the comparison of a tool's table. Also adds the notes, and moves the sequence past the new IDs. */
+  /**
+   * Returns the changes of a tool's table, in place of the normal row comparison. Also adds the notes, and advances the
+   * sequence past the new IDs.
+   */
   async changesOf(pair: TablePair): Promise<RowChange[]> {
     const { merge, conflicts } = this.#context;
     const matched = this.#matched.get(pair.afterTable)!;
@@ -120,7 +126,7 @@ export class ToolTables {
     });
     if (moved.length > 0 && target.isReferenced) notes.push(renumberingNote(moved));
     conflicts.notes.push(...notes.map((note) => `${target.schema}.${target.name}: ${note}`));
-    // A cherry-pick does not merge sequences.
+    // Advance the sequence here for a cherry-pick too, because a cherry-pick does not merge sequences.
     if (moved.length > 0 || merge.pick !== undefined) await this.#advanceSequence(matched, added.theirs);
 
     const { columns } = pair.table;
@@ -135,7 +141,10 @@ export class ToolTables {
     return changesBetween(columns, before, wanted, ours);
   }
 
-  /** If both branches migrated upwards, the higher version covers the migrations of both. */
+  /**
+   * Returns true if the source's version wins. If both branches migrated upwards, the higher version covers the
+   * migrations of both.
+   */
   #takesTheirVersion({ target, rows }: MatchedTable): boolean {
     const { conflicts } = this.#context;
     const [base, theirs, ours] = [rows.base, rows.theirs, rows.ours].map(([row]) => ({
@@ -174,7 +183,10 @@ export class ToolTables {
   }
 }
 
-/** In the order of `pairs`, which has referenced tables first. */
+/**
+ * Returns the tables that changed or that a changed table references, in the order of `pairs`, which has referenced
+ * tables first.
+ */
 function changedOrReferenced(pairs: readonly TablePair[], targetOf: (table: Table) => Table | undefined): TablePair[] {
   const inTheirs = new Map(pairs.map((pair) => [pair.afterTable.oid, pair]));
   const inOurs = new Map(pairs.map((pair) => [targetOf(pair.afterTable)?.oid, pair]));
@@ -201,7 +213,10 @@ function withIds(side: Side, table: Table | undefined, columns: readonly (readon
   return { ...side, read };
 }
 
-/** In the order of the key. The rows of the target have only the compared columns that the target has. */
+/**
+ * Reads the table on all three sides, ordered by key. The target's rows have only the compared columns that the target
+ * has.
+ */
 async function readVersions(sides: MergedSides, pair: TablePair, target: Table): Promise<Versions> {
   const { columns, key } = pair.table;
   const read = async (client: Client, table: Table, names: readonly string[], cells: readonly string[]) => {
@@ -220,14 +235,16 @@ async function readVersions(sides: MergedSides, pair: TablePair, target: Table):
 }
 
 interface IdOptions {
-  /** The branches count up from the same ID. Other IDs, such as UUIDs, identify a row in all branches. */
+  /**
+   * True if both branches count IDs up from the same value. Other IDs, such as UUIDs, identify a row in all branches.
+   */
   readonly isCounted: boolean;
   /** Whether the side descends from the base, so that a row with the same ID is the same row under a new name. */
   readonly followsRenames: Readonly<Record<'theirs' | 'ours', boolean>>;
   readonly isReferenced: boolean;
 }
 
-/** `MatchedTable.ids`. The result depends only on the rows, so the IDs of conflicts are the same in each attempt. */
+/** Computes `MatchedTable.ids`. The result depends only on the rows, so conflict IDs are the same in each attempt. */
 function assignIds(tool: ToolTable, { base, theirs, ours }: Versions, options: IdOptions): Map<NamedCells, string> {
   const [key] = tool.columns;
   const idOf = (row: NamedCells): string => row[key]!;
@@ -249,7 +266,7 @@ function assignIds(tool: ToolTable, { base, theirs, ours }: Versions, options: I
   const free = ours.filter((row) => !taken.has(idOf(row)));
   for (const [row, same] of match(withoutId(theirs), free, criteria(false))) ids.set(row, idOf(same));
 
-  // If one ID is taken, all rows move, so that they stay in order.
+  // If any ID is taken, all new rows get new IDs, so that their order is preserved.
   const used = new Set(ours.map(idOf));
   const append = (rows: readonly NamedCells[]): void => {
     const isTaken = options.isCounted && rows.some((row) => used.has(idOf(row)));
@@ -284,7 +301,10 @@ function match(
   return found;
 }
 
-/** Copies the incidental cells from another version of each row. A null is kept: it marks an unfinished migration. */
+/**
+ * Copies the incidental cells from another version of each row. A null is preserved, because it marks an unfinished
+ * migration.
+ */
 function withIncidental(tool: ToolTable, rows: RowsById, otherOf: (id: string) => NamedCells | undefined): RowsById {
   return new Map(
     Array.from(rows, ([id, row]) => {
@@ -306,7 +326,7 @@ function greatest(rows: readonly NamedCells[], column: string): bigint {
   return rows.map((row) => BigInt(row[column] ?? 0)).reduce((a, b) => (a > b ? a : b), 0n);
 }
 
-/** Leaves out the changes that the target already has. */
+/** Returns the changes from `before` to `after`, omitting those that the target already has. */
 function changesBetween(columns: readonly string[], before: RowsById, after: RowsById, ours: RowsById): RowChange[] {
   const cellsOf = (row: NamedCells): Cells => columns.map((name) => row[name] ?? null);
   const isEqual = (a?: NamedCells, b?: NamedCells): boolean =>

@@ -1,4 +1,7 @@
-/** Writes a merge's changes into rows whose cells are still what they were in the base: all of them in one statement, and nothing of them is read. */
+/**
+ * The fast path for updates: applies them in one statement, without reading the rows first, wherever the target's cells
+ * still equal the base's.
+ */
 import type { Client } from 'pg';
 import { arrayText, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKey, type KeyColumn } from '../core/by-keys.ts';
@@ -10,13 +13,16 @@ export interface CellUpdates {
   readonly columns: readonly Column[];
   readonly rows: readonly {
     readonly key: readonly (string | null)[];
-    /** Of `columns`. */
+    /** The base's values of `columns`, followed by the source's in `after`. */
     readonly before: readonly (string | null)[];
     readonly after: readonly (string | null)[];
   }[];
 }
 
-/** Resolves to the indexes of the rows that were written: the others are gone, or others have changed these cells of them. */
+/**
+ * Resolves to the indexes of the rows that were written. The other rows are missing from the target or have different
+ * cells there.
+ */
 export async function updateUntouched(
   client: Client,
   { table, key, columns, rows }: CellUpdates,
@@ -27,7 +33,8 @@ export async function updateUntouched(
     key.map((_, at) => `new.k${at}`),
   );
   const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.a${at}::${bareType}`);
-  // Not every type can be compared, and text can. format() makes an empty text of NULL, which is DISTINCT FROM all else, composites of NULLs too.
+  // Compare as text, because not every type has equality. `format()` prints NULL as an empty string, so NULL is tested
+  // separately, with IS DISTINCT FROM because a composite of NULLs counts as IS NULL.
   const isSame = columns.map(({ name }, at) => {
     const [cell, was] = [`old.${quoteName(name)}`, `new.b${at}`];
     return `(${cell} IS DISTINCT FROM NULL) = (${was} IS NOT NULL) AND pg_catalog.format('%s', ${cell}) COLLATE "C" = COALESCE(${was}, '')`;

@@ -1,8 +1,9 @@
 /**
- * Makes a table that one side has attached or detached the same in all three databases: a partition, or a table by itself. So its rows are compared with its own, and stay with it.
- * What Postgres refuses stays as it is, and is a conflict where both sides have to do with it.
+ * Gives a table that one side attached or detached the same status in all three databases: a partition or a standalone
+ * table. Its rows are then compared with the same table's rows, and stay in it. If Postgres rejects the change, the
+ * table is left as it is, which causes a conflict if both sides changed it.
  *
- * All clients are in transactions that may write, and have the same names (align-names.ts).
+ * All sessions must be in read-write transactions, with aligned names (align-names.ts).
  */
 import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -14,11 +15,13 @@ import { hasChangedTable } from './dropped-data.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface AlignedPartitions {
-  /** What was done in ours. */
+  /** The statements that already ran in the target. */
   readonly detached: readonly string[];
-  /** For ours, when all rows have come: Postgres then says whether they fit. */
+  /**
+   * The statements to run in the target after the rows are merged. Postgres then checks that the rows fit the bounds.
+   */
   readonly attaching: readonly string[];
-  /** In any of the three. */
+  /** True if a table was attached or detached in any of the three databases. */
   readonly isAnyMoved: boolean;
 }
 
@@ -26,15 +29,15 @@ interface Partition {
   readonly schema: string;
   readonly name: string;
   readonly isForeign: boolean;
-  /** Null: it is not partitioned. */
+  /** The partition key. Null if the table is not partitioned. */
   readonly key: string | null;
-  /** Quoted names of the tables from which it inherits. */
+  /** The quoted names of the tables from which this table inherits. */
   readonly parents: readonly string[];
-  /** Null: it is no partition. */
+  /** The parent and the partition bound. Null if the table is not a partition. */
   readonly of: { readonly schema: string; readonly name: string; readonly bound: string } | null;
 }
 
-/** By quoted name. */
+/** Tables, keyed by quoted name. */
 type Partitions = ReadonlyMap<string, Partition>;
 type Step = readonly [Client, string];
 
@@ -44,11 +47,11 @@ const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname,
     FROM pg_inherits JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace WHERE c.relispartition AND inhrelid = c.oid))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'f') AND c.oid >= 16384 AND c.relpersistence <> 't' ORDER BY c.oid`;
-/** Rows, definitions or rights do not allow it, or it would run a function of users. */
+/** The SQLSTATEs for a change that rows, definitions or privileges prevent, or that would run a user function. */
 const REFUSED = /^(?:0A|2[23B]|38|42|55000)/;
 const CHECK_VIOLATION = '23514';
 
-/** `roles`: of the sessions. */
+/** `roles` belong to the sessions of the base, the source and the target, in that order. */
 export async function alignPartitions(
   { base, theirs, ours }: MergedSides,
   roles: readonly (MergeRole | undefined)[],
@@ -61,7 +64,7 @@ export async function alignPartitions(
   let isAnyMoved = false;
   const created = [...their].flatMap(([name, table]) => (was.has(name) || our.has(name) ? [] : table));
   for (const [name, is] of their) {
-    // As a fact a new foreign table is no partition.
+    // pg-delta creates a new foreign table as a standalone table, so it still has to be attached.
     const [before, here] = [was, our].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
     if (before === undefined || here === undefined || was.has(name) !== our.has(name)) continue;
     const detach = (client: Client, { of }: Partition): Step[] =>
@@ -89,8 +92,9 @@ export async function alignPartitions(
 }
 
 /**
- * Only a new table can be partitioned differently. If the target has not changed the old one, that is renamed, so the
- * merge drops it and creates the new one with the source's rows. Returns the statements that ran in the target.
+ * Changing a table's partitioning requires a new table. If the target has not changed the old table, it is renamed, so
+ * that the merge drops it and creates the new one with the source's rows. Returns the statements that ran in the
+ * target.
  */
 async function setRepartitionedAside(
   sides: Parameters<typeof hasChangedTable>[0],
@@ -110,7 +114,7 @@ async function setRepartitionedAside(
   return statements;
 }
 
-/** pg-delta would recreate a table that gains or loses a parent. */
+/** Builds INHERIT and NO INHERIT statements, because pg-delta would recreate a table that gains or loses a parent. */
 function inheritanceChanges(before: Partition, after: Partition): string[] {
   const table = `ALTER TABLE ${quoteName(after.schema, after.name)}`;
   return [
@@ -120,8 +124,9 @@ function inheritanceChanges(before: Partition, after: Partition): string[] {
 }
 
 /**
- * Whether the table is a default partition from which the source has moved rows to one of its `created` partitions.
- * Postgres rejects that partition while the rows are there, so the default partition is detached until they have moved.
+ * Returns true if the table is a default partition from which the source moved rows to one of its `created` partitions.
+ * Postgres rejects the new partition while those rows are there, so the default partition is detached until they have
+ * moved.
  */
 async function isSplit(
   { base, role }: { readonly base: Client; readonly role: MergeRole | undefined },
@@ -158,7 +163,7 @@ function isSame(a: Partition, b: Partition): boolean {
   return parentOf(a) === parentOf(b) && a.of?.bound === b.of?.bound;
 }
 
-/** All of them, or none. */
+/** Runs all steps or none. Returns false if Postgres rejected one. */
 async function tryAll(steps: readonly Step[], roles: readonly (MergeRole | undefined)[]): Promise<boolean> {
   const clients = [...new Set(steps.map(([client]) => client))];
   const inAll = (text: string) => Promise.all(clients.map((client) => client.query(text)));

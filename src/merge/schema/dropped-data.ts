@@ -1,4 +1,7 @@
-/** Of the tables and columns that theirs has dropped, those that have values in ours which the base does not have: they would be lost. */
+/**
+ * Finds the tables and columns that the source dropped and that have new values in the target, which the merge would
+ * lose.
+ */
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -20,11 +23,14 @@ interface Compared {
   readonly role: MergeRole | undefined;
 }
 
-/** With the table itself. */
+/** Selects a table and all tables that inherit from it. */
 const HEIRS = `WITH RECURSIVE heirs (heir) AS (SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM heirs JOIN pg_inherits ON inhparent = heir)
   SELECT nspname AS schema, relname AS name FROM heirs JOIN pg_class c ON c.oid = heir JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r'`;
 
-/** Ours' tables are read as their owners. `theirTables`: under the names that things have in the others. Gives encoded ids. */
+/**
+ * Returns the encoded IDs of the affected tables and columns. The target's tables are read as their owners.
+ * `theirTables` must have the aligned names.
+ */
 export async function droppedWithNewValues(
   core: Core,
   clients: Compared,
@@ -44,7 +50,7 @@ export async function droppedWithNewValues(
     if ((theirs.has(id) && !becomesGenerated) || !ours.has(id)) continue;
     let isNew = false;
     if (id.kind === 'table') {
-      // Rows of a partitioned table are its partitions'.
+      // A partitioned table has no rows of its own, and its partitions are checked separately.
       isNew = !isPartitioned(id) && (await hasNewValues(clients, id));
     } else if (id.kind === 'column' && theirs.has(parent!)) {
       const table = { schema: id.schema, name: id.table };
@@ -59,7 +65,7 @@ export async function droppedWithNewValues(
   return found;
 }
 
-/** Whether the target has changed the table's rows or columns. The table stays locked against writes. */
+/** Returns true if the target has changed the table's rows or columns. The table stays locked against writes. */
 export async function hasChangedTable({ base, ours, role }: Compared, of: Name): Promise<boolean> {
   await role?.actAsOwnerOf(of);
   const [before, now] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
@@ -76,12 +82,15 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
   return (await client.query<Name>(HEIRS, [quoteName(schema, name)])).rows;
 }
 
-/** In the column, or, without one, in the table. Deleted rows have none. */
+/**
+ * Returns true if the target has new values in the column, or in the table if `column` is omitted. Deletes do not
+ * count.
+ */
 async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
   await role?.actAsOwnerOf(of);
   const [[before], [now]] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
   if (now === undefined || (column !== undefined && withoutOthers(now, column) === undefined)) return false;
-  // Nobody writes between this look and the DROP.
+  // Block writes between this check and the DROP.
   await lockTables(ours, [ownRows(now)], 'SHARE');
   const pairOf = (was: Table | undefined, is: Table) =>
     pairTables(was === undefined ? [] : [was], [is], WHOLE).pairs[0]!;

@@ -1,4 +1,4 @@
-/** The schema that ours has while a merge's rows come. */
+/** Computes the intermediate schema that the target has while a merge writes rows. */
 import { isDeepStrictEqual } from 'node:util';
 import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { literal } from '../../postgres/sql-text.ts';
@@ -8,7 +8,10 @@ import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
 
 const JUDGES: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
 
-/** `merged` while rows come: without what judges them or sums them up, and with that in new columns' old rows which theirs has there. */
+/**
+ * Returns `merged` without its new constraints, indexes and materialized views, which follow the rows. New columns get
+ * a temporary default that gives old rows the same value as in the source.
+ */
 export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
   const { encodeId } = core;
   const judges = merged.facts().filter((fact) => {
@@ -32,7 +35,8 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
     if (id.kind === 'default') return early === undefined ? [fact] : [];
-    // pg-delta would make the identity first, and its bounds are of the new type.
+    // Defer a new identity if the type also changes. pg-delta would add the identity first, although its bounds need
+    // the new type.
     const isRetypedFirst = was?.payload['identity'] === null && was.payload['type'] !== payload['type'];
     const identity = typeof early === 'string' || isRetypedFirst ? null : payload['identity']!;
     const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
@@ -53,8 +57,8 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
 }
 
 /**
- * A constraint or index with a new definition, which the target's rows may satisfy only after the source's changes. A
- * replica identity stays, because a published table cannot be updated without one.
+ * Returns true for a constraint or index with a new definition, which the target's rows may satisfy only after the
+ * source's changes. A replica identity index is excluded, because a published table cannot be updated without one.
  */
 function isRedefined(ours: FactBase, merged: FactBase, fact: Fact): boolean {
   const { id, parent, payload } = fact;
@@ -92,7 +96,10 @@ function isOfNestedDomain(merged: FactBase, { parent }: Fact): boolean {
   return parent?.kind === 'domain' && isNested(merged, parent);
 }
 
-/** Postgres cannot add a constraint to a domain once a column has it inside an array, a composite or a range. */
+/**
+ * Returns true if the domain is used inside an array, a composite or a range. Postgres cannot add a constraint to it
+ * once a column has such a type.
+ */
 function isNested(merged: FactBase, domain: StableId): boolean {
   return merged.incomingEdges(domain).some(({ from }) => {
     const { type, baseType = type } = merged.get(from)!.payload;
@@ -103,7 +110,7 @@ function isNested(merged: FactBase, domain: StableId): boolean {
   });
 }
 
-/** The target's rows use an enum's removed labels until the source's rows replace them. */
+/** Retains an enum's removed labels, because the target's rows use them until the source's rows replace them. */
 function withLostLabels(type: Fact, was: Fact): Fact {
   const [labels, before] = [type, was].map(({ payload }) => payload['values'] as string[] | undefined);
   if (!Array.isArray(labels) || !Array.isArray(before) || before.every((label) => labels.includes(label))) return type;
@@ -112,7 +119,10 @@ function withLostLabels(type: Fact, was: Fact): Fact {
   return { ...type, payload: { ...type.payload, values: hasNew ? [...labels, ...lost] : before } };
 }
 
-/** Their columns change type one at a time, and Postgres cannot compare the old type with the new one. */
+/**
+ * Returns the foreign keys to drop temporarily. Their columns change type one at a time, and Postgres cannot compare
+ * the old type with the new one.
+ */
 function foreignKeysInTheWay(ours: FactBase, merged: FactBase): Fact[] {
   const familyOf = ({ payload }: Fact): string =>
     (payload['type'] as string)
@@ -126,7 +136,7 @@ function foreignKeysInTheWay(ours: FactBase, merged: FactBase): Fact[] {
     .filter(({ id, payload }) => id.kind === 'constraint' && payload['type'] === 'f');
 }
 
-/** The encoded ids of `facts`, of their parts, and of everything that depends on one of them. */
+/** Returns the encoded IDs of `facts`, of their parts, and of everything that depends on them. */
 export function withDependents({ encodeId }: Core, all: FactBase, facts: readonly Fact[]): Set<string> {
   const found = new Set<string>();
   const add = ({ id }: Fact): void => {
@@ -139,7 +149,10 @@ export function withDependents({ encodeId }: Core, all: FactBase, facts: readonl
   return found;
 }
 
-/** Under a new name, as of a table that was copied: rows are found by it. */
+/**
+ * Returns true if the fact is the table's existing key under a new name, as in a copied table. The merge needs it to
+ * look up rows.
+ */
 function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): boolean {
   if (parent?.kind !== 'table' || !('name' in id)) return false;
   const [was, is] = [baseTables, tables].map((all) =>
@@ -148,7 +161,10 @@ function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): bo
   return is?.keyIndex === id.name && isDeepStrictEqual(was?.key?.toSorted(), is.key!.toSorted());
 }
 
-/** With each column's collation as a part of its type: pg-delta makes a column anew for another one, and leaves it out where it changes the type. */
+/**
+ * Folds each column's collation into its type. Otherwise pg-delta recreates a column whose collation changes, and omits
+ * the collation in a type change.
+ */
 export function withCollatedTypes(core: Core, all: FactBase): FactBase {
   const facts = all.facts().map((fact): Fact => {
     const { type, collation } = fact.payload;
@@ -158,10 +174,12 @@ export function withCollatedTypes(core: Core, all: FactBase): FactBase {
   return core.buildFactBase(facts, [...all.edges]);
 }
 
-/** In which each new column, or attribute of a type, needs the one before it, so that they are made in theirs' order. */
+/**
+ * Makes each new column or type attribute depend on its predecessor, so that they are created in the source's order.
+ */
 export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): FactBase {
   const placeOf = ({ payload }: Fact): number => Number(payload['_position']);
-  // A generated column may stand before those of which it is made.
+  // A generated column can precede the columns that it is computed from, so it is left out of the ordering.
   const needsLater = (fact: Fact): boolean =>
     early.outgoingEdges(fact.id).some(({ to }) => to.kind === 'column' && placeOf(early.get(to)!) > placeOf(fact));
   const added = early.facts().filter((fact) => placeOf(fact) > 0 && !ours.has(fact.id) && !needsLater(fact));
@@ -173,7 +191,10 @@ export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): Fa
   return edges.length === 0 ? early : core.buildFactBase([...early.facts()], [...early.edges, ...edges]);
 }
 
-/** SQL that gives old rows in a new column what they have in theirs, whether it has a default by now or not. Null: no default does; undefined: its own. */
+/**
+ * Returns SQL for a temporary default that gives old rows the value that they have in the source's new column. Null
+ * means no default, and undefined means the column's final default.
+ */
 function earlyDefault(
   { baseTables, tables }: SchemaSides,
   id: { readonly schema: string; readonly table: string; readonly name: string },
@@ -185,11 +206,13 @@ function earlyDefault(
   if (column === undefined) return undefined;
   if (column.missing !== null) return `${literal(column.missing)}::${column.type}`;
   if (oldCellOf(before, table!, column) !== NO_VALUE) return undefined;
-  // Or the default of a domain would fill it.
+  // An explicit NULL default overrides the default of a domain.
   return column.default !== null && column.type !== column.bareType ? `NULL::${column.type}` : null;
 }
 
-/** Theirs has shortened its own rows, which are still to come. */
+/**
+ * Returns true if a text type became shorter. That change must wait until the source's shortened rows have been merged.
+ */
 function isShorter(type: unknown, was: unknown): boolean {
   const [length, before] = [type, was].map((each) => {
     const found = /^(?:text|bpchar|character(?: varying)?(?:\((\d+)\))?)$/.exec(String(each));

@@ -1,4 +1,7 @@
-/** Generated columns. pg-delta drops and adds a column whose expression changes, which is right only if it is generated afterwards. */
+/**
+ * Handles generated columns. pg-delta drops and re-adds a column whose expression changes, which is correct only if the
+ * column is still generated afterwards.
+ */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { Core, Sides } from './merge-facts.ts';
@@ -7,7 +10,10 @@ export function isGenerated(fact: Fact | undefined): boolean {
   return typeof fact?.payload['generatedExpr'] === 'string';
 }
 
-/** The statements that turn generated columns of the target into plain ones with the same values, and its schema after them. */
+/**
+ * Returns the statements that turn the target's generated columns into plain ones with the same values, and the
+ * resulting schema.
+ */
 export function dropExpressions(
   core: Core,
   { base, theirs, ours }: Sides,

@@ -1,10 +1,13 @@
-/** New tables with INHERITS. pg-delta knows only their first parent, and adds columns that they already inherit. */
+/**
+ * Corrects the statements for new tables with INHERITS. pg-delta knows only their first parent, and adds columns that
+ * they already inherit.
+ */
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 
 interface Redeclared {
   readonly name: string;
-  /** With its collation. */
+  /** The column's type, including its collation. */
   readonly type: string;
   readonly isNotNull: boolean;
   readonly default: string | null;
@@ -35,7 +38,8 @@ export async function inheritingStatements(theirs: Client, planned: readonly str
       const start = `ALTER TABLE ${table} ADD COLUMN ${name} `;
       const adding = planned.find((each) => each.startsWith(start));
       if (adding === undefined) continue;
-      // Otherwise a later statement sets the default, after the objects that it needs.
+      // Set the default here only if the planned statement did. Otherwise a later statement sets it, after the objects
+      // that it needs.
       const hasDefault = column.default !== null && adding.includes(' DEFAULT ', start.length);
       const changes = [hasDefault ? `SET DEFAULT ${column.default}` : 'DROP DEFAULT'];
       if (column.isNotNull) changes.push('SET NOT NULL');

@@ -36,7 +36,7 @@ export async function mergeDatabaseProperties(sides: MergedSides, conflicts: Con
       if (side !== 'theirs') continue;
     }
     const [old, wanted] = [here, there].map((property) => property?.statements!(database));
-    // GRANT would keep an existing grant option.
+    // Revoke first, because GRANT would leave an existing grant option in place.
     if (old !== undefined && (wanted === undefined || old.give.endsWith(' WITH GRANT OPTION')))
       step.statements.push(old.takeAway);
     if (wanted !== undefined) step.statements.push(wanted.give);

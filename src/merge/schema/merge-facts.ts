@@ -1,6 +1,7 @@
 /**
- * The schema that a merge leads to: ours, with what theirs has changed since the base. All three are facts (pg-delta: a table, a column's default, a grant), under
- * the same names (align-names.ts). What only theirs has changed comes along, fact by fact; what both have changed, each otherwise, is a conflict.
+ * Computes the merged schema: the target's schema plus the source's changes since the base. All three schemas are
+ * pg-delta facts, such as a table, a column's default or a grant, with aligned names (align-names.ts). A fact that only
+ * the source changed is taken. A fact that both sides changed differently is a conflict.
  */
 import type { DependencyEdge, Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
@@ -18,12 +19,14 @@ export interface Sides {
   readonly ours: FactBase;
 }
 
-/** Of the cluster, and nothing that a branch brings along: subscriptions are disabled in branches. */
+/**
+ * Kinds that are not merged. Roles and memberships belong to the cluster, and subscriptions are disabled in branches.
+ */
 const NOT_MERGED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
-/** They go with what they are about. */
+/** Kinds of facts that are dropped together with the object that they describe. */
 const SATELLITES: ReadonlySet<string> = new Set(['acl', 'comment', 'default', 'securityLabel']);
 
-/** `isWritten`: ours has other values in this table or column than the base. */
+/** `isWritten` returns true if the target has new values in the given table or column. */
 export function mergeFacts(
   core: Core,
   sides: Sides,
@@ -40,7 +43,7 @@ class FactMerge {
   readonly #isWritten: (id: StableId) => boolean;
   readonly #facts: Map<string, Fact>;
   readonly #edges: Map<string, DependencyEdge>;
-  /** What stays as ours has it, though theirs has changed it. */
+  /** The facts for which the target's version is retained although the source changed them. */
   readonly #kept = new Set<string>();
 
   constructor(core: Core, sides: Sides, conflicts: Conflicts, isWritten: (id: StableId) => boolean) {
@@ -57,17 +60,18 @@ class FactMerge {
     const removed: Fact[] = [];
     for (const delta of deltas) {
       if (delta.verb === 'add') {
-        // Something may belong to a new role (new-roles.ts). One that is here stays as it is.
+        // Add a new role, because new objects may belong to it (new-roles.ts). A role that the target already has is
+        // left unchanged.
         const { id } = delta.fact;
         if (id.kind === 'role' ? !this.#sides.ours.has(id) : !NOT_MERGED.has(id.kind)) this.#add(delta.fact);
       } else if (delta.verb === 'remove' && !NOT_MERGED.has(delta.fact.id.kind)) {
-        // One that is part of something else by now is added there.
+        // A fact that moved to another parent is not removed, because its `add` delta handles it.
         if (!this.#sides.theirs.has(delta.fact.id)) removed.push(delta.fact);
       } else if (delta.verb === 'set' && !NOT_MERGED.has(delta.id.kind)) {
         this.#set(delta.id, delta.attr, delta.from ?? null, delta.to ?? null);
       }
     }
-    // What stays keeps its parts.
+    // Remove parents before their parts, so that the parts of a retained object are retained too.
     const depthOf = ({ parent }: Fact): number =>
       parent === undefined ? 0 : 1 + depthOf(this.#sides.base.get(parent)!);
     for (const { fact } of removed
@@ -114,7 +118,10 @@ class FactMerge {
     }
   }
 
-  /** A grant, comment or default goes with its dropped object. A new column type can change how a default is printed. */
+  /**
+   * Returns true if the target's change to a grant, comment or default can be discarded: its object is dropped, or a
+   * new column type only changed how the default prints.
+   */
   #mayDiscardChange({ id, parent }: Fact): boolean {
     if (!SATELLITES.has(id.kind)) return false;
     const { base, theirs, ours } = this.#sides;
@@ -140,7 +147,7 @@ class FactMerge {
     if (isSameValue(attribute, is, from)) return take();
     if (id.kind === 'type' && attribute === 'values' && [from, to, is].every((each) => Array.isArray(each))) {
       const [was, there, here] = [from, to, is] as [string[], string[], string[]];
-      // One that has put them into another order has made another type.
+      // Merge the labels only if neither side reordered them, because reordering creates a different type.
       if (
         [there, here].every((labels) =>
           areAmong(
@@ -155,17 +162,23 @@ class FactMerge {
     this.#decide(id, sides, conflictMessage('changedInBoth', id.kind, attribute), take);
   }
 
-  /** For a fact that both sides have. False if it is not a grant, or if its privileges cannot be merged. */
+  /**
+   * Merges a grant that both sides have. Returns false if the fact is not a grant, or if its privileges cannot be
+   * merged.
+   */
   #mergePrivileges(id: StableId): boolean {
     const { base, theirs, ours } = this.#sides;
-    // If both sides created the object, a missing privilege may have been revoked.
+    // If both sides created the object, there is no base to tell whether a missing privilege was revoked.
     if (id.kind !== 'acl' || !base.has(theirs.get(id)!.parent!)) return false;
     const merged = mergePrivileges(base.get(id), theirs.get(id)!, ours.get(id)!);
     if (merged !== undefined) this.#facts.set(this.#core.encodeId(id), merged);
     return merged !== undefined;
   }
 
-  /** `take`: does as theirs; undefined: nobody can. */
+  /**
+   * Applies the conflict's resolution, or reports it. `take` applies the source's version, and is undefined if that is
+   * impossible.
+   */
   #decide(
     id: StableId,
     sides: Pick<FoundConflict, 'base' | 'ours' | 'theirs'>,
@@ -182,7 +195,7 @@ class FactMerge {
     else this.#conflicts.add(conflict, take === undefined ? ['ours'] : BOTH_SIDES);
   }
 
-  /** Parts that one side has added to what the other has dropped. */
+  /** Drops the parts that one side added to an object that the other side dropped, and reports them as conflicts. */
   #dropOrphans(): void {
     for (let found = true; found;) {
       found = false;
@@ -201,11 +214,14 @@ class FactMerge {
     }
   }
 
-  /** A partition, or a table that inherits, goes with the other table. */
+  /**
+   * Returns the objects without which the fact cannot exist. For a partition or an inheriting table, that includes the
+   * parent table.
+   */
   #partOf({ parent, payload }: Fact): StableId[] {
     const of = payload['parentTable'] as { readonly schema: string; readonly name: string } | null | undefined;
     const table: StableId[] = of ? [{ kind: 'table', ...of }] : [];
-    // One of an extension is no fact.
+    // A parent table that belongs to an extension is not a fact.
     const known = table.filter((id) => this.#sides.ours.has(id) || this.#sides.theirs.has(id));
     return [...(parent === undefined ? [] : [parent]), ...known];
   }
@@ -231,7 +247,7 @@ class FactMerge {
   }
 }
 
-/** Of enums that both have made. */
+/** For an enum that both sides created: returns true if the first has all labels of the second, in the same order. */
 function hasLabelsOf({ id, payload }: Fact, other: Fact): boolean {
   const [all, some] = [payload['values'], other.payload['values']];
   return id.kind === 'type' && Array.isArray(all) && Array.isArray(some) && areAmong(some as string[], all as string[]);

@@ -1,8 +1,11 @@
-/** The labels of an enum that both sides have changed. */
+/** Merges the labels of an enum that both sides changed. */
 
 export const LABELS_REMAIN = 'new enum labels are committed first, so they remain if the merge fails or is undone';
 
-/** Ours', but for those that theirs has dropped, with theirs' new ones: each before the label that follows it there, and so behind ours' new ones in that place. */
+/**
+ * Returns the target's labels, minus those that the source dropped, plus the source's new ones. Each new label is
+ * inserted before its successor in the source, and so after the target's new labels at that position.
+ */
 export function mergeLabels(base: readonly string[], theirs: readonly string[], ours: readonly string[]): string[] {
   const labels = ours.filter((label) => theirs.includes(label) || !base.includes(label));
   for (const [at, label] of theirs.entries()) {
@@ -13,7 +16,7 @@ export function mergeLabels(base: readonly string[], theirs: readonly string[], 
   return labels;
 }
 
-/** Whether the second has all of the first, in that order. */
+/** Returns true if `all` contains every label of `some`, in the same order. */
 export function areAmong(some: readonly string[], all: readonly string[]): boolean {
   return JSON.stringify(all.filter((label) => some.includes(label))) === JSON.stringify(some);
 }

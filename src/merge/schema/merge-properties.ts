@@ -1,4 +1,7 @@
-/** Merges what the facts of pg-delta lack (read-properties.ts), property by property: what only theirs has changed comes along, what both have is a conflict. */
+/**
+ * Merges the properties that pg-delta's facts lack (read-properties.ts), one by one. A property that only the source
+ * changed is taken. One that both sides changed differently is a conflict.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -9,28 +12,28 @@ import { subjectOf } from './merge-facts.ts';
 import { FOREIGN_OPTION, grantOf, type Holder, type Property, readProperties } from '../diff/read-properties.ts';
 
 export interface MergedProperties {
-  /** What each is to have, with theirs' statements or ours'. */
+  /** The properties that each object must have after the merge, with the statements that set them. */
   readonly wanted: ReadonlyMap<string, Wanted>;
-  /** As the merge began. */
+  /** The target's properties before the merge. */
   readonly ours: ReadonlyMap<string, Holder>;
-  /** Oids of ours' relations that have something else. */
+  /** The OIDs of the target's relations whose properties must change. */
   readonly differing: readonly number[];
-  /** Of grants that ours has not. */
+  /** The grantees of the grants that the target lacks. */
   readonly grantees: ReadonlySet<string>;
 }
 
 interface Wanted {
   readonly isInherited: boolean;
-  /** By name, each with the `sqlName` that its statements have. */
+  /** The properties by name, each with the `sqlName` that its statements use. */
   readonly properties: ReadonlyMap<string, Property & Pick<Holder, 'sqlName'>>;
 }
 
-/** By this transaction. */
+/** Matches the relations that this transaction has altered, judging by its locks. */
 const IS_ALTERED = `c.oid IN (
   SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
-/** It takes no lock, and what is revoked on a relation is on its columns too. */
+/** Matches a REVOKE on a relation. It takes no lock, and also revokes the privileges on the relation's columns. */
 const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FROM /;
-/** Facts, like grants, as long as a column is not inherited. */
+/** Properties that are facts, like grants, as long as the column is not inherited. */
 const OF_OWN_COLUMNS: ReadonlySet<string> = new Set(['comment', 'default', 'not_null']);
 
 export async function mergeProperties(
@@ -46,7 +49,7 @@ export async function mergeProperties(
   const differing = new Set<number>();
   const grantees = new Set<string>();
   for (const [key, { id, isInherited }] of new Map([...ours, ...theirs])) {
-    // What only ours has may be made again too.
+    // Include objects that only the target has, because the merge may recreate them too.
     const all = [base.get(key), theirs.get(key) ?? base.get(key), ours.get(key)];
     const properties = new Map<string, Property & Pick<Holder, 'sqlName'>>();
     wanted.set(key, { isInherited, properties });
@@ -73,7 +76,10 @@ export async function mergeProperties(
   return { wanted, ours, differing: [...differing], grantees };
 }
 
-/** To come before the `statements`: a table of a type lets nobody change its columns, or drop the type. It is of its type again in the end. */
+/**
+ * Returns the NOT OF statements to run before `statements`. A typed table forbids changing its columns or dropping its
+ * type. The table becomes typed again at the end.
+ */
 export function untypingFor({ ours, wanted }: MergedProperties, statements: readonly string[]): string[] {
   return [...ours].flatMap(([key, { id, properties }]) => {
     const type = properties['of_type'];
@@ -83,7 +89,11 @@ export function untypingFor({ ours, wanted }: MergedProperties, statements: read
   });
 }
 
-/** When all else is `done`: a view may have been made again by then, and what a table was given has reached its partitions. What others do meanwhile to other tables stays. */
+/**
+ * Returns the statements that set the properties, after all other statements are `done`. By then, a view may have been
+ * recreated, and a table's settings have reached its partitions. Only the affected relations are read, so concurrent
+ * changes to other tables are left alone.
+ */
 export async function propertyStatements(
   ours: Client,
   merged: MergedProperties | undefined,
@@ -100,11 +110,11 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // It was merged as a table by itself (align-partitions.ts).
+  // The table was merged as a standalone table and has been attached since (align-partitions.ts).
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);
-    // A grant leaves the grant option that there is.
+    // A differing grant is revoked first, because GRANT leaves an existing grant option in place.
     if (grantOf(property) !== undefined) return !isAttached && !isSame(property, other);
     if (name.startsWith(FOREIGN_OPTION)) return !isSame(property, other);
     return other === undefined && !(isAttached && OF_OWN_COLUMNS.has(name));
@@ -120,7 +130,7 @@ function isSame(a: Property | undefined, b: Property | undefined): boolean {
   return isDeepStrictEqual(a?.value, b?.value);
 }
 
-/** As pg-delta writes that of a relation. */
+/** Returns a relation's quoted name, as pg-delta writes it. */
 function nameOf(id: StableId): string {
   const { schema, table } = subjectOf(id);
   return quoteName(schema, table);

@@ -32,7 +32,7 @@ interface Target {
 interface ColumnState {
   readonly isNotNull: boolean;
   readonly isPartitioned: boolean;
-  /** Checks for inheriting tables, whose rows the type change would also affect. */
+  /** True if other tables inherit from this one. The type change would affect their rows too. */
   readonly hasChildren: boolean;
   readonly isReferenced: boolean;
 }
