@@ -60,7 +60,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
     });
     after(() => postgres[Symbol.asyncDispose]());
 
-    test('made, changed and deleted objects come along, with their owners, grants and comments, and ours stay', async () => {
+    test('large objects are merged with their owners, grants and comments', async () => {
       await sidesOf('all_of_it', {
         base: `${make(1, 2, 3, 4, 5, 6)}; GRANT SELECT ON LARGE OBJECT 6 TO bob WITH GRANT OPTION; SET ROLE bob; GRANT SELECT ON LARGE OBJECT 6 TO ann; RESET ROLE`,
         theirs: `${make(10)}; ALTER LARGE OBJECT 10 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 10 TO bob WITH GRANT OPTION; GRANT SELECT ON LARGE OBJECT 10 TO PUBLIC;
@@ -83,7 +83,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       );
     });
 
-    test('what both have changed, each otherwise, is a conflict that a side settles', async () => {
+    test('different changes to one large object are a conflict that either side resolves', async () => {
       await sidesOf('both', {
         base: make(1, 2, 3, 4),
         theirs: `SELECT lo_put(1, 0, 'theirs'); SELECT lo_unlink(2); SELECT lo_put(3, 0, 'theirs'); SELECT lo_put(4, 0, 'same'); SELECT lo_from_bytea(10, 'theirs'); ${make(11)}`,
@@ -115,7 +115,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       );
     });
 
-    test('no side is preferred for a number that both have given to a new object: rows of the other would refer to it', async () => {
+    test('preferring a side does not resolve two new large objects with the same OID', async () => {
       const file = (id: number, text: string) =>
         `INSERT INTO files VALUES (${id}, lo_from_bytea(10, '${text}')), (${id + 1}, lo_from_bytea(11, 'same'))`;
       await sidesOf('number', {
@@ -142,7 +142,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       assert.deepEqual((await run('number_ours', files)).flat(), ['theirs', 'same', 'ours', 'same']);
     });
 
-    test('an object that a client is just deleting is waited for, and theirs’ change of it is a conflict then', async () => {
+    test('a merge waits for a concurrent lo_unlink, and then reports a conflict', async () => {
       await sidesOf('unlinked', { base: make(1), theirs: "SELECT lo_put(1, 0, 'theirs')", ours: '' });
       const client = await postgres.connect('unlinked_ours');
       await client.query('BEGIN; SELECT lo_unlink(1)');
@@ -158,7 +158,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       assert.deepEqual(await run('unlinked_ours', 'SELECT FROM pg_largeobject'), []);
     });
 
-    test('there may be more of them than Postgres has room for locks', async () => {
+    test('a merge can change more large objects than Postgres has locks for', async () => {
       const many = (from: number): string =>
         `SELECT lo_from_bytea(n, 'x') FROM generate_series(${from}, ${from + 4_999}) AS n`;
       const giveAway = `UPDATE pg_largeobject_metadata SET lomowner = 'bob'::regrole, lomacl = '{bob=rw/bob,ann=r/bob}';
@@ -178,7 +178,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       await assert.rejects(run('many_ours', 'DROP ROLE ann'), /cannot be dropped because some objects depend on it/);
     });
 
-    test('of a long object only the pages that differ are written, and what one side has cut off is gone', async () => {
+    test('only the differing chunks of a large object are written, and truncation is merged', async () => {
       const long = (oid: number) => `SELECT lo_from_bytea(${oid}, convert_to(repeat('0123456789', 1000000), 'UTF8'))`;
       const open = (oid: number) => `lo_open(${oid}, ${INV_WRITE})`;
       await sidesOf('long', {
@@ -201,7 +201,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
     });
 
     if (version >= 18) {
-      test('default privileges give nobody rights to what comes', async () => {
+      test("the target's default privileges are not applied to merged large objects", async () => {
         await sidesOf('defaults', {
           base: '',
           theirs: make(1),
@@ -212,7 +212,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       });
     }
 
-    test('objects that differ are told as rows are', async () => {
+    test('a diff reports changed large objects as rows', async () => {
       await sidesOf('compared', {
         base: make(1, 2, 3),
         theirs: `SELECT lo_put(1, 0, 'O'); SELECT lo_unlink(2); ${make(4)}`,

@@ -75,7 +75,7 @@ const sqlOf = (part: (each: Case) => string): string =>
     .map(([name, each]) => part(each).replaceAll('@', name))
     .join('; ');
 
-test('a column whose sequence is another one goes on behind all numbers: either way, with ids apart, and after an undo', async () => {
+test("a column's replaced sequence continues past all used values after a merge or undo", async () => {
   await using postgres = new VanillaPostgres(18);
   await postgres.initdb();
   await postgres.start({ fsync: 'off' });

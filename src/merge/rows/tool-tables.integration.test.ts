@@ -261,7 +261,7 @@ async function merge(
   return (await mergeDatabases(side(ours), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('merges without options, in both directions, and is undone', () => {
+describe('migration tables that merge without options, in both directions, and can be undone', () => {
   let outcomes: MergeOutcome[];
   before(async () => {
     await createSides('m', Object.values(MERGED));
@@ -288,7 +288,7 @@ describe('merges without options, in both directions, and is undone', () => {
   }
 });
 
-describe('reports a conflict that a side resolves', () => {
+describe('migration tables with a conflict that a side resolves', () => {
   let refused: MergeOutcome;
   before(async () => {
     await createSides('c', Object.values(CONFLICTS));
