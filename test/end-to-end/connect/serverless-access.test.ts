@@ -1,4 +1,7 @@
-/** Who may come in by HTTP and WebSocket, what a change of that does to the next request, and what clients hear when their Postgres dies. */
+/**
+ * Tests access control for HTTP and WebSocket clients, how changes to it affect the next request, and the errors that
+ * clients get when Postgres dies.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -6,7 +9,7 @@ import * as neon from '@neondatabase/serverless';
 import pg from 'pg';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-/** May have written something, so that nobody may send it again. */
+/** A long statement that might write, so that it must never be retried. */
 const SLEEP = 'DO $$ BEGIN PERFORM pg_sleep(600); END $$';
 
 describe('clients of HTTP and WebSocket', () => {
@@ -22,7 +25,7 @@ describe('clients of HTTP and WebSocket', () => {
   });
   after(async () => platform.destroy());
 
-  /** One query by each way in: HTTP and WebSocket, at the port of Postgres and at the API's. */
+  /** Returns one query function per path: HTTP and WebSocket, on the Postgres port and on the API port. */
   function ways(connectionString: string, query: string): (() => Promise<unknown>)[] {
     const port = (isApi: boolean): string => (isApi ? `127.0.0.1:${platform.httpPort}` : new URL(url).host);
     return [false, true].flatMap((isApi) => [
@@ -38,7 +41,7 @@ describe('clients of HTTP and WebSocket', () => {
         try {
           return (await client.query(query)).rows;
         } finally {
-          client.end().catch(() => {}); // Of a connection that is lost it never resolves.
+          client.end().catch(() => {}); // Not awaited, because `end` never resolves on a lost connection.
         }
       },
     ]);
@@ -47,7 +50,7 @@ describe('clients of HTTP and WebSocket', () => {
   async function allow(ips: readonly string[]): Promise<void> {
     const body = { project: { settings: { allowed_ips: { ips } } } };
     assert.equal((await platform.api('PATCH', `/projects/${projectId}`, body)).status, 200);
-    await sleep(600); // The pool believes for half a second what it has heard.
+    await sleep(600); // The pool caches access decisions for half a second.
   }
 
   test('only those come in whose address is allowed, whatever they say of it', async () => {

@@ -1,4 +1,7 @@
-/** SQL over HTTP and over a WebSocket, as the serverless driver and what is built on it speak them, compared with node-postgres on a connection of its own. */
+/**
+ * Tests SQL over HTTP and WebSocket with the serverless driver and the libraries built on it. The oracle is
+ * node-postgres on a direct connection.
+ */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer } from 'node:net';
@@ -34,7 +37,7 @@ describe('the serverless driver', () => {
     useConnectionString();
     neon.neonConfig.useSecureWebSocket = false;
     direct = new pg.Client(url);
-    direct.on('error', () => {}); // It ends when its endpoint is suspended.
+    direct.on('error', () => {}); // This connection breaks when a test suspends the endpoint.
     await direct.connect();
     await direct.query('CREATE TABLE notes (id int PRIMARY KEY, body text NOT NULL, tags jsonb)');
   });
@@ -47,7 +50,7 @@ describe('the serverless driver', () => {
     return Object.assign(new URL(url), parts).href;
   }
 
-  /** As anybody may ask, without a driver. */
+  /** Sends a raw `POST /sql` request, without a driver. */
   async function post(body: unknown, headers: Record<string, string> = {}): Promise<{ status: number; json: unknown }> {
     const response = await fetch(`${origin}/sql`, {
       method: 'POST',
@@ -87,7 +90,7 @@ describe('the serverless driver', () => {
       const { rows, fields, command, rowCount } = await direct.query(statement);
       await direct.query('ROLLBACK');
       const answer = await sql.query(statement);
-      // Without the classes, of which the driver has copies of its own.
+      // Clone to drop the prototypes, because the driver has its own copies of the classes.
       assert.deepEqual(
         structuredClone({
           rows: answer.rows,
@@ -275,7 +278,7 @@ describe('the serverless driver', () => {
     await waitUntil(async () => (await runningSleeps()) === 1, 'the batch runs');
     gone.abort();
     await left;
-    // It would conflict with any row that the first two batches left, and wait for their transactions.
+    // This batch would conflict with any row that the first two left, and wait for their transactions.
     const { status, json } = await post({ queries: inserts });
     assert.deepEqual([status, (json as { results: unknown[] }).results.length], [200, inserts.length]);
     assert.deepEqual((await direct.query('SELECT count(*)::int FROM batched')).rows, [{ count: inserts.length }]);
@@ -307,7 +310,7 @@ describe('the serverless driver', () => {
   test('a client that goes away takes its statement along', async () => {
     const gone = new AbortController();
     const request = neon.neon(url, { fetchOptions: { signal: gone.signal } })`SELECT pg_sleep(600)`;
-    const refused = assert.rejects(request); // It is sent when somebody waits for it.
+    const refused = assert.rejects(request); // The driver sends the query only once it is awaited.
     await waitUntil(async () => (await runningSleeps()) === 1, 'the statement runs');
     gone.abort();
     await refused;
@@ -479,7 +482,8 @@ describe('the serverless driver', () => {
   test('passwords are normalized as Postgres normalizes them, over HTTP and WebSocket', async () => {
     const passwords = [
       ...['soft\u00adhyphen', 'i\u2764\ufe0fpostgres', 'zero\u200bwidth', 'e\u0301\u00b2', '\u05d0\u00b2\u05d1'],
-      // Postgres uses these as they are: empty, unassigned, prohibited only before normalization, mixed directions.
+      // Postgres does not normalize these passwords: empty result, unassigned code points, characters prohibited only
+      // before normalization, and mixed directions.
       ...['\u00ad', 'm\u00b2\u{1f600}', '\u1d2c', 'a\u0340', '\u05d0\u00aa\u05d1', '\u05d0\u00b2'],
     ];
     const as = (role: string, password: string) => changed({ username: role, password: encodeURIComponent(password) });
@@ -490,7 +494,7 @@ describe('the serverless driver', () => {
       const pool = new neon.Pool({ connectionString: uri });
       await pool.query('SELECT 1');
       await pool.end();
-      // This is the client of Strata's own commands, such as import.
+      // Also check the client that Strata's own commands use, such as import.
       const own = { host: new URL(uri).hostname, port: platform.pgPort, user: `prepared_${index}`, password };
       const tls = index % 2 === 0 ? { ssl: { rejectUnauthorized: false }, enableChannelBinding: true } : {};
       const client = new ExplicitClient({ ...own, ...tls, database: 'stratadb' });
@@ -512,7 +516,8 @@ describe('the serverless driver', () => {
 
   test("the API's port serves both, by the endpoint that the connection string names", async () => {
     const api = `127.0.0.1:${platform.httpPort}`;
-    await platform.cli(['branches', 'create', '--name', 'other']); // so that the endpoint is not the only one
+    // With a second endpoint, the connection string must select one.
+    await platform.cli(['branches', 'create', '--name', 'other']);
     neon.neonConfig.fetchEndpoint = `http://${api}/sql`;
     neon.neonConfig.wsProxy = `${api}/v2`;
     try {
@@ -560,7 +565,7 @@ describe('the serverless driver', () => {
   });
 });
 
-/** As docs/guides/serverless-driver.md says. */
+/** Configures the driver as docs/guides/serverless-driver.md describes. */
 function useConnectionString(): void {
   neon.neonConfig.fetchEndpoint = (host, port) => `http://${host}:${port}/sql`;
   neon.neonConfig.wsProxy = (host, port) => `${host}:${port}/v2`;
@@ -574,7 +579,7 @@ function fieldsOf(error: unknown): unknown {
   };
 }
 
-/** A binary frame of a WebSocket with the mask 0. */
+/** Builds a binary WebSocket frame with a zero masking key. */
 function maskedFrame(bytes: Buffer): Buffer {
   const length = Buffer.alloc(2);
   length.writeUInt16BE(bytes.length);

@@ -1,5 +1,6 @@
 /**
- * Suspending and waking as clients see it: whoever connects waits, and what a restart of Postgres keeps is kept.
+ * Tests suspend and wake from a client's view. Connecting clients wait, and everything that survives a Postgres restart
+ * survives a suspend.
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
@@ -27,7 +28,7 @@ describe('suspend and wake', () => {
     await platform.destroy();
   });
 
-  /** kill -9 of the Postgres and removal of its directory. */
+  /** Kills the Postgres and removes its directory. */
   function destroyCompute(): void {
     const [postmaster] = platform.postmasters();
     assert(postmaster !== undefined, 'no Postgres is running');
@@ -45,7 +46,7 @@ describe('suspend and wake', () => {
       const clients = Array.from({ length: 20 }, async (_, n) => {
         await sleep(n * 20);
         const client = await platform.connect();
-        await client.end().catch(() => {}); // one that was ready when the suspend began is dropped
+        await client.end().catch(() => {}); // A session that was established before the suspend is terminated.
       });
       await sleep(round * 40);
       const suspended = await platform.api('POST', `${endpointPath}/suspend`);
@@ -77,7 +78,7 @@ describe('suspend and wake', () => {
     const socket = connect(platform.pgPort, '127.0.0.1');
     socket.on('error', () => {});
     await new Promise((done) => {
-      socket.once('data', done); // it is asked for a password
+      socket.once('data', done); // the password request
       socket.write(packet);
     });
     await suspend();
@@ -90,7 +91,7 @@ describe('suspend and wake', () => {
     for (let round = 0; round < 6; round++) {
       const client = await platform.connect();
       for (let i = 0; i < 40; i++) {
-        // A number that nothing durable was made of may come again after a crash, as in any Postgres: these are all committed.
+        // Commit each value durably. As in any Postgres, an uncommitted value may be repeated after a crash.
         await client.query('BEGIN');
         await client.query('SELECT pg_current_xact_id()');
         const { rows } = await client.query<{ a: string; b: string }>(
@@ -132,7 +133,7 @@ describe('suspend and wake', () => {
 });
 
 describe('with a suspend timeout of a second', () => {
-  /** Longer than the timeout and two looks at the endpoint. */
+  /** Longer than the suspend timeout plus two activity checks. */
   const SILENCE_MS = 6_000;
   let platform: TestPlatform;
 
@@ -153,7 +154,8 @@ describe('with a suspend timeout of a second', () => {
 
   test('a client that is connected and silent keeps its endpoint awake and all that its session has; when it leaves, the endpoint suspends', async () => {
     const client = await platform.connect();
-    await client.query("SET application_name = 'strata_admin'"); // as good a name as any other
+    // The application name must not make the session look like Strata's own.
+    await client.query("SET application_name = 'strata_admin'");
     await client.query("SET work_mem = '5MB'; CREATE TEMPORARY TABLE mine AS SELECT 7 AS n; LISTEN news");
     await client.query({ name: 'prepared', text: 'SELECT n FROM mine' });
     const heard = new Promise((resolve) => client.once('notification', ({ payload }) => resolve(payload)));
@@ -185,7 +187,7 @@ describe('with a suspend timeout of a second', () => {
     const other = Object.assign(new URL(platform.connectionString), { pathname: '/other' }).href;
     const fill = 'CREATE TABLE jobs AS SELECT generate_series(1, 1000) AS n; DELETE FROM jobs WHERE n > 100';
     await platform.psql(fill, other);
-    // No vacuum can remove rows that are deleted after this, so the table stays due.
+    // This prepared transaction keeps later deletions from being vacuumed, so the table always needs a vacuum.
     await platform.psql("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'old'");
     await platform.psql(fill);
     const { dataDir } = platform.postmasters()[0]!;

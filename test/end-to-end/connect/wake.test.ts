@@ -1,5 +1,6 @@
 /**
- * What a wake may take for granted, and what it may not: a Postgres is started before the election has said where the branch ends.
+ * Tests the assumptions of a wake, which starts Postgres before the election has determined where the branch's WAL
+ * ends.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -23,7 +24,7 @@ suite('a wake', () => {
   });
   after(() => platform.destroy());
 
-  /** `isKept` of each start so far, oldest first. */
+  /** Returns `isKept` of each start so far, oldest first. */
   function starts(): boolean[] {
     return readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8')
       .split('\n')
@@ -68,7 +69,7 @@ suite('a wake', () => {
     await suspend();
     await rows();
     assert.equal(statSync(initFile).mtimeMs, mtimeMs);
-    // Its new file is named in pg_class, and so in what Postgres has put aside.
+    // The catalog's new file number is in pg_class, and therefore in the relcache init file.
     await change('pg_opclass');
     await suspend();
     assert.equal(await rows(), '1000|500500');
@@ -160,7 +161,8 @@ suite('a wake', () => {
   test('that the platform’s end cuts short leaves no Postgres behind', async () => {
     await suspend();
     const safekeepers = platform.descendants().filter(({ command }) => / safekeeper \d$/.test(command));
-    for (const { pid } of safekeepers) process.kill(pid, 'SIGSTOP'); // no election is won
+    // The election cannot finish while they are paused.
+    for (const { pid } of safekeepers) process.kill(pid, 'SIGSTOP');
     const client = rows().then(
       () => 'connected',
       () => 'refused',
@@ -170,7 +172,8 @@ suite('a wake', () => {
       await waitUntil(() => platform.postmasters().length === 1, 'a Postgres is started before the election is won');
       stopped = platform.stop();
       await waitUntil(() => postgresBelow(cacheDir).length === 0, 'the Postgres of a start that was cut short is gone');
-      // A Postgres also dies with its parent; safekeepers that cannot stop keep that one here.
+      // Postgres would also die with the platform. The paused safekeepers keep the platform alive, so it must have
+      // stopped Postgres itself.
       assert(isAlive(platform.pid), 'the platform ended it, and not by its own end');
     } finally {
       for (const { pid } of safekeepers) process.kill(pid, 'SIGCONT');
@@ -184,13 +187,13 @@ suite('a wake', () => {
   });
 });
 
-/** Postgres servers in that folder, whoever their parent is by now. */
+/** Returns the pids of the Postgres servers whose data directory is under `folder`, including orphaned ones. */
 function postgresBelow(folder: string): string[] {
   return readdirSync('/proc').filter((pid) => {
     try {
       return /^\d+$/.test(pid) && readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`-D\0${folder}/`);
     } catch {
-      return false; // gone meanwhile
+      return false; // The process has exited.
     }
   });
 }

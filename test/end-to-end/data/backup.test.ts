@@ -1,5 +1,6 @@
 /**
- * `strata backup` while clients write: what it has, that a platform starts from it beside the original, and that whatever interrupts it leaves a whole one.
+ * Tests `strata backup` while clients write: its contents, starting a second platform from it, and that any
+ * interruption leaves a complete backup.
  */
 import assert from 'node:assert/strict';
 import { cpSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
@@ -28,7 +29,7 @@ const TRANSFER = `
   WITH paid AS (UPDATE accounts SET balance = balance - 1 WHERE id = $1), got AS (UPDATE accounts SET balance = balance + 1 WHERE id = $2)
   INSERT INTO ledger VALUES ($3, $4, repeat('x', 500))`;
 
-/** Clients that move money, each counting what was acknowledged. */
+/** Clients that transfer money between accounts, each counting its acknowledged commits. */
 class Writers {
   readonly acknowledged: number[] = new Array<number>(CLIENTS).fill(0);
   readonly #running: Promise<void>[];
@@ -47,7 +48,7 @@ class Writers {
       );
       for (let n = rows[0]!.n + 1; !this.#isOver; n++) {
         const [from, to] = [n % ACCOUNTS, (n * 7 + client + 1) % ACCOUNTS];
-        // Always in one order, so that no two wait for each other.
+        // Always lock accounts in ascending order, to avoid deadlocks.
         if (from < to) await session.query(TRANSFER, [from, to, client, n]);
         this.acknowledged[client] = n;
       }
@@ -80,7 +81,7 @@ after(async () => {
   rmSync(folder, { recursive: true, force: true });
 });
 
-/** A platform on a copy of the backup, so that the backup stays as it is. */
+/** Starts a platform on a copy of the backup, so that the backup stays unchanged. */
 async function startCopy(backup: string): Promise<TestPlatform> {
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
   cpSync(backup, dataDir, { recursive: true });
@@ -110,7 +111,7 @@ function uri(of: TestPlatform, branch: string): Promise<string> {
   return of.cli(['connection-string', branch]).then(({ stdout }) => stdout.trim());
 }
 
-/** Each transaction is there wholly or not at all, and all that were acknowledged before. */
+/** Asserts that every transfer is atomic, and that all previously acknowledged ones are present. */
 async function assertWhole(of: TestPlatform, acknowledged: readonly number[]): Promise<void> {
   assert.equal(await of.psql('SELECT sum(balance) FROM accounts'), String(1000 * ACCOUNTS));
   for (const [client, n] of acknowledged.entries()) {
@@ -165,7 +166,7 @@ test('a backup under writes has everything, a second one copies what is new, and
     "SELECT pg_logical_slot_get_binary_changes('news', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')";
   await assert.rejects(copy.psql(changes), { code: '55000', message: /replication slot "news"/ });
 
-  // Both go on, apart, through restarts.
+  // The original and the copy continue independently, also across a crash.
   await copy.psql("INSERT INTO ledger VALUES (99, 1, 'of the copy')");
   await copy.killEverything();
   await copy.start();
@@ -174,7 +175,7 @@ test('a backup under writes has everything, a second one copies what is new, and
   await writers.stop();
   assert.equal(await platform.psql('SELECT count(*) FROM ledger WHERE client = 99'), '0');
   await assertWhole(platform, writers.acknowledged);
-  await copy.cli(['scrub']); // It fails when something is wrong or missing.
+  await copy.cli(['scrub']); // Scrub fails if anything is corrupt or missing.
 
   const refused = (of: TestPlatform, to: string, message: RegExp): Promise<void> =>
     assert.rejects(begin(of, to), message, to);
@@ -213,7 +214,7 @@ test('branches come and go, and the platform is killed while it makes a backup: 
     const count = Number(await older.psql('SELECT count(*) FROM filling', await uri(older, name)));
     assert([ROWS, ROWS / 2].includes(count), `${name} has ${count} rows`);
   }
-  // It may have been whole already.
+  // The interrupted backup may have completed before the kill.
   const hasMore = (await older.psql("SELECT to_regclass('more') IS NOT NULL")) === 't';
   if (hasMore) assert.equal(await older.psql('SELECT count(*) FROM more'), String(ROWS));
   await older.stop();
@@ -227,7 +228,7 @@ test('a backup that knows of a merge has its rows', { skip: unlessAll }, async (
   const directory = join(folder, 'merging');
   await platform.cli(['branches', 'create', 'merged']);
   await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));
-  // The merge has only its end to do while the backup has much to copy.
+  // Hold the merge just before it finishes, and give the backup much to copy.
   await platform.psql('CREATE TABLE much AS SELECT md5(i::text) FROM generate_series(1, 3000000) AS i');
   await makeBackup(platform, join(folder, 'flushed'));
   const holder = await platform.connect();

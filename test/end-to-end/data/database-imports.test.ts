@@ -1,4 +1,7 @@
-/** Databases that the API brings in: from a server, and from a dump that comes in parts. What fails or is ended leaves nothing. */
+/**
+ * Tests database imports through the API, from a server and from a dump uploaded in parts. A failed or cancelled import
+ * leaves nothing behind.
+ */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,7 @@
 /**
- * What `strata import` and `strata dump` stand on, against stock servers: strings that lead to a server as libpq reads them, pg_dump on a lent session, and dumps of every format,
- * whose restoration pg_dump cannot tell from the original.
+ * Tests the components of `strata import` and `strata dump` against plain servers: connection strings parsed as libpq
+ * does, pg_dump on a session that Strata opens, and restores of every dump format. A restored database must dump
+ * identically to the original.
  */
 import assert from 'node:assert/strict';
 import { execFile, execFileSync } from 'node:child_process';
@@ -58,13 +59,13 @@ describe('dumps and the servers that they come from', () => {
 
   const file = (name: string) => join(folder, name);
   const open = (database: string) => async (): Promise<Client> => server.connect(database, 'postgres', undefined, port);
-  /** By Strata's own pg_dump, or an installed one, to a file of that name. */
+  /** Dumps a database to the file `name`, with the bundled pg_dump or the one at `path`. */
   const dump = async (name: string, options: readonly string[], path?: string, database = 'shop'): Promise<void> => {
     const program = path === undefined ? OWN : { major: 17, path };
     const session = { database, open: open(database), environment: process.env };
     await pipeline(runPgDump({ program, options, session }), createWriteStream(file(name)));
   };
-  /** As text, without what differs between two dumps of the same. */
+  /** Returns a database's schema as SQL, without the `\restrict` lines that differ between dumps. */
   const schemaOf = async (database: string): Promise<string> => {
     await dump('schema.sql', ['--schema-only'], undefined, database);
     return readFileSync(file('schema.sql'), 'utf8').replace(/^\\(?:un)?restrict .*$/gm, '');
@@ -153,7 +154,7 @@ describe('dumps and the servers that they come from', () => {
         assert.deepEqual((await restore(client, readScript(source.script('UTF8')), () => {})).errors, [], name);
         assert.deepEqual(await contentsOf(client), contents, name);
       }
-      // As pg_dump 16 and later writes a directory with zstd: an empty large object is an empty file.
+      // Imitate a zstd directory dump of pg_dump 16 and later, in which an empty large object is an empty file.
       cpSync(file('plain-folder'), file('zstd-folder'), { recursive: true });
       for (const name of readdirSync(file('zstd-folder')).filter((each) => each.startsWith('blob_'))) {
         const path = file(`zstd-folder/${name}`);
@@ -172,7 +173,7 @@ describe('dumps and the servers that they come from', () => {
     },
   );
 
-  /** Restores the file into a new database, as a role that is not a superuser if one is named. */
+  /** Restores the file into a new database, as the non-superuser `role` if one is given. */
   const restoreFile = async (name: string, role?: string) => {
     const source = await openFileSource(file(name));
     const admin = await open('postgres')();
@@ -245,7 +246,7 @@ describe('dumps and the servers that they come from', () => {
       "SELECT attoptions::text FROM pg_attribute WHERE attrelid = 'public.bills'::regclass AND attnum = 2";
     assert.match((await small.query(options)).rows[0].attoptions, /pg_attver=/);
     assert.deepEqual((await schemaOf('small')).match(/SET \(.*/g), ['SET (n_distinct=5);']);
-    // As an older pg_dump writes them.
+    // Add the column versions, as an older pg_dump writes them.
     edit('schema.sql', 'edited.sql', (text) =>
       text.replace(/(.*)SET \(n_distinct=5\);/, '$1SET (pg_attver=7, n_distinct=5);\n$1SET (pg_attver=7);'),
     );

@@ -1,6 +1,6 @@
 /**
- * `strata export`: a stock Postgres starts from the directory and has every row that the branch had, with nothing for amcheck to complain of;
- * at the head and at an old LSN, while the branch's compute runs, is written to, and sleeps, for every major.
+ * Tests `strata export` for every major version, at the head and at an old LSN, with the compute running, under writes
+ * and suspended. A plain Postgres must start from the directory, have every row, and pass amcheck.
  */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
@@ -38,7 +38,7 @@ async function createProject(platform: TestPlatform, version: number): Promise<P
   return { id: created.project.id, uri: created.connection_uris[0]!.connection_uri };
 }
 
-/** Of everything that a data directory holds, something. */
+/** Creates an example of every kind of content that a data directory can hold. */
 async function makeContents(platform: TestPlatform, uri: string): Promise<void> {
   await platform.fillPgbench(1, uri);
   await platform.pgbench({ clients: 4, transactions: 50 }, uri);
@@ -62,7 +62,7 @@ async function makeContents(platform: TestPlatform, uri: string): Promise<void> 
   await client.end();
 }
 
-/** Starts a stock Postgres from the directory and compares. */
+/** Starts a plain Postgres from the export, and compares its contents with `expected`. */
 async function checkExport(
   exported: Exported,
   expected: Record<string, string>,
@@ -75,7 +75,7 @@ async function checkExport(
   await using server = new VanillaPostgres(exported.pg_version, exported.path);
   await server.start();
   const client = await server.connect('stratadb');
-  // What is unlogged comes back empty, as after a crash.
+  // Unlogged tables are exported empty, as after a crash.
   assertSameContents(await contentsOf(client), { ...expected, 'public.scratch': '0 0' });
   assert.equal((await client.query('SELECT gid FROM pg_prepared_xacts')).rows[0]?.gid, 'waiting');
   await client.query("COMMIT PREPARED 'waiting'");
@@ -226,7 +226,7 @@ describe('strata export', () => {
       try {
         execFileSync('sh', ['-c', script], { cwd: join(import.meta.dirname, '../../..'), stdio: 'pipe' });
       } catch (error) {
-        // It was killed, or says that it was interrupted.
+        // The command fails because it was killed or interrupted.
         if (signal === 'TERM')
           assert.match(
             String((error as Error).message),

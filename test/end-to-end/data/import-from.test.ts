@@ -1,5 +1,6 @@
 /**
- * `strata import --from` and `strata dump`: of a vanilla server with what an owner may not have, of one that is only to be read, of a branch, and of a file.
+ * Tests `strata import --from` and `strata dump` with these sources: a plain server with superuser-only objects, a
+ * read-only server, a branch and a file.
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -123,7 +124,7 @@ describe('strata import --from', () => {
   test('lost data is fatal: nothing is left of the project, and the source is as it was', async () => {
     const count = await projects();
     const broken = await server.connect('broken', 'postgres', undefined, port);
-    // Only a server that has the limit already takes the rows.
+    // The check constraint passes only if `z_limits` is already filled, which a dump restores later.
     await broken.query(`CREATE TABLE z_limits (n int);
       INSERT INTO z_limits VALUES (1000);
       CREATE FUNCTION checked(n int) RETURNS boolean LANGUAGE sql AS 'SELECT $1 <= max(l.n) FROM public.z_limits AS l';

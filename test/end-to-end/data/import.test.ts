@@ -1,6 +1,6 @@
 /**
- * `strata import --pgdata`: a project of a vanilla cluster, page by page, with and without data checksums, for every major; nobody who was a
- * superuser there is one here. And back: what is exported again is what was imported.
+ * Tests `strata import --pgdata` for every major version, with and without data checksums. Former superusers lose that
+ * attribute, and exporting the project gives the same contents again.
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -28,7 +28,7 @@ interface Imported {
   readonly notes: readonly string[];
 }
 
-/** Of everything that a cluster can hold and Strata takes, something. */
+/** Creates an example of every kind of cluster content that Strata can import. */
 async function makeCluster(server: VanillaPostgres): Promise<void> {
   const admin = await server.connect();
   await admin.query(`
@@ -182,7 +182,7 @@ describe('strata import --pgdata', () => {
         await client.query('DROP EVENT TRIGGER watch');
       }
 
-      // Rights.
+      // Check the roles' privileges.
       for (const [user, password] of [
         ['postgres', 'postgres secret'],
         ['boss', 'boss secret'],
@@ -218,7 +218,7 @@ describe('strata import --pgdata', () => {
       await assert.rejects(thief.query("SELECT pg_read_file('PG_VERSION')"), /permission denied/);
       await assert.rejects(connect('shop', 'postgres', 'wrong'), /password authentication failed/);
 
-      // As it goes on: prepared transactions, and a compute that starts from nothing.
+      // Check that prepared transactions can be committed, and that a cold start works.
       assert.equal((await owner.query('SELECT gid FROM pg_prepared_xacts')).rows[0].gid, 'waiting');
       await app.query("COMMIT PREPARED 'waiting'");
       assert.equal((await owner.query('SELECT count(*) FROM pending')).rows[0].count, '1');
@@ -237,7 +237,7 @@ describe('strata import --pgdata', () => {
       rmSync(join(platform.dataDir, 'computes', endpointId), { recursive: true, force: true });
       await check();
 
-      // A branch of it, and the way back.
+      // Check branching from the import, and exporting it again.
       await platform.cli(['branches', 'create', '--project', imported.project_id, '--name', 'child']);
       const child = await platform.cli([
         'psql',
@@ -306,7 +306,7 @@ describe('strata import --pgdata', () => {
     await client.query('ALTER TABLE t ADD COLUMN m int; DELETE FROM t');
     await client.end();
 
-    // A branch from before anybody was the platform's there.
+    // Branch from before the adoption, when the cluster did not have Strata's role yet.
     const [storage] = await platform.cliJson<{ oldest_lsn: string }[]>(['storage', '--project', imported.project_id]);
     const name = ['--name', 'untouched', '--at', storage!.oldest_lsn];
     await platform.cli(['branches', 'create', '--project', imported.project_id, ...name]);
@@ -327,7 +327,7 @@ describe('strata import --pgdata', () => {
         'CREATE ROLE old LOGIN PASSWORD \'md5 secret\'; CREATE TABLE words (w text COLLATE "de-x-icu" PRIMARY KEY)',
       );
       await admin.query('INSERT INTO words SELECT md5(i::text) FROM generate_series(1, 1000) AS i');
-      // As a C library without versions leaves it, and a machine with more locales.
+      // Imitate a C library without collation versions, and a source machine with more locales.
       await admin.query('CREATE DATABASE unversioned');
       await admin.query("ALTER DATABASE unversioned SET lc_time = 'C'");
       await admin.query("UPDATE pg_database SET datcollversion = NULL WHERE datname = 'unversioned'");

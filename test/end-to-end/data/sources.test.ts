@@ -1,5 +1,6 @@
 /**
- * Servers that `strata import --from` reads though the `pg` package cannot do what they, or their connection strings, ask for: by the machine's own psql and pg_dump.
+ * Tests `strata import --from` with servers or connection options that the `pg` package does not support. It then uses
+ * the machine's own psql and pg_dump.
  */
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
@@ -23,7 +24,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
 
   const file = (name: string): string => join(folder, name);
   const openssl = (...args: string[]): void => void execFileSync('openssl', args, { cwd: folder, stdio: 'pipe' });
-  /** How many rows of the table come out. */
+  /** Dumps the source, and returns the number of table rows in the dump. */
   const read = async (from: string, environment: NodeJS.ProcessEnv = process.env): Promise<number> => {
     const source = await openServerSource(from, { environment, pgDump: undefined });
     const chunks: Buffer[] = [];

@@ -24,7 +24,7 @@ const schema = {
     user: one(users, { fields: [orders.userId], references: [users.id] }),
   })),
 };
-/** As `drizzle-kit generate` writes them. */
+/** Migrations in the format that `drizzle-kit generate` writes. */
 const MIGRATIONS = {
   '0000_users': `CREATE TABLE "users" ("id" serial PRIMARY KEY NOT NULL, "email" text NOT NULL);
 --> statement-breakpoint

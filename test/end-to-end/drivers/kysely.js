@@ -29,7 +29,7 @@ export const tests = {
   async 'migrations up and down, transactions, and rows as they come'(connectionString) {
     const db = new Kysely({ dialect: new PostgresDialect({ pool: new Pool({ connectionString }), cursor: Cursor }) });
     const migrator = new Migrator({ db, provider: { getMigrations: () => Promise.resolve(migrations) } });
-    // As when several instances of an application start at once.
+    // Migrate twice concurrently, as when several instances of an application start at once.
     const results = await Promise.all([migrator.migrateToLatest(), migrator.migrateToLatest()]);
     assert.deepEqual(
       results.flatMap(({ error, results: done }) => error ?? done.map(({ status }) => status)),
@@ -59,7 +59,7 @@ export const tests = {
       assert.equal(cats, '500');
     }
     assert.equal(count, 500);
-    // Of all schemas: the platform's has a view.
+    // Filter by schema, because introspection also lists a view in Strata's own schema.
     const tables = async () => (await db.introspection.getTables()).filter(({ schema }) => schema === 'public');
     assert.deepEqual((await tables()).map(({ name }) => name).sort(), ['people', 'pets']);
     assert.equal((await migrator.migrateDown()).error, undefined);

@@ -98,7 +98,7 @@ export const tests = {
       assert.equal((await client.query('SELECT 1 AS one')).rows[0].one, 1);
     });
     await withClient({ connectionString }, async (client) => {
-      await client.query('BEGIN'); // a pooled session has a process to itself for as long as that
+      await client.query('BEGIN'); // A pooled session keeps its backend only within a transaction.
       const { pid } = (await client.query('SELECT pg_backend_pid() AS pid')).rows[0];
       const cancelled = assert.rejects(client.query('SELECT pg_sleep(60)'), { code: '57014' });
       await withClient({ connectionString }, async (other) => {

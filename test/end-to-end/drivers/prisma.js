@@ -11,7 +11,7 @@ const path = 'schema.prisma';
 const content = readFileSync(new URL(path, import.meta.url), 'utf8');
 const filters = { externalTables: [], externalEnums: [] };
 
-/** What `prisma migrate diff` and `migrate deploy` do; their own engine is a program that is downloaded. */
+/** Does what `prisma migrate diff` and `migrate deploy` do, without the engine binary that those commands download. */
 async function migrate(connectionString) {
   const pool = new Pool({ connectionString });
   const adapter = bindMigrationAwareSqlAdapterFactory(new PrismaPg(pool));

@@ -1,6 +1,6 @@
 /**
- * node read.js [URL …]: the first row of the table `branch`, read through every driver from each connection string (by default DATABASE_URL), which they are given as
- * their documentation shows it. Prints {driver: [name or error, …]}.
+ * node read.js [URL …]: reads the first row of the table `branch` through every driver, for each connection string (by
+ * default DATABASE_URL). Each driver gets the string as its documentation shows. Prints {driver: [name or error, …]}.
  */
 const QUERY = 'SELECT name FROM branch';
 
@@ -95,4 +95,4 @@ for (const [driver, read] of Object.entries(drivers)) {
   }
 }
 console.log(JSON.stringify(found));
-process.exit(); // pools of connections that failed may still wait
+process.exit(); // A pool whose connection failed may otherwise keep the process alive.

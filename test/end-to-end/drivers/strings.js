@@ -1,4 +1,4 @@
-/** The same string with another password, or another database. */
+/** Helpers that replace the password or the database in a connection string. */
 export function withPassword(uri, password) {
   const url = new URL(uri);
   url.password = password;

@@ -62,7 +62,7 @@ export const tests = {
     );
     await source.undoLastMigration();
     await source.destroy();
-    // What `synchronize` would do: nothing, as the tables are those of the entities.
+    // `synchronize` must have nothing to do, because the tables match the entities.
     const again = await new DataSource(options).initialize();
     assert.deepEqual((await again.driver.createSchemaBuilder().log()).upQueries, []);
     await again.destroy();

@@ -1,4 +1,4 @@
-/** connectStrata and `strata exec` on a platform that `strata start` runs. */
+/** Tests `connectStrata` and `strata exec` on a platform started with `strata start`. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
@@ -30,7 +30,7 @@ async function branches(prefix: string, project = 'strata-tests'): Promise<Branc
   return (body as BranchList).branches.filter(({ name }) => name.startsWith(prefix));
 }
 
-/** As if its holder had stopped renewing it long ago. */
+/** Makes a branch expire in `leftMs`, as if its holder had stopped renewing it. */
 async function age({ id, project_id: projectId }: Branch, leftMs: number): Promise<void> {
   const branch = { expires_at: new Date(Date.now() + leftMs).toISOString() };
   assert.equal((await platform.api('PATCH', `/projects/${projectId}/branches/${id}`, { branch })).status, 200);
@@ -40,7 +40,7 @@ function exec(...args: string[]): ReturnType<typeof runCommand> {
   return runCommand(['exec', '--data-dir', platform.dataDir, '--project', 'first', ...args], process.env);
 }
 
-/** Node's arguments for a script that can use the library and `column`. */
+/** Returns Node's arguments for running a script that can use the library and `column`. */
 function script(code: string): string[] {
   const imports = `import { column } from '${import.meta.resolve('./sql.ts')}';
     import { connectStrata } from '${import.meta.resolve('../../../src/library/strata.ts')}';`;

@@ -1,4 +1,7 @@
-/** A test process that its parent controls by messages. The argument is the options of startStrata or connectStrata. */
+/**
+ * A test process that its parent controls through messages. Its argument is the options for `startStrata` or
+ * `connectStrata`.
+ */
 import { once } from 'node:events';
 import { type ConnectOptions, connectStrata, type StartOptions, startStrata } from '../../../src/library/strata.ts';
 import { column } from './sql.ts';

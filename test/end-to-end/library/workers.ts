@@ -1,4 +1,4 @@
-/** Controls worker.ts. */
+/** Starts and controls worker.ts processes. */
 import assert from 'node:assert/strict';
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
@@ -6,7 +6,10 @@ import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-/** A process that asks after a failure builds again, so all requests must have arrived before the setup ends. */
+/**
+ * Time allowed for all template requests to arrive before the setup ends. A request after the failure would start
+ * another build.
+ */
 const ARRIVAL_MS = 2_000;
 
 export async function startWorker(t: TestContext, options: object): Promise<ChildProcess> {
@@ -21,7 +24,10 @@ export async function tell(worker: ChildProcess, message: string): Promise<strin
   return String((await once(worker, 'message'))[0]);
 }
 
-/** Eight processes start at once, and ask for one template twice. The first setup throws. */
+/**
+ * Starts eight processes that each request one template twice. The first setup throws, and the second must run only
+ * once.
+ */
 export async function assertBuiltOnce(
   t: TestContext,
   options: object,

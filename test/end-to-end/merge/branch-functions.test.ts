@@ -1,4 +1,4 @@
-/** `neon_local_pg.branch_diff…`: SQL looks at how the branches of its project differ. */
+/** Tests the `neon_local_pg.branch_diff…` SQL functions, which compare the branches of a project. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client, DatabaseError } from 'pg';
@@ -15,7 +15,7 @@ describe('SQL functions that compare branches', () => {
     `SELECT schema_name, table_name, inserted_rows, updated_rows, deleted_rows FROM neon_local_pg.branch_diff(${args})`;
   const rows = (args: string) => `SELECT * FROM neon_local_pg.branch_diff_rows(${args}) ORDER BY key ->> 'id'`;
 
-  /** To main. */
+  /** Connects to `main` as the superuser. */
   const connectAdmin = async (): Promise<Client> => {
     const list = <T>(entities: string) => platform.cliJson<readonly T[]>([entities, 'list', '--project', project]);
     const { id: mainId } = (await list<{ id: string; name: string }>('branches')).find(({ name }) => name === 'main')!;
@@ -23,7 +23,7 @@ describe('SQL functions that compare branches', () => {
     const writer = endpoints.find((each) => each.branch_id === mainId && each.type === 'read_write');
     return platform.connectAdmin(writer!.id);
   };
-  /** A branch of what `admin` has written, and ends its session. */
+  /** Ends the `admin` session, and creates a branch with everything that it wrote. */
   const branchHere = async (name: string, admin: Client): Promise<string> => {
     const { rows: found } = await admin.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn');
     await admin.end();
@@ -117,7 +117,7 @@ describe('SQL functions that compare branches', () => {
   });
 
   test('can be cancelled, and the next one is answered', async () => {
-    // Whoever plans a query of the table waits.
+    // Planning any query on the table `slow` blocks for an hour.
     await platform.psql(
       `CREATE TABLE pauses (seconds int);
        CREATE FUNCTION pause() RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN 1; END';

@@ -1,5 +1,6 @@
 /**
- * What changed, of a real Postgres: every page that differs is named, with its table; nothing is named that was not written.
+ * Tests change tracking with a real Postgres: every page that differs is reported with its table, and no unwritten page
+ * is reported.
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -77,7 +78,7 @@ describe('what changed in a branch', () => {
     return platform.psql('SELECT pg_current_wal_insert_lsn()', uri);
   }
 
-  /** All forks, with their blocks, as the API has them. */
+  /** Fetches all changed forks, with their block ranges, from the API. */
   async function forksOf(branch: string, query: string): Promise<Map<string, Fork>> {
     const forks = new Map<string, Fork>();
     const { id } = await branchOf(branch);
@@ -98,7 +99,10 @@ describe('what changed in a branch', () => {
     }
   }
 
-  /** Compares both versions of all pages of all relations, and checks that what differs was named. Resolves to how many pages differ and are named. */
+  /**
+   * Compares both versions of every page of every relation, and asserts that each differing page was reported. Resolves
+   * to the numbers of differing and reported pages.
+   */
   async function compareAllPages(branch: string, from: Lsn, to: Lsn): Promise<{ differing: number; named: number }> {
     const { timeline_id: timelineId } = await branchOf(branch);
     const forks = await forksOf(branch, `from_lsn=${formatLsn(from)}&to_lsn=${formatLsn(to)}`);
@@ -257,7 +261,7 @@ describe('what changed in a branch', () => {
     const endpoint = endpoints.find((each) => each.branch_id === id)!.id;
     await platform.cli(['endpoints', 'suspend', endpoint]);
     const numbers = await platform.cliJson<Side>(['branches', 'changes', 'side', '--no-wake']);
-    // What was there when they parted is known from the parent, which is awake.
+    // The active parent supplies the names of the tables that existed at the branch point.
     assert.deepEqual(names(numbers), ['public.quiet']);
     assert(numbers.tables.some(({ name, notes }) => /^file \d+$/.test(name) && notes.includes('new')));
     const after = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);

@@ -1,4 +1,6 @@
-/** Derived data is rebuilt with its owner's privileges and search path, also outside the merge's scope. */
+/**
+ * Tests that a merge rebuilds derived data with its owner's privileges and search path, also outside the merge's scope.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';

@@ -1,7 +1,9 @@
-/** Finds the rounds in which the oracle itself discards written values, because a migration drops their table or column. */
+/**
+ * Finds the rounds in which the oracle itself discards written values, because a migration drops their table or column.
+ */
 import type { Client } from 'pg';
 
-/** By schema, table OID and column number. Column 0 has whole rows. */
+/** Stored values, keyed by schema, table OID and column number. Column 0 holds whole rows. */
 export type StoredValues = ReadonlyMap<string, readonly string[]>;
 
 const QUERIES = `SELECT string_agg(format('SELECT %L, ARRAY(SELECT %s::text FROM ONLY %s AS whole_row)', concat_ws(' ', nspname, c.oid, number), name, c.oid::regclass), ' UNION ALL ')
@@ -24,7 +26,10 @@ export async function storedValuesOf(client: Client): Promise<StoredValues> {
   return stored;
 }
 
-/** The schemas with a table or column that gained a value from `base` to `written`, and is gone in `migrated`. */
+/**
+ * Returns the schemas with a table or column that gained a value between `base` and `written`, and is missing in
+ * `migrated`.
+ */
 export function discardingSchemas(base: StoredValues, written: StoredValues, migrated: StoredValues): Set<string> {
   const count = (values: readonly string[], value: string): number => values.filter((each) => each === value).length;
   const discarded = [...written].filter(

@@ -1,4 +1,6 @@
-/** A fast-forward merges any change into a branch without changes of its own, and loses nothing of that branch. */
+/**
+ * Tests fast-forwards, which merge any change into a target without changes of its own, and lose nothing of the target.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { MergeList } from '../../../src/api/v2/merges.ts';
@@ -31,7 +33,7 @@ async function fastForward(source: string, options: MergedInto = {}): Promise<vo
   assert.equal((await branches.merge(source, { fast_forward: true, ...options })).fast_forward, true);
 }
 
-/** The hidden branch of a fast-forward exists once the target has been inspected. */
+/** Resolves once a fast-forward has inspected the target, which is when its hidden branch appears. */
 async function whenInspected(source: string): Promise<void> {
   const isStaged = async (): Promise<boolean> =>
     JSON.stringify((await platform.api('GET', '/timelines')).body).includes(`temporary copy of ${source} `);

@@ -1,4 +1,4 @@
-/** Large objects of branches are compared and merged as rows are, with the rights of those whose they are. */
+/** Tests that large objects are compared and merged like rows, with their owners' privileges. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { MergedBranches } from './merged-branches.ts';

@@ -1,4 +1,7 @@
-/** What users have written means in a merge what it means in their sessions: functions, conditions, times, numbers and names. */
+/**
+ * Tests that user input has the same meaning in a merge as in the user's own session: functions, conditions, times,
+ * numbers and names.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';

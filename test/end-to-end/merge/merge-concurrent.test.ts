@@ -1,4 +1,4 @@
-/** Merges that wait for another merge, or for a long statement. */
+/** Tests merges that wait for another merge, or for a long statement. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { findCommits, walEnd } from '../../../src/merge/commit-point.ts';
@@ -82,7 +82,7 @@ test(
 
 test('where commits are in the WAL is known of all of them, or of none', async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
-  await platform.psql('SELECT 1'); // Its compute is awake.
+  await platform.psql('SELECT 1'); // Wakes the compute.
   const client = await platform.connectAdmin(endpoint!.id);
   const start = await walEnd(client);
   const xids: string[] = [];

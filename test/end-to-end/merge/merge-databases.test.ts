@@ -1,4 +1,4 @@
-/** `strata branches merge` over several databases: what a branch changed in them is in the other in all of them, or in none. */
+/** Tests that `strata branches merge` is atomic across several databases. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Client } from 'pg';
@@ -32,7 +32,7 @@ test('all databases come together, and go back together', async () => {
   assert.equal(await branches.run('main', 'SELECT name FROM seen'), 'eins');
   await branches.merge('dev', { undo: true });
   assert.deepEqual(await names(), ['one two', 'one two']);
-  // What is made on both sides comes together too.
+  // A database that was created on both sides is merged too.
   await branches.run('main', 'CREATE DATABASE fresh');
   await branches.merge('dev');
   assert.equal(await branches.run('main', 'SELECT id FROM made', 'fresh'), '1');
@@ -57,7 +57,7 @@ test('a conflict in one database keeps all as they are, and each is settled by i
   assert.deepEqual(await names(), before);
   await platform.stop();
   await platform.start();
-  // One can come before the others, and then has what was settled for it, before a restart too.
+  // One database can be merged alone. It uses the resolution that was stored before the restart.
   await branches.merge('both', { db_name: 'stratadb' });
   assert.deepEqual(await names(), ['alone theirs', before[1]]);
   await branches.merge('both', { prefer: 'theirs' });
@@ -93,7 +93,7 @@ test('triggers that wait for the commit of several databases run with an ownerâ€
   for (const database of DATABASES) {
     assert.equal(await branches.run('main', 'SELECT role FROM ran', database), 'stratadb_owner, read committed');
   }
-  // What they refuse is in none, and nothing stays prepared.
+  // If a trigger fails, no database is merged, and no prepared transaction remains.
   for (const database of DATABASES) {
     await branches.run('main', "INSERT INTO ran VALUES ('refuse')", database);
     await branches.run('triggers', 'INSERT INTO triggering VALUES (2)', database);
@@ -117,7 +117,7 @@ test('if its worker is killed, a merge reports whether it was committed, and all
     Client,
     Client,
   ];
-  // Each commit, and each PREPARE TRANSACTION, takes long enough to be interrupted.
+  // Slow down each commit and PREPARE TRANSACTION, so that it can be interrupted.
   for (const database of DATABASES) {
     await admin.query(
       `ALTER DATABASE ${database} SET commit_delay = 100000; ALTER DATABASE ${database} SET commit_siblings = 0`,
@@ -132,7 +132,7 @@ test('if its worker is killed, a merge reports whether it was committed, and all
     prepared: () => exists('SELECT FROM pg_prepared_xacts'),
     committed: () => exists("SELECT FROM steps WHERE line = 'committed'"),
   };
-  await branches.merge('lost'); // A worker is running from here on.
+  await branches.merge('lost'); // This merge starts the worker.
   for (const [step, reach] of Object.entries(steps)) {
     for (const database of DATABASES) await branches.run('lost', `INSERT INTO steps VALUES ('${step}')`, database);
     const workers = platform.descendants().filter(({ command }) => /merge-worker\.[jt]s$/.test(command));

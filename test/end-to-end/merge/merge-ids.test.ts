@@ -1,4 +1,4 @@
-/** New rows of two branches keep distinct IDs, through renumbering or disjoint sequence ranges. */
+/** Tests that the new rows of two branches keep distinct IDs, through renumbering or disjoint sequence ranges. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
@@ -33,7 +33,7 @@ test('rows that were renumbered are the same rows in later merges, until the bra
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // What is written in a new column would stay with the number too.
+  // A value written to a new column would also stay with the old ID, so it conflicts.
   const back = { into: 'posting', preview: true };
   await branches.run(
     'posting',
@@ -44,7 +44,7 @@ test('rows that were renumbered are the same rows in later merges, until the bra
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Also with the very number that the first has got in main, and without the rule.
+  // Later merges work without the rule, even if the source reuses the ID that the first row got in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);
@@ -84,7 +84,7 @@ test('new rows of branches with ids apart have no number in common, merge after 
     assert.equal(await platform.psql('SELECT count(*) FROM orders', main), String(before + count));
     if (round === 1) for (const uri of uris.slice(0, 3)) await platform.psql(order(100), uri);
   }
-  // Without it a branch goes on as its parent would after a crash.
+  // Without disjoint sequences, a branch continues its sequences as its parent would after a crash.
   const next = async (uri: string) => Number(await platform.psql("SELECT nextval('orders_id_seq')", uri));
   const skipped = (await next(await create('not-apart'))) - (await next(main));
   assert(skipped >= 0 && skipped <= 33, `${skipped} numbers were left out`);
@@ -103,7 +103,7 @@ test('ids stay apart after the merge of one database, in a branch of the past an
     return uriOf(name);
   };
   const branches = [main, await createApart('first')];
-  /** A new row in each table of each branch: no two have numbers of the same hundred thousand. */
+  /** Asserts that every branch draws IDs from a different range of 100,000, and inserts a row in each. */
   const write = async () => {
     const tables = { bills: billing, dues: billing, orders: (uri: string) => uri };
     for (const [table, of] of Object.entries(tables)) {

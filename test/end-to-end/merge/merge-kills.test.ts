@@ -1,4 +1,4 @@
-/** The platform is killed at each step of a merge of several databases. */
+/** Kills the platform at each step of a merge of several databases. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
@@ -10,25 +10,25 @@ import { amcheck } from '../../harness/vanilla.ts';
 
 const { platform, branches } = await startThreeDatabases();
 
-/** What is done to the merge, and when: resolves when it is there. */
+/** One point at which to kill the platform. `reached` resolves when the merge is at that point. */
 interface Kill {
   readonly when: string;
   readonly reached: (target: Target) => Promise<void>;
-  /** Absent: it may have been committed or not. */
+  /** Whether the merge must be committed afterwards. If absent, either outcome is allowed. */
   readonly isMerged?: boolean;
-  /** The platform stands still when it writes down that the merge has started, or forgets that. */
+  /** Makes the platform hang when it inserts, or deletes, its record of the started merge. */
   readonly stallsAt?: 'INSERT' | 'DELETE';
 }
 
 interface Target {
   readonly admin: Client;
   readonly billing: Client;
-  /** The platform's own, beside it. */
+  /** A second connection to the platform's metadata database. */
   readonly state: DatabaseSync;
 }
 
 const isStarted = ({ state }: Target) => until(() => state.prepare('SELECT 1 FROM started_merges').all().length > 0);
-/** The first database is merged by then, and the second waits for a row. */
+/** Resolves when the first database is merged, and the second waits for a row lock. */
 const isWaiting = async ({ admin, billing }: Target): Promise<void> => {
   await billing.query('BEGIN; UPDATE items SET id = id');
   await until(async () => (await count(admin, "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'")) > 0);
@@ -85,7 +85,7 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
   const leftRoles = "SELECT FROM pg_roles WHERE rolname LIKE 'strata_merge%'";
   const onBoth = async <T>(work: (client: Client) => Promise<T>): Promise<T[]> => {
     const done: T[] = [];
-    await platform.psql('SELECT 1'); // Its compute is awake.
+    await platform.psql('SELECT 1'); // Wakes the compute.
     for (const database of DATABASES) {
       const client = await platform.connectAdmin(endpoint!.id, database);
       done.push(await work(client));
@@ -94,12 +94,12 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
     return done;
   };
   await onBoth((client) => client.query('CREATE TABLE log (line text); CREATE EXTENSION amcheck'));
-  // Who commits there waits before that is durable, and can be killed meanwhile.
+  // Delay commits in `billing` before their flush, so that the platform can be killed in that window.
   await onBoth((client) =>
     client.query('ALTER DATABASE billing SET commit_delay = 100000; ALTER DATABASE billing SET commit_siblings = 0'),
   );
   await branches.create('killed');
-  // Those around the decision always.
+  // The quick suite runs only the steps around the commit decision.
   for (const { when, reached, isMerged, stallsAt } of testsAll ? KILLS : KILLS.slice(2, 5)) {
     for (const database of DATABASES) {
       await branches.run(
@@ -114,7 +114,7 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
     if (stallsAt !== undefined)
       state.exec(`CREATE TRIGGER stall BEFORE ${stallsAt} ON started_merges BEGIN ${FOR_EVER}; END`);
     const merging = branches.merge('killed');
-    // Some moments are so short that they may be missed.
+    // Some steps are so short that they may be missed.
     await Promise.race([reached({ admin: admin!, billing: billing!, state }), merging]);
     await platform.killEverything();
     state.exec('DROP TRIGGER IF EXISTS stall');
@@ -130,7 +130,7 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
     );
     assert.deepEqual(await onBoth((client) => count(client, 'SELECT FROM pg_prepared_xacts')), [0, 0], when);
     assert.deepEqual(await onBoth(amcheck), [[], []], when);
-    // Until the next merge drops them, roles of this one may be left: nobody sees them, or can log in as one.
+    // The merge's temporary roles may remain until the next merge drops them. They must be hidden and unable to log in.
     assert.deepEqual(await onBoth((client) => count(client, `${leftRoles} AND rolcanlogin`)), [0, 0], when);
     const shown = (await platform.api('GET', roles)).body as { roles: { name: string }[] };
     assert.deepEqual(

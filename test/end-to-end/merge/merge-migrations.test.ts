@@ -25,13 +25,16 @@ import { contentsOf, corruptIndexesOf, differenceOf } from '../../harness/schema
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
-/** Matches the kind and message of a conflict. Rows of a partition that the target dropped are missing, or have no place. */
+/**
+ * Matches the kind and message of a conflict between a drop and a write. Rows of a partition that the target dropped
+ * are reported as missing, or as having no partition.
+ */
 const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed|^update_missing|no partition of relation/;
 
-/** Of a merge in which one side only migrates, and the other only writes rows. */
+/** Describes a merge in which one side only migrates, and the other only writes rows. */
 interface Migration {
   readonly side: MergeSide;
-  /** The schemas in which it drops values that the other side wrote. */
+  /** The schemas in which the migration drops values that the other side wrote. */
   readonly discarding: ReadonlySet<string>;
 }
 
@@ -48,11 +51,11 @@ before(async () => {
 });
 after(() => platform.destroy());
 
-/** The rounds that have not failed so far. */
+/** A batch of rounds, one per schema. Rounds that fail are removed from it. */
 class Batch {
   schemas: readonly Migrations[];
   readonly #tally: Tally;
-  /** Statements that Postgres took, by schema. */
+  /** The statements that Postgres accepted, by schema. */
   readonly #done = new Map<string, string[]>();
   readonly #notes: string[] = [];
 
@@ -61,7 +64,7 @@ class Batch {
     this.#tally = tally;
   }
 
-  /** Skips the statements that fail. */
+  /** Runs each schema's statements on a branch, skipping those that fail. */
   async run(branch: string, statementsOf: (schema: Migrations) => readonly string[]): Promise<Map<string, Executed>> {
     const client = await platform.connect(await branches.uri(branch));
     const executed = new Map<string, Executed>();
@@ -92,8 +95,8 @@ class Batch {
   }
 
   /**
-   * The schema of each conflict is dropped on both sides. The exception is a drop by `migration`
-   * of what the other side wrote: it is resolved in favour of the drop, so that the result is still compared.
+   * Merges, and drops the schema of each conflict on both sides. The exception is a drop by `migration` of values that
+   * the other side wrote. That conflict is resolved in favour of the drop, so that the result is still compared.
    */
   async merge(source: string, into: string, options: MergedInto = {}, migration?: Migration): Promise<void> {
     for (;;) {
@@ -128,7 +131,7 @@ class Batch {
   }
 }
 
-/** Without what only ever goes on: where sequences are, and new labels of the enum. */
+/** Reads a branch's contents, omitting the state that only advances: sequence positions and new enum labels. */
 async function read(branch: string): Promise<Map<string, string[]>> {
   const client = await platform.connect(await branches.uri(branch));
   assert.deepEqual(await corruptIndexesOf(client), [], branch);
@@ -153,7 +156,7 @@ async function inBatches(
     const [batch, first] = [new Batch(seeds.map(randomMigrations), tally), `${kind}-${start}`];
     await branches.create(first);
     await batch.run(first, ({ base }) => base);
-    await branches.run(first, 'ANALYZE'); // Catalogs are read faster.
+    await branches.run(first, 'ANALYZE'); // Statistics speed up the catalog queries.
     await check(batch, first, start / AT_ONCE);
   }
   return tally;

@@ -1,4 +1,4 @@
-/** A merge runs users' code with their own privileges, and carries roles and user mappings. */
+/** Tests that a merge runs users' code with their own privileges, and carries roles and user mappings. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NO_PASSWORD } from '../../../src/compute/admin/admin.ts';
@@ -115,7 +115,7 @@ test('nobody gains rights by what he has put into a table that is merged: its ow
      ALTER TABLE desk.marks ADD seen bool DEFAULT desk.try('default'), ADD CONSTRAINT later CHECK (desk.try('new check')), ADD FOREIGN KEY (id) REFERENCES desk.marks`,
     asClerk(clerks),
   );
-  // What he has left himself without is as it was afterwards.
+  // Privileges that the owner has revoked from itself must be unchanged after the merge.
   await platform.psql(
     'REVOKE ALL ON desk.notes FROM clerk; ALTER TABLE desk.notes ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY',
     asClerk(await uriOf('main')),
@@ -189,7 +189,7 @@ test('nobody gains rights by what he has made in a schema that is merged: each o
     ),
     'looked|temp|t|7\nwages|temp|f|7',
   );
-  // What a value's text alone would run has no owner yet.
+  // Parsing this literal would run the domain's check before any owner applies, so the merge rejects it.
   await platform.psql(`CREATE VIEW bureau.texts AS SELECT '{1}'::bureau.number[] AS numbers`, asTemp(temps));
   const { conflicts } = await merge('temps', '--preview');
   assert.deepEqual(
@@ -252,7 +252,7 @@ test('roles come before their grants, and without their passwords; partitions an
     "SELECT has_table_privilege('analyst', 'days', 'SELECT'), has_schema_privilege('kept', 'CREATE'), (TABLE days), (TABLE monday), (TABLE week)";
   assert.equal(await branches.run('main', shown), 't|t|2|1|2');
   await branches.run('main', "ALTER ROLE analyst LOGIN PASSWORD 'another long secret'");
-  // One with another name is no new one.
+  // A renamed role is not treated as a new role.
   await branches.run('granting', 'ALTER ROLE keeper RENAME TO warden; CREATE TABLE kept.things (n int)');
   assert.match((await branches.merge('granting')).conflicts[0]!.message!, /warden/);
 });

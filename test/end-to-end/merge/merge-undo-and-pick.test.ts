@@ -18,7 +18,7 @@ test('a merge is taken back, with its schema, and what was written since stays',
      ALTER TABLE customers ADD level int DEFAULT 3; CREATE TABLE levels (n int)`,
     fifth,
   );
-  // Others commit all the time.
+  // Other clients commit continuously during the merge.
   let isMerged = false;
   const others = (async () => {
     let count = 0;
@@ -44,7 +44,7 @@ test('a merge is taken back, with its schema, and what was written since stays',
     platform.cli(['branches', 'merge', 'fifth', '--undo']),
     /no recorded merge of fifth into main to undo/,
   );
-  // It can come again.
+  // An undone merge can be merged again.
   assert.deepEqual(kinds(await merge('fifth', '--preview')), ['update_update customers name']);
 });
 
@@ -83,7 +83,7 @@ test('conflicts are settled one by one, and what was decided for a value that is
     /1 conflict: nothing was merged/,
   );
   const [left] = (await merge('sixth', '--preview')).conflicts;
-  // A picked row is not the merge for which it was settled.
+  // A cherry-pick must not consume the resolutions that were stored for the merge.
   await platform.psql('UPDATE orders SET total = 8 WHERE id = 8', sixth);
   await platform.cli(['branches', 'pick', 'sixth', '--table', 'orders']);
   assert.equal((await merge('sixth', '--preview')).conflicts.length, 1);
@@ -154,7 +154,7 @@ test('by the rule sum each increment counts once: after picks, merges back and f
   assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
   await add('main', 1);
   await add('liked', 1, 'id <> 2');
-  await add('liked', -5, 'id = 2'); // As in the base again.
+  await add('liked', -5, 'id = 2'); // The value equals that of the merge base again.
   assert.equal(await after('liked'), '17 11 3');
   await add('main', 100);
   assert.equal(await after('liked', { undo: true }), '116 116 102');
@@ -163,11 +163,11 @@ test('by the rule sum each increment counts once: after picks, merges back and f
   assert.equal(await after('liked'), '1117 1111 1103');
   assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
 
-  // What a pick from a branch of it has brought is in both, and in no base.
+  // An increment cherry-picked from a child of the source is in both branches, but in no merge base.
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
   assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
-  await branches.remove('liked-too'); // What it has brought stays known.
+  await branches.remove('liked-too'); // The record of the cherry-pick must outlive the deleted branch.
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);
   assert.match(unsure!.message!, /another merge may already have applied/);

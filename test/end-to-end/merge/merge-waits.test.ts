@@ -1,4 +1,7 @@
-/** A merge and the clients of its target: it gives way to those who wait for it. Here it never ends by itself, as somebody keeps a row that it wants. */
+/**
+ * Tests how a merge yields to clients of its target that wait for its locks. In these tests the merge cannot finish by
+ * itself, because an open transaction holds a lock that it needs.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -34,7 +37,7 @@ async function changeBoth(name: string): Promise<void> {
   await branches.run(name, `UPDATE early SET name = '${name}'; UPDATE late SET name = '${name}'`);
 }
 
-/** Resolves to what ends the transaction. */
+/** Runs `sql` in a transaction that stays open. Returns a function that rolls the transaction back. */
 async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>> {
   const client = await platform.connect();
   t.after(() => client.end());

@@ -1,4 +1,7 @@
-/** `strata branches merge`: both sides' changes come together, and nothing of ours is lost unseen. */
+/**
+ * Tests `strata branches merge`: the changes of both branches are combined, and no change in the target is lost
+ * silently.
+ */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -46,9 +49,9 @@ test('rows that each side changed come together, cell by cell', async () => {
     await platform.psql('SELECT line, count(*) FROM log GROUP BY line ORDER BY line', main),
     'by a trigger|1\nline|2\nours|1\ntheirs|1',
   );
-  // The next order has a number that nobody had.
+  // The sequence must return an ID that neither branch has used.
   await platform.psql('INSERT INTO orders (customer, total) VALUES (1, 1)', main);
-  // Twice is once; and what was merged is the base of the next merge, in either direction.
+  // Repeating a merge changes nothing. The merged state is the base of the next merge, in either direction.
   assert.match((await platform.cli(['branches', 'merge', 'dev'])).stdout, /main already has all changes from dev/);
   await platform.psql("UPDATE customers SET name = 'later' WHERE id = 2", main);
   await platform.psql("UPDATE customers SET name = 'later too' WHERE id = 3", dev);
@@ -83,7 +86,7 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
     ...['update_update customers name', 'update_update customers updated_at', 'update_update customers visits'],
   ];
   const branches = await MergedBranches.of(platform);
-  // Whatever is read for the first time may be pruned, which is a record.
+  // Vacuum first, because the first read of a page may prune it, which writes a WAL record.
   await platform.psql('VACUUM customers, orders, log', main);
   await platform.psql("COMMENT ON TABLE log IS 'only a commit makes the records of a vacuum durable'", main);
   const preview = await merge('other', '--preview');

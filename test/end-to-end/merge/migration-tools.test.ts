@@ -1,4 +1,7 @@
-/** Two developers run a real migration tool on their branches. Both branches merge without options, and the tool goes on. */
+/**
+ * Two developers run a real migration tool on their branches. Both branches must merge without options, and the tool
+ * must work afterwards.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -27,7 +30,7 @@ async function merge(source: string, options: MergedInto = {}): Promise<void> {
   assert.deepEqual((await branches.merge(source, options)).conflicts, []);
 }
 
-/** Runs the commands of django_project.py in the checkout of a branch, whose app then has these models. */
+/** Writes `models` into the app in a branch's checkout, and runs commands of django_project.py in it. */
 async function django(branch: string, models: readonly string[], ...commands: readonly string[]): Promise<string> {
   const cwd = join(checkouts, branch);
   mkdirSync(join(cwd, 'shop/migrations'), { recursive: true });
@@ -62,7 +65,7 @@ test('Django: two developers each add a model, and later run the same migration'
   const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
   assert.equal(next, 'item.add_item review.add_review');
 
-  // Bob's content types and permissions still have other IDs than those of main.
+  // Bob's content types and permissions still have different IDs from those in main.
   const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
   const before = await contentTypes();
   pull('main', 'bob');
@@ -77,7 +80,7 @@ test('Django: two developers each add a model, and later run the same migration'
   assert.equal(await branches.run('main', twice), '');
 });
 
-/** Each migration creates the table of its name. */
+/** Calls `use` with a Knex migrator. Each migration in `names` creates a table of the same name. */
 async function withKnex<T>(branch: string, names: string[], use: (migrator: Knex.Migrator) => Promise<T>): Promise<T> {
   const migrationSource: Knex.MigrationSource<string> = {
     getMigrations: async () => names,

@@ -1,4 +1,7 @@
-/** `strata branches diff`: the rows that differ, found by the pages that were written, are those that a full comparison finds, and its SQL makes one branch into the other. */
+/**
+ * Tests `strata branches diff`. Reading only the written pages must find the same rows as a full comparison, and the
+ * generated SQL must turn one branch into the other.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { randomInt } from 'node:crypto';
@@ -93,7 +96,8 @@ const counts = (tables: readonly Table[]) =>
   );
 
 async function runAll(sql: string, uri: string): Promise<void> {
-  for (const statement of sql.split(/;\n/)) await platform.psql(statement, uri); // VACUUM takes no transaction
+  // One statement at a time, because VACUUM cannot run in a transaction.
+  for (const statement of sql.split(/;\n/)) await platform.psql(statement, uri);
 }
 
 test(
@@ -152,7 +156,7 @@ test('sees what was written before the branch began and committed after it', asy
   await Promise.all([writer, other].map((client) => client.end()));
   assert.deepEqual(counts(await diff('main', 'early')), { customers: [1, 0, 0] });
   assert.deepEqual(counts(await diff('early', 'main')), { customers: [0, 0, 1] });
-  // A branch goes on with those that are prepared.
+  // A new branch inherits the prepared transactions of its parent.
   await platform.psql("COMMIT PREPARED 'open'", await branchUri('early'));
   assert.deepEqual(counts(await diff('early')), { customers: [1, 0, 0] });
 });
@@ -198,7 +202,8 @@ test('reads the pages of many changed rows, and not their whole table', async ()
   const pages = Number(await platform.psql(`SELECT relpages FROM pg_class WHERE relname = 'large'`, uri));
   await create('larger', '--parent', 'large');
   await platform.psql('UPDATE large SET price = 0 WHERE id <= 7000 AND id % 2 = 0', await branchUri('larger'));
-  await platform.cli(['endpoints', 'suspend', 'larger']); // It would prefetch its parent's pages during the count.
+  // A running compute would prefetch its parent's pages during the measurement.
+  await platform.cli(['endpoints', 'suspend', 'larger']);
   const before = await pagesRead();
   assert.deepEqual(counts(await diff('larger')), { large: [0, 3500, 0] });
   const read = (await pagesRead()) - before;
@@ -246,7 +251,7 @@ const RUNS = {
   numRuns: rounds(1, 3),
 };
 
-/** `$` is a number. */
+/** Statements for random histories. `$` is replaced by a random number. */
 const STATEMENTS = [
   'INSERT INTO random SELECT $ * 7 + i, md5($::text) FROM generate_series(1, 5) AS i ON CONFLICT DO NOTHING',
   "UPDATE random SET text = text || '+' WHERE id % 50 = $",
@@ -268,7 +273,8 @@ test(`over random histories, pages tell what a full comparison finds (seed ${RUN
   const statement = fc
     .record({ kind: fc.constantFrom(...STATEMENTS), n: fc.nat(49) })
     .map(({ kind, n }) => kind.replaceAll('$', String(n)));
-  // On main before the other branch begins; there in transactions that are open then, and what becomes of these; on both afterwards.
+  // A history has three parts: statements on main before the branch point, transactions on main that are open at that
+  // point (with their outcome), and statements on either branch afterwards.
   const history = fc.record({
     before: fc.array(statement, { maxLength: 5 }),
     open: fc.array(

@@ -13,7 +13,7 @@ const SCHEMA = `
   CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('by a trigger'); RETURN NEW; END $$;
   CREATE TRIGGER noted AFTER INSERT ON customers FOR EACH ROW EXECUTE FUNCTION noted();`;
 
-/** The platform runs until the tests of the file have ended. */
+/** Starts the platform, which runs until the tests of the calling file have ended. */
 export async function startShop() {
   const platform = await TestPlatform.start();
   after(() => platform.destroy());

@@ -5,10 +5,10 @@ import type { Client } from 'pg';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches } from './merged-branches.ts';
 
-/** Those that the tests change. */
+/** The databases that the tests change. */
 export const DATABASES = ['stratadb', 'billing'];
 
-/** The platform runs until the tests of the file have ended. */
+/** Starts the platform, which runs until the tests of the calling file have ended. */
 export async function startThreeDatabases() {
   const platform = await TestPlatform.start();
   after(() => platform.destroy());

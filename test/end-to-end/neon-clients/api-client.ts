@@ -1,4 +1,4 @@
-/** `@neondatabase/api-client`, by which programs speak with the API: each call is one route. */
+/** Tests `@neondatabase/api-client`, a thin client in which each method calls one API route. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createApiClient, EndpointType } from '@neondatabase/api-client';

@@ -1,6 +1,7 @@
 /**
- * Neon's command line, as its users run it: with an API key, and `NEON_API_HOST`. The newest major is asked for all that it shares with Strata. An older one asks the API for the
- * same, in its own way: it makes, changes and reaches a branch, its roles and its databases.
+ * Runs Neon's CLI as its users do, with an API key and `NEON_API_HOST`. The newest major version is tested on every
+ * feature that it shares with Strata. Older versions send different requests, so each is tested on creating, changing
+ * and connecting to a branch, its roles and its databases.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -31,30 +32,30 @@ export interface Created {
 const run = promisify(execFile);
 
 class Neonctl {
-  /** Where `.neon` comes to lie, which says what project is meant. */
+  /** The working directory, where neonctl writes the `.neon` file that selects the project. */
   readonly directory = mkdtempSync(join(tmpdir(), 'strata-neonctl-'));
   readonly #program: string;
   readonly #platform: () => TestPlatform;
 
-  /** `packageName`: its folder in node_modules. */
+  /** `packageName` is the package's directory in node_modules. */
   constructor(packageName: string, platform: () => TestPlatform) {
     this.#program = join(import.meta.dirname, '../../node_modules', packageName, 'bin/cli.js');
     this.#platform = platform;
   }
 
-  /** `command` is cut at its spaces, `rest` is not. */
+  /** Runs neonctl and returns its output. `command` is split at spaces, and `rest` is passed as is. */
   async text(command: string, ...rest: readonly string[]): Promise<string> {
     const platform = this.#platform();
     const env = {
       PATH: process.env['PATH'],
-      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'], // most of a command's time is its start
+      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'], // Startup takes most of a command's time.
       HOME: this.directory,
-      CI: '1', // asks nothing
+      CI: '1', // Disables prompts.
       NEON_API_HOST: `http://127.0.0.1:${platform.httpPort}/api/v2`,
       NEON_API_KEY: platform.apiKey,
-      NEONCTL_PSQL_FALLBACK: '1', // its own psql, so that none has to be installed
+      NEONCTL_PSQL_FALLBACK: '1', // Uses neonctl's built-in psql, so that psql need not be installed.
     };
-    // Without analytics it speaks with the API alone.
+    // With `--no-analytics`, neonctl contacts only the API.
     const args = [this.#program, '--no-analytics', '--output', 'json', ...command.split(' '), ...rest];
     return (await run(process.execPath, args, { cwd: this.directory, env })).stdout.trim();
   }
@@ -68,7 +69,10 @@ class Neonctl {
   }
 }
 
-/** A platform, and the newest neonctl linked to a project that it has created. Both last until the file's tests end. */
+/**
+ * Starts a platform, creates a project with the newest neonctl, and links neonctl to it. Both last until the tests of
+ * the calling file end.
+ */
 export async function startLinkedProject() {
   const platform = await TestPlatform.start();
   const neonctl = new Neonctl('neonctl', () => platform);
@@ -84,7 +88,7 @@ export async function startLinkedProject() {
   return { platform, neonctl, project, mainUri, ask };
 }
 
-/** `major`: its folder in node_modules is named with it. */
+/** Tests an older neonctl, which is installed in node_modules as `neonctl-<major>`. */
 export function testOlderNeonctl(major: number, platform: () => TestPlatform): void {
   void test(`neonctl ${major} makes a branch with roles and databases, lists them, and brings it back to what was`, async () => {
     const neonctl = new Neonctl(`neonctl-${major}`, platform);
@@ -119,10 +123,10 @@ export function testOlderNeonctl(major: number, platform: () => TestPlatform): v
   });
 }
 
-/** After all that is committed there, before all that will be; in the form that neonctl takes. */
+/** Returns a timestamp in neonctl's format that is after all past commits and before all future commits. */
 export async function momentNow(ask: (sql: string) => Promise<string>): Promise<string> {
   const now = `SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')`;
-  await sleep(2); // milliseconds are all that it takes
+  await sleep(2); // neonctl accepts only millisecond precision.
   const moment = await ask(now);
   await sleep(2);
   return moment;

@@ -1,4 +1,4 @@
-/** `@neon/sdk`, which waits for operations, goes through pages, and chooses what is not said. */
+/** Tests `@neon/sdk`, which waits for operations, follows pagination, and fills in defaults. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createNeonClient } from '@neon/sdk';

@@ -1,4 +1,4 @@
-/** `@neondatabase/toolkit`: a project and its SQL in three calls, by HTTP alone. */
+/** Tests `@neondatabase/toolkit`, which creates, queries and deletes a project over HTTP only. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { neonConfig } from '@neondatabase/serverless';

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import axe from 'axe-core';
 import { type Browser, chromium, type Page } from 'playwright-core';
 
-/** Chromium connects only to the platform. */
+/** Flags that keep Chromium from connecting to anything but the platform. */
 const BROWSER_ARGS = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const WIDE = { width: 1280, height: 800 };
 const NARROW = { width: 390, height: 800 };
@@ -14,7 +14,7 @@ export function launchBrowser(): Promise<Browser> {
   return chromium.launch({ executablePath: '/usr/bin/chromium', args: BROWSER_ARGS });
 }
 
-/** `problems` collects the page's uncaught errors. */
+/** Opens a browser page whose uncaught errors are appended to `problems`. */
 export async function openPage(browser: Browser, problems: string[]): Promise<Page> {
   const context = await browser.newContext({ viewport: WIDE });
   const page = await context.newPage();
@@ -27,7 +27,8 @@ export async function openPage(browser: Browser, problems: string[]): Promise<Pa
 export async function assertReadable(page: Page, name: string): Promise<void> {
   await page.getByRole('heading', { level: 1 }).waitFor();
   if (await page.evaluate('globalThis.axe === undefined')) {
-    const session = await page.context().newCDPSession(page); // No script of the page's own could do this.
+    // Injects axe through DevTools, because a script in the page would not be allowed to.
+    const session = await page.context().newCDPSession(page);
     await session.send('Runtime.evaluate', { expression: axe.source });
   }
   for (const colorScheme of ['light', 'dark'] as const) {
@@ -51,7 +52,7 @@ export async function assertReadable(page: Page, name: string): Promise<void> {
   await page.setViewportSize(WIDE);
 }
 
-/** Only `main` scrolls, so the window grows to show all of it. */
+/** Saves a screenshot. Only the `main` element scrolls, so the window is enlarged to show all of it. */
 export async function saveScreenshot(page: Page, name: string): Promise<void> {
   if (SCREENSHOT_DIRECTORY === undefined) return;
   const size = page.viewportSize()!;

@@ -41,7 +41,10 @@ describe('merges in the console', { skip: noChromium }, () => {
     await region(`Branch ${branch}`).getByRole('link', { name: link }).click();
   }
 
-  /** The control must be one of the next few, so the focus must not have returned to the top of the page. */
+  /**
+   * Presses Tab until `control` has the focus. Allows only a few presses, so it fails if the focus has returned to the
+   * top of the page.
+   */
   async function tabTo(control: Locator): Promise<void> {
     for (let presses = 0; (await control.and(page.locator(':focus')).count()) === 0; presses++) {
       assert(presses < 5, `Tab does not reach ${await control.innerText()}`);

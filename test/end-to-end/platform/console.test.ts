@@ -1,4 +1,4 @@
-/** The console as its users meet it: by the link that a start prints, in a real browser. */
+/** Tests the console in a real browser, signed in through the link that `strata start` prints. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
@@ -37,7 +37,7 @@ describe('the console', { skip: noChromium }, () => {
   }
 
   async function run(sql: string): Promise<void> {
-    // By keys: what fill() selects the editor may not know of yet.
+    // Select with the keyboard, because the editor may not yet have noticed the selection that fill() makes.
     await page.getByRole('textbox', { name: 'SQL' }).press('ControlOrMeta+a');
     await page.keyboard.insertText(sql);
     await page.getByRole('button', { name: /^Run/ }).click();

@@ -1,4 +1,7 @@
-/** What a project is said to have used is what its computes, its WAL and its layers really were, also after everything was killed. */
+/**
+ * Checks a project's reported consumption against the real use of its computes, WAL and layers, also after all
+ * processes were killed.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';

@@ -1,4 +1,4 @@
-/** What `strata doctor` finds when the state and the storage of a real platform say different things. */
+/** Tests `strata doctor` on a real platform whose metadata and storage disagree. */
 import assert from 'node:assert/strict';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

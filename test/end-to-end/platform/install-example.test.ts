@@ -1,4 +1,4 @@
-/** The project in examples/testing, on the npm package. */
+/** Runs the project in examples/testing against the npm package. */
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

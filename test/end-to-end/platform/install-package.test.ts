@@ -1,11 +1,14 @@
-/** The npm package, in a project of its own. */
+/** Tests the npm package, installed into a separate project. */
 import assert from 'node:assert/strict';
 import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { newMachine, run } from './new-machine.ts';
 
-/** The newest that runs on the Node of most machines; it takes no install scripts that nobody has allowed, as npm 11 does. */
+/**
+ * The newest npm that runs on the Node version of most machines. Unlike npm 11, it runs no install scripts that were
+ * not explicitly allowed.
+ */
 const NPM_12 = 'npm@12';
 
 const { folder, env, use, pack } = await newMachine();
@@ -19,13 +22,13 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
     assert.deepEqual(readdirSync(join(project, 'node_modules', 'strata')).sort(), [
       ...['LICENSE', 'README.md', 'bin', 'dist', 'package.json'],
     ]);
-    // Of what is bundled into the command line, into the services and into the console.
+    // The license file must cover the packages bundled into the CLI, the services and the console.
     const licenses = readFileSync(join(project, 'node_modules/strata/dist/THIRD-PARTY-LICENSES'), 'utf8');
     for (const name of ['commander', 'fastify', 'preact']) {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
-    // Without its addon, the proxy would still start.
+    // Check that the addon was built, because the proxy also starts without it.
     assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
   });
 

@@ -1,4 +1,4 @@
-/** The README's first command, and an installation from git. */
+/** Tests the README's first command, and installation from git. */
 import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

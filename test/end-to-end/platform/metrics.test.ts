@@ -1,4 +1,4 @@
-/** `GET /metrics` of a platform that is used, against what its clients have done. */
+/** Checks `GET /metrics` of a running platform against what its clients did. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
@@ -18,7 +18,7 @@ suite('metrics', () => {
   const fetchMetrics = (key = platform.apiKey): Promise<Response> =>
     fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers: { authorization: `Bearer ${key}` } });
 
-  /** The sum of all series of that name that have these labels. */
+  /** Returns the sum of all series of the metric `name` that have these labels. */
   async function valueOf(name: string, labels: Readonly<Record<string, string>> = {}): Promise<number> {
     const lines = (await (await fetchMetrics()).text()).split('\n').filter((line) => /^\w+/.exec(line)?.[0] === name);
     const wanted = Object.entries(labels).map(([label, value]) => `${label}="${value}"`);

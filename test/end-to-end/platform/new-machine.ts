@@ -1,6 +1,7 @@
 /**
- * A machine that has only what the README asks for: the repository's files in a new directory and then npm's package of it, with an empty HOME and a PATH of
- * Node, npm, git, a C compiler and the shell's own programs. npm's cache is this machine's.
+ * Simulates a machine that has only the README's prerequisites. The repository's files are copied to a new directory,
+ * and the npm package is built from them. HOME is empty, and PATH has only Node, npm, git, a C compiler and basic shell
+ * utilities. npm's cache is shared with the real machine.
  */
 import assert from 'node:assert/strict';
 import { execFile, execFileSync, spawn } from 'node:child_process';
@@ -33,7 +34,7 @@ const PROGRAMS = [
   'sed',
 ];
 
-/** Its files last until the tests of the file have ended. */
+/** Creates the simulated machine. Its files last until the tests of the calling file have ended. */
 export async function newMachine() {
   const folder = mkdtempSync(join(tmpdir(), 'strata-install-'));
   after(() => rmSync(folder, { recursive: true, force: true }));
@@ -69,12 +70,13 @@ export async function newMachine() {
     return join(directory, tarball);
   }
 
-  /** Starts the platform with `command`, has SQL and the command line do something, and stops it. */
+  /** Starts the platform with `command`, runs a CLI command and a query, and stops the platform. */
   async function use(directory: string, command: readonly string[], strata: readonly string[]): Promise<void> {
     const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
     const [program = '', ...args] = [...command, ...ports];
     const child = spawn(program, args, { cwd: directory, env, stdio: ['ignore', 'pipe', 'inherit'] });
-    const ended = new Promise((done) => child.once('close', done)); // the platform, which has the same output, too
+    // Also waits for the platform process, which shares the output pipe.
+    const ended = new Promise((done) => child.once('close', done));
     try {
       const lines: string[] = [];
       for await (const line of createInterface(child.stdout)) {
@@ -98,7 +100,7 @@ export async function newMachine() {
   }
 }
 
-/** Ignores the programs of packages, which npm has put in front. */
+/** Finds a program on PATH, ignoring the package directories that npm has prepended. */
 function onPath(program: string): string {
   const path = (process.env['PATH'] ?? '').split(':').filter((each) => !each.includes('node_modules'));
   const found = path.map((each) => join(each, program)).find((each) => existsSync(each));

@@ -44,7 +44,10 @@ export class RecordedPsql {
     assert.equal(this.#recording.server, server, 'the recording is of another server version: see recorded-psql.ts');
   }
 
-  /** `stable` removes what differs between runs. */
+  /**
+   * Returns psql's recorded output for a case. In recording mode, runs psql first. `stable` removes the parts that
+   * differ between runs.
+   */
   async printed(name: string, invocation: Invocation, stable: (printed: Printed) => Printed): Promise<Printed> {
     const { cases } = this.#recording;
     if (program !== undefined) cases[name] = stable(await run(program, invocation));

@@ -1,4 +1,4 @@
-/** A request can be followed by its id through the logs of all processes, and its answer has it. */
+/** Checks that a request ID appears in the logs of every process that handles the request, and in the response. */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -15,7 +15,7 @@ suite('request ids', () => {
   });
   after(() => platform.destroy());
 
-  /** What each log says of a request. */
+  /** Returns the messages with this request ID, by log file. */
   function told(requestId: string): Record<string, string[]> {
     const folder = join(platform.dataDir, 'logs');
     const found = readdirSync(folder).map((name) => {

@@ -14,7 +14,7 @@ import { waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { type Printed, RecordedPsql } from './recorded-psql.ts';
 
-/** Statements as they are given to `-c`, each with the flags. */
+/** Statements that are passed to `-c`, once for each set of flags. */
 const STATEMENTS: readonly string[] = [
   'SELECT 1',
   "SELECT 1 AS id, 'a' AS note, 2.50 AS price, NULL AS nothing, true AS yes",
@@ -75,7 +75,7 @@ const FLAGS: readonly (readonly string[])[] = [
   ['-P', 'footer=off'],
 ];
 
-/** What is given on standard input, and as a file. */
+/** Scripts that are passed both on standard input and as a file. */
 const SCRIPTS: readonly string[] = [
   'SELECT 1;\nSELECT 2',
   'SELECT 1\n\n;SELECT\n  2 AS two; SELECT 3;',
@@ -102,7 +102,7 @@ const SCRIPTS: readonly string[] = [
   'SELECT 1 \\; SELECT 2;',
   "SELECT 'unfinished",
 ];
-/** Other command lines, with `FILE` for a script that fails at its end. */
+/** Further command lines. `FILE` stands for a script whose last statement fails. */
 const ARGUMENTS: readonly (readonly string[])[] = [
   ['-c', '\\i none.sql'],
   ['-c', '\\echo a', '-c', 'SELECT 1', '-f', 'FILE', '-c', 'SELECT 2'],
@@ -155,7 +155,7 @@ async function runOurs(args: readonly string[], input: string): Promise<Printed>
   return { code, out: Buffer.concat(written.out).toString(), errors: Buffer.concat(written.errors).toString() };
 }
 
-/** `name` identifies the case in the recording. */
+/** Asserts that the shell behaves like the recorded psql. `name` identifies the case in the recording. */
 async function same(name: readonly string[], args: readonly string[], input = ''): Promise<void> {
   const stable = ({ code, out, errors }: Printed): Printed => ({
     code,
@@ -203,7 +203,7 @@ test('a person types statements, cancels them, and goes on after the server was 
   const output = Object.assign(new PassThrough(), { isTTY: true });
   let screen = '';
   output.setEncoding('utf8').on('data', (text: string) => (screen += text));
-  /** Waits for `text` behind what was seen before. */
+  /** Waits until `text` appears after the previously matched output. */
   const seen = async (text: string): Promise<void> => {
     await waitUntil(() => screen.includes(text), `${JSON.stringify(text)} is in ${JSON.stringify(screen)}`);
     screen = screen.slice(screen.indexOf(text) + text.length);

@@ -1,5 +1,6 @@
 /**
- * What SQL did to databases, roles and passwords counts: the platform follows, on each branch, and makes nothing again that is gone.
+ * Checks that the platform follows changes made with SQL to databases, roles and passwords, on each branch, and never
+ * recreates a dropped object.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -29,7 +30,7 @@ describe('SQL counts', () => {
     return connectionString(name);
   }
 
-  /** A moment with no commit near it. */
+  /** Returns a timestamp with no commit close to it. */
   async function moment(uri: string): Promise<string> {
     await sleep(20);
     const time = await platform.psql('SELECT clock_timestamp()', uri);
