@@ -264,7 +264,7 @@ test('an upgrade with incompatible objects is rejected by name, without a pause'
 });
 
 for (const method of ['pg_upgrade', 'dump']) {
-  test(`an upgrade with ${method} treats slots and subscriptions as its warnings say`, { skip: unlessAll }, async () => {
+  test(`after ${method}, slots and subscriptions match the upgrade's warnings`, { skip: unlessAll }, async () => {
     const publisher = await createProject(17, { enable_logical_replication: true });
     const { sql, cli } = await createProject(17, { enable_logical_replication: true });
     await publisher.sql('CREATE TABLE feed AS SELECT 1 AS id; CREATE PUBLICATION feed FOR TABLE feed');
@@ -328,7 +328,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a crash at any step of ${method} leaves the branch entirely old or entirely new`, { skip: unlessAll }, async () => {
+  test(`a crash at any step of ${method} leaves the branch fully old or new`, { skip: unlessAll }, async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -106,7 +106,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby takes over when the leader can reach only the metadata database', { skip: noNamespaces }, async (context) => {
+  test('a standby replaces a leader that reaches only its database', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -40,7 +40,7 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
   assert.equal(await count('id = 4711 AND kind = 1'), '1');
 });
 
-test('a pgvector hnsw index, which writes generic WAL, works on a new branch', { skip: noCondaPgvector }, async (context) => {
+test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, async (context) => {
   const args = ['--pg-version', '18', '--pg-bin-dir', CONDA_BIN_DIR];
   const conda = await TestPlatform.start({ args });
   context.after(() => conda.destroy());

@@ -12,7 +12,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 /** A long statement that might write, so that it must never be retried. */
 const SLEEP = 'DO $$ BEGIN PERFORM pg_sleep(600); END $$';
 
-describe('clients of HTTP and WebSocket', () => {
+describe('HTTP and WebSocket clients', () => {
   let platform: TestPlatform;
   let url: string;
   let projectId: string;
@@ -53,7 +53,7 @@ describe('clients of HTTP and WebSocket', () => {
     await sleep(600); // The pool caches access decisions for half a second.
   }
 
-  test('only those come in whose address is allowed, whatever they say of it', async () => {
+  test('allowed_ips applies to HTTP and WebSocket clients, despite X-Forwarded-For', async () => {
     for (const ask of ways(url, 'SELECT 1 AS one')) assert.deepEqual(await ask(), [{ one: 1 }]);
     await allow(['203.0.113.5']);
     for (const ask of ways(url, 'SELECT 1 AS one')) await assert.rejects(ask(), /127\.0\.0\.1 is not among/);
@@ -69,14 +69,14 @@ describe('clients of HTTP and WebSocket', () => {
     for (const ask of ways(url, 'SELECT 1 AS one')) assert.deepEqual(await ask(), [{ one: 1 }]);
   });
 
-  test("neither a wrong password nor the platform's own role comes in", async () => {
+  test("a wrong password and Strata's own role are rejected over HTTP and WebSocket", async () => {
     const wrong = Object.assign(new URL(url), { password: 'wrong' }).href;
     for (const ask of ways(wrong, 'SELECT 1')) await assert.rejects(ask(), /password authentication failed/);
     const own = Object.assign(new URL(url), { username: 'strata_admin' }).href;
     for (const ask of ways(own, 'SELECT 1')) await assert.rejects(ask(), /is reserved for the platform/);
   });
 
-  test('a new password is the right one at once, and the old one is wrong', async () => {
+  test('a password change applies to the next HTTP or WebSocket request', async () => {
     const [ask] = ways(url, `ALTER ROLE stratadb_owner PASSWORD 'changed'`);
     await ask!();
     const changed = Object.assign(new URL(url), { password: 'changed' }).href;
@@ -85,7 +85,7 @@ describe('clients of HTTP and WebSocket', () => {
     url = changed;
   });
 
-  test('whoever waits for a Postgres that is killed hears of it, and the next request is answered', async () => {
+  test('in-flight requests fail when Postgres is killed, and the next request succeeds', async () => {
     const refused = ways(url, SLEEP).map((ask) => assert.rejects(ask(), /terminat|connection|closed/i));
     const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
     const admin = await platform.connectAdmin(endpoint!.id);

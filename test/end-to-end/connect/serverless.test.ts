@@ -67,7 +67,7 @@ describe('the serverless driver', () => {
     return rows[0]!.count;
   }
 
-  test('values, columns and counts are those of node-postgres', async () => {
+  test('HTTP results have the same values, columns and counts as in node-postgres', async () => {
     const sql = neon.neon(url, { fullResults: true });
     const statements = [
       `SELECT 1::int2, 2147483647, 9223372036854775807, 1.10::numeric, 'NaN'::numeric, 1e-7::float8, 'Infinity'::float4, true, NULL::int`,
@@ -104,7 +104,7 @@ describe('the serverless driver', () => {
     }
   });
 
-  test('parameters are those of node-postgres', async () => {
+  test('HTTP query parameters are encoded as in node-postgres', async () => {
     const sql = neon.neon(url);
     const statement =
       'SELECT $1::int AS a, $2::text AS b, $3::timestamptz AS c, $4::bytea AS d, $5::int[] AS e, $6::jsonb AS f, $7::text AS g, $8::bool AS h, $9::int8 AS i';
@@ -112,7 +112,7 @@ describe('the serverless driver', () => {
     assert.deepEqual(await sql.query(statement, values), (await direct.query(statement, values)).rows);
   });
 
-  test('an error has all fields that it has in node-postgres', async () => {
+  test('an HTTP query error has the same fields as in node-postgres', async () => {
     const sql = neon.neon(url);
     for (const statement of [
       'SELECT 1/0',
@@ -134,7 +134,7 @@ describe('the serverless driver', () => {
     await assert.rejects(neon.neon(changed({ pathname: 'none' }))`SELECT 1`, { code: '3D000' });
   });
 
-  test('a transaction is all or nothing, with the isolation that was asked for', async () => {
+  test('an HTTP batch is atomic, and uses the requested isolation level', async () => {
     const sql = neon.neon(url);
     const show = (name: string) => sql.query(`SELECT current_setting('${name}') AS value`);
     const [isolation, readOnly, deferrable] = await sql.transaction(
@@ -154,7 +154,7 @@ describe('the serverless driver', () => {
     assert.deepEqual(await sql.transaction([]), []);
   });
 
-  test('nothing of a request is left to the next', async () => {
+  test('no session state leaks from one HTTP request to the next', async () => {
     const sql = neon.neon(url);
     await sql`SET search_path = nowhere`;
     await sql`BEGIN`;
@@ -167,7 +167,7 @@ describe('the serverless driver', () => {
     assert.deepEqual(await sql`SELECT current_setting('statement_timeout') AS timeout`, [{ timeout: '0' }]);
   });
 
-  test('without a driver values are JSON, rows objects, and numbers keep their digits', async () => {
+  test('raw HTTP responses have JSON values, object rows and exact numbers', async () => {
     const query = `SELECT $1::numeric AS n, 1 AS one, true AS yes, ARRAY[1, 2] AS list, '{"a": 1}'::jsonb AS object, NULL AS nothing, now() > '2000-01-01' AS late`;
     const { status, json } = await post(
       `{"query": ${JSON.stringify(query)}, "params": [123456789012345678901234567890.5]}`,
@@ -185,7 +185,7 @@ describe('the serverless driver', () => {
     assert.deepEqual([rows, rowAsArray], [[{ ...row, late: true }], false]);
   });
 
-  test('a request that cannot be served says why', async () => {
+  test('an invalid or unsupported HTTP request gets an error with the reason', async () => {
     const cases: [Promise<{ status: number; json: unknown }>, number, RegExp][] = [
       [post('SELECT 1'), 400, /invalid request body/],
       [post({ query: 'SELECT 1' }, { 'Neon-Connection-String': '' }), 400, /Neon-Connection-String header is missing/],
@@ -228,7 +228,7 @@ describe('the serverless driver', () => {
     }
   });
 
-  test('a browser may ask from any page', async () => {
+  test('CORS allows SQL requests from any origin', async () => {
     const headers = {
       'access-control-request-method': 'POST',
       'access-control-request-headers': 'neon-connection-string',
@@ -242,7 +242,7 @@ describe('the serverless driver', () => {
     assert.equal(answer.headers.get('access-control-allow-origin'), '*');
   });
 
-  test('what is too large is refused, the request before it is sent, the answer before it is made', async () => {
+  test('oversized requests and responses are rejected before they are fully transferred', async () => {
     const socket = connect(platform.pgPort, new URL(url).hostname);
     socket.write(`POST /sql HTTP/1.1\r\nhost: localhost\r\ncontent-length: ${65 * MB}\r\nexpect: 100-continue\r\n\r\n`);
     const [head] = (await once(socket, 'data')) as [Buffer];
@@ -256,7 +256,7 @@ describe('the serverless driver', () => {
     );
   });
 
-  test('a long batch is all or nothing, and ends when its client leaves', async () => {
+  test('a long batch is atomic, and is aborted when its client disconnects', async () => {
     await direct.query('CREATE TABLE batched (id int PRIMARY KEY)');
     const inserts = Array.from({ length: 5000 }, (_, id) => ({
       query: 'INSERT INTO batched VALUES ($1)',
@@ -284,7 +284,7 @@ describe('the serverless driver', () => {
     assert.deepEqual((await direct.query('SELECT count(*)::int FROM batched')).rows, [{ count: inserts.length }]);
   });
 
-  test('a large body is read only after a login', async () => {
+  test('a large request body is read only after authentication', async () => {
     const socket = connect(platform.pgPort, '127.0.0.1');
     const headers = `neon-connection-string: ${changed({ password: 'wrong' })}\r\ncontent-length: ${60 * MB}`;
     socket.write(`POST /sql HTTP/1.1\r\nhost: localhost\r\n${headers}\r\n\r\n${' '.repeat(2 * MB)}`);
@@ -295,7 +295,7 @@ describe('the serverless driver', () => {
     assert.deepEqual(rows, [{ length: 2 * MB }]);
   });
 
-  test('pipelined requests end with their connection', async () => {
+  test('pipelined HTTP requests are aborted when their connection closes', async () => {
     const body = JSON.stringify({ query: 'SELECT pg_sleep(600)' });
     const headers = `host: localhost\r\nneon-connection-string: ${url}\r\ncontent-length: ${body.length}`;
     for (const port of [platform.pgPort, platform.httpPort]) {
@@ -307,7 +307,7 @@ describe('the serverless driver', () => {
     }
   });
 
-  test('a client that goes away takes its statement along', async () => {
+  test("an HTTP client's statement is cancelled when the client disconnects", async () => {
     const gone = new AbortController();
     const request = neon.neon(url, { fetchOptions: { signal: gone.signal } })`SELECT pg_sleep(600)`;
     const refused = assert.rejects(request); // The driver sends the query only once it is awaited.
@@ -317,7 +317,7 @@ describe('the serverless driver', () => {
     await waitUntil(async () => (await runningSleeps()) === 0, 'nothing runs');
   });
 
-  test('sessions come through a WebSocket, with the password sent ahead or asked for', async () => {
+  test('WebSocket sessions work with and without a pipelined password', async () => {
     for (const pipelineConnect of ['password', false] as const) {
       neon.neonConfig.pipelineConnect = pipelineConnect;
       const pool = new neon.Pool({ connectionString: url, max: 3 });
@@ -347,7 +347,7 @@ describe('the serverless driver', () => {
     await assert.rejects(wrong.query('SELECT 1'), /password authentication failed/);
   });
 
-  test('a WebSocket carries any client, TLS too, in frames of any size', async () => {
+  test('a WebSocket tunnels any Postgres client, including TLS, in frames of any size', async () => {
     const webSocket = new WebSocket(`ws://127.0.0.1:${platform.pgPort}/v2?address=127.0.0.1:${platform.pgPort}`);
     const closed = new Promise<number>((resolve) => webSocket.once('close', resolve));
     const send = webSocket.send.bind(webSocket) as (data: Buffer, callback: (error?: Error) => void) => void;
@@ -380,7 +380,7 @@ describe('the serverless driver', () => {
     assert.equal(await closed, 1000);
   });
 
-  test('COPY and cancel requests come through too', async () => {
+  test('COPY and cancel requests work through a WebSocket', async () => {
     const bridge = createServer((socket) => {
       const webSocket = new WebSocket(`ws://127.0.0.1:${platform.httpPort}/v2?address=${new URL(url).host}`);
       pipeline(socket, createWebSocketStream(webSocket), socket, () => {});
@@ -407,7 +407,7 @@ describe('the serverless driver', () => {
     bridge.close();
   });
 
-  test('wrong bytes get an answer or the end of their connection, and harm nobody', async () => {
+  test('malformed HTTP or WebSocket input affects only its own connection', async () => {
     const seed = Number(process.env['STRATA_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
     const runs = { seed, numRuns: Number(process.env['STRATA_TEST_RUNS'] ?? 100) };
     const sql = neon.neon(url);
@@ -459,7 +459,7 @@ describe('the serverless driver', () => {
     assert.deepEqual(await sql`SELECT 1 AS one`, [{ one: 1 }]);
   });
 
-  test('a suspended endpoint wakes for a request and for a WebSocket', async () => {
+  test('a suspended endpoint wakes for an HTTP request and for a WebSocket', async () => {
     const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
     const pool = new neon.Pool({ connectionString: url, max: 1, idleTimeoutMillis: 1 });
     for (const ask of [() => neon.neon(url)`SELECT 1 AS one`, async () => (await pool.query('SELECT 1 AS one')).rows]) {
@@ -469,7 +469,7 @@ describe('the serverless driver', () => {
     await pool.end();
   });
 
-  test('many requests share the connections of a pool', async () => {
+  test('concurrent HTTP requests share pooled server connections', async () => {
     const sql = neon.neon(url);
     const pids = new Set<number>();
     const client = async (): Promise<void> => {
@@ -514,7 +514,7 @@ describe('the serverless driver', () => {
     await assert.rejects(client.connect(), /1000001 iterations/);
   });
 
-  test("the API's port serves both, by the endpoint that the connection string names", async () => {
+  test('the API port serves HTTP and WebSocket SQL for the endpoint in the string', async () => {
     const api = `127.0.0.1:${platform.httpPort}`;
     // With a second endpoint, the connection string must select one.
     await platform.cli(['branches', 'create', '--name', 'other']);
@@ -534,7 +534,7 @@ describe('the serverless driver', () => {
     }
   });
 
-  test('Drizzle and Prisma work on both', async () => {
+  test('Drizzle and Prisma work over HTTP and WebSocket', async () => {
     const notes = pgTable('notes', { id: integer().primaryKey(), body: text().notNull(), tags: jsonb() });
     const pool = new neon.Pool({ connectionString: url });
     const note = { id: 1, body: 'one', tags: { a: [1] } };

@@ -41,7 +41,7 @@ describe('suspend and wake', () => {
     await waitUntil(() => platform.postmasters().length === 0, 'the endpoint is suspended');
   }
 
-  test('no error reaches clients that connect while the endpoint suspends, whatever the moment', async () => {
+  test('clients that connect at any moment of a suspend get no error', async () => {
     for (let round = 0; round < 4; round++) {
       const clients = Array.from({ length: 20 }, async (_, n) => {
         await sleep(n * 20);
@@ -55,7 +55,7 @@ describe('suspend and wake', () => {
     }
   });
 
-  test('no error reaches clients that connect while their Postgres is killed and started again', async () => {
+  test('clients that connect while their Postgres restarts after a crash get no error', async () => {
     for (let round = 0; round < 3; round++) {
       await platform.psql('SELECT 1');
       const clients = Array.from({ length: 10 }, async (_, n) => {
@@ -85,7 +85,7 @@ describe('suspend and wake', () => {
     socket.destroy();
   });
 
-  test('sequences go on without a repetition after suspend, crash and loss of the directory', async () => {
+  test('sequences repeat no value after a suspend, a crash or a lost cache', async () => {
     await platform.psql('CREATE SEQUENCE numbers CACHE 5; CREATE SEQUENCE plain');
     const seen = new Set<string>();
     for (let round = 0; round < 6; round++) {
@@ -113,13 +113,13 @@ describe('suspend and wake', () => {
     }
   });
 
-  test('a clean suspend keeps the exact value of a sequence when the directory is kept', async () => {
+  test("a clean suspend preserves a sequence's exact value if the cache is kept", async () => {
     await platform.psql("CREATE SEQUENCE exact; SELECT nextval('exact')");
     await suspend();
     assert.equal(await platform.psql("SELECT nextval('exact')"), '2');
   });
 
-  test('a prepared transaction with its locks lives through suspend and crash', async () => {
+  test('a prepared transaction and its locks survive a suspend and a crash', async () => {
     await platform.psql('CREATE TABLE held (n int); INSERT INTO held VALUES (1)');
     await platform.psql("BEGIN; UPDATE held SET n = 2; PREPARE TRANSACTION 'held'");
     await suspend();
@@ -152,7 +152,7 @@ describe('with a suspend timeout of a second', () => {
     return `/projects/${endpoint.project_id}/endpoints/${endpoint.id}`;
   }
 
-  test('a client that is connected and silent keeps its endpoint awake and all that its session has; when it leaves, the endpoint suspends', async () => {
+  test('an idle connection keeps its endpoint awake until the client disconnects', async () => {
     const client = await platform.connect();
     // The application name must not make the session look like Strata's own.
     await client.query("SET application_name = 'strata_admin'");
@@ -180,7 +180,7 @@ describe('with a suspend timeout of a second', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM begun'), '0');
   });
 
-  test('autovacuum does what is due in every database before an idle suspend, also after a start without the cache', async () => {
+  test('autovacuum runs in every database before an idle suspend, even after a cold start', async () => {
     await platform.cli(['endpoints', 'set', 'main', 'autovacuum_naptime=1h']);
     const client = await platform.connect();
     await client.query('CREATE DATABASE other');
@@ -213,7 +213,7 @@ describe('with a suspend timeout of a second', () => {
     await platform.psql('ALTER ROLE CURRENT_USER RESET idle_session_timeout');
   });
 
-  test('a suspend or restart that was asked for, and a stop of the platform, tell clients to connect again, and a pool does', async () => {
+  test('a forced suspend, restart or stop sends an error on which pools reconnect', async () => {
     const pool = new Pool({ connectionString: withoutVerification(platform.connectionString), max: 3 });
     const codes: (string | undefined)[] = [];
     pool.on('error', (error) => codes.push((error as { code?: string }).code));

@@ -47,19 +47,19 @@ suite('a wake', () => {
     await waitUntil(() => isHere(0) && isHere(pages - 1), 'the pages of the table are here');
   }
 
-  test('says where the time went', async () => {
+  test('endpoints start --timing reports the duration of each phase', async () => {
     await suspend();
     const { stderr } = await platform.cli(['endpoints', 'start', endpointId, '--timing']);
     assert.match(stderr, /^started in [\d.]+ ms; phases .*: .*\bpostgres [\d.]+/);
   });
 
-  test('uses the cache that a clean suspend left', async () => {
+  test('a wake reuses the kept cache after a clean suspend', async () => {
     await suspend();
     assert.equal(await rows(), '1000|500500');
     assert.equal(starts().at(-1), true);
   });
 
-  test('knows the catalogs as they were at the suspend, and as they are changed before and after it', async () => {
+  test('a wake reuses the relcache init file, and sees catalog rewrites around a suspend', async () => {
     const initFile = join(platform.postmasters()[0]!.dataDir, 'global', 'pg_internal.init');
     const change = async (table: string): Promise<void> => {
       const admin = await platform.connectAdmin(endpointId);
@@ -80,7 +80,7 @@ suite('a wake', () => {
     assert.equal(starts().at(-1), true);
   });
 
-  test('throws a cache away that is not where the branch ends, with the Postgres that was started on it', async () => {
+  test('a wake discards a cache at the wrong LSN, and the Postgres started on it', async () => {
     await platform.psql('INSERT INTO kept VALUES (1001)');
     await suspend();
     const mark = join(cacheDir, 'cache.json');
@@ -95,7 +95,7 @@ suite('a wake', () => {
     assert.equal(starts().at(-1), true);
   });
 
-  test('without a cache has the pages fetched that were in use, before anybody reads them', async () => {
+  test('a cold wake prefetches the pages that were in use before the suspend', async () => {
     await platform.psql(`CREATE TABLE used AS SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 20000) AS n`);
     await platform.psql('SELECT sum(n) FROM used');
     const [path, pages] = (
@@ -110,7 +110,7 @@ suite('a wake', () => {
     await platform.psql('DROP TABLE used');
   });
 
-  test('of a new branch prefetches the pages that its running parent uses', async () => {
+  test("a new branch's first wake prefetches the pages that its running parent uses", async () => {
     await platform.psql(`CREATE TABLE hot AS SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 20000) AS n`);
     const [path, pages] = (
       await platform.psql(`SELECT pg_relation_filepath('hot'), pg_relation_size('hot') / 8192`)
@@ -127,7 +127,7 @@ suite('a wake', () => {
     await platform.psql('DROP TABLE hot');
   });
 
-  test('without a cache fills no segment of WAL ahead, and goes on into the one that is empty', async () => {
+  test('a cold wake leaves the next WAL segment sparse, and can write into it', async () => {
     const write = (megabytes: number) => `SELECT pg_logical_emit_message(true, '', repeat('x', ${megabytes} << 20))`;
     const admin = await platform.connectAdmin(endpointId);
     await admin.query(`SELECT pg_switch_wal(); ${write(13)}`).finally(() => admin.end());
@@ -143,7 +143,7 @@ suite('a wake', () => {
     assert.equal(await platform.psql('SELECT n FROM later'), '7');
   });
 
-  test('rebuilds a removed shim, and keeps the unlogged tables of a cache with the control file in its usual place', async () => {
+  test('a wake rebuilds a missing shim, and keeps unlogged tables of an old-format cache', async () => {
     await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 7');
     await suspend();
     for (const folder of [platform.dataDir, platform.runDir]) {
@@ -158,7 +158,7 @@ suite('a wake', () => {
     assert.equal(existsSync(join(cacheDir, instance, 'data/global/pg_control')), false);
   });
 
-  test('that the platform’s end cuts short leaves no Postgres behind', async () => {
+  test('a wake interrupted by platform shutdown leaves no Postgres running', async () => {
     await suspend();
     const safekeepers = platform.descendants().filter(({ command }) => / safekeeper \d$/.test(command));
     // The election cannot finish while they are paused.

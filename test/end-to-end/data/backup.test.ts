@@ -123,7 +123,7 @@ async function assertWhole(of: TestPlatform, acknowledged: readonly number[]): P
   }
 }
 
-test('a backup under writes has everything, a second one copies what is new, and a platform goes on from it beside the original', async () => {
+test('a backup under writes is complete and incremental, and starts a second platform', async () => {
   const directory = join(folder, 'backup');
   await platform.cli(['branches', 'create', '--name', 'dev']);
   await platform.psql("CREATE TABLE notes AS SELECT 'of dev' AS note", await uri(platform, 'dev'));
@@ -187,7 +187,7 @@ test('a backup under writes has everything, a second one copies what is new, and
   assert(existsSync(join(directory, 'backup.json')));
 });
 
-test('branches come and go, and the platform is killed while it makes a backup: the older one is whole, and so is the next', async () => {
+test('backups stay complete under branch churn and when the platform is killed during one', async () => {
   const directory = join(folder, 'busy');
   let isOver = false;
   const churn = (async () => {
@@ -224,7 +224,7 @@ test('branches come and go, and the platform is killed while it makes a backup: 
   assert.equal(await newer.psql('SELECT count(*) FROM more'), String(ROWS));
 });
 
-test('a backup that knows of a merge has its rows', { skip: unlessAll }, async () => {
+test('a backup that records a merge also has the merged rows', { skip: unlessAll }, async () => {
   const directory = join(folder, 'merging');
   await platform.cli(['branches', 'create', 'merged']);
   await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));

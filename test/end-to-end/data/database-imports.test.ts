@@ -16,7 +16,7 @@ interface Import {
   readonly project_id?: string;
 }
 
-describe('databases that the API imports', () => {
+describe('database imports through the API', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -73,7 +73,7 @@ describe('databases that the API imports', () => {
     await Promise.all([there.end(), here.end()]);
   }
 
-  test('a database of a server', async () => {
+  test('the API imports a database from a running server', async () => {
     const { project_id: project, error } = await ended(await begin({ connection_string: platform.connectionString }));
     assert.equal(error, undefined);
     await assertSame(project);
@@ -81,7 +81,7 @@ describe('databases that the API imports', () => {
     await platform.cli(['projects', 'delete', '--now', '--yes', project!]);
   });
 
-  test('a dump that comes in parts, each in its place', async () => {
+  test('the API imports a dump uploaded in parts, and rejects a part at the wrong offset', async () => {
     const path = join(platform.dataDir, 'shop.dump');
     await platform.cli(['dump', '--file', path]);
     const dump = readFileSync(path);
@@ -98,7 +98,7 @@ describe('databases that the API imports', () => {
     await platform.cli(['projects', 'delete', '--now', '--yes', project!]);
   });
 
-  test('a branch that is there takes one too, but over what it has only when that is said', async () => {
+  test('the API imports into an existing branch, if it is empty or into_nonempty is set', async () => {
     const { project } = await platform.cliJson<{ project: { id: string } }>(['projects', 'create', '--name', 'empty']);
     const into = { project_id: project.id };
     const source = { connection_string: platform.connectionString };
@@ -111,7 +111,7 @@ describe('databases that the API imports', () => {
     await platform.cli(['projects', 'delete', '--now', '--yes', project.id]);
   });
 
-  test('what is no dump, a wrong password and an end in the middle leave nothing', async () => {
+  test('an invalid dump, a wrong password or a cancellation leaves no project behind', async () => {
     const noDump = await begin({});
     await send(noDump, Buffer.from('PK\x03\x04'), 0, 4);
     assert.match((await ended(noDump)).error!, /zip archive/);
@@ -127,7 +127,7 @@ describe('databases that the API imports', () => {
     assert(!platform.logs().includes('not-the-password'), 'a password is in a log');
   });
 
-  test('a file of the platform’s machine is no source, and a key for one project opens nothing here', async () => {
+  test('an import rejects server-side file paths and project-scoped API keys', async () => {
     const path = join(platform.dataDir, 'api-key');
     const refused = await platform.api('POST', '/database_imports', { import: { name: 'x', connection_string: path } });
     assert.equal(refused.status, 400);
@@ -145,7 +145,7 @@ describe('databases that the API imports', () => {
     assert.equal(response.status, 403);
   });
 
-  test('a stop of the platform ends an import, of which nothing is left, and so does a crash', async () => {
+  test('an import interrupted by a platform stop or crash leaves no project behind', async () => {
     for (const end of [() => platform.stop(), () => platform.killEverything()]) {
       await begin({ connection_string: platform.connectionString });
       await waitUntil(async () => (await projectNames()).includes('shop'), 'the project is made');

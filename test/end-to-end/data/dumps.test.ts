@@ -52,7 +52,7 @@ const CONTENT = `
   GRANT SELECT ON LARGE OBJECT 90002 TO reader;
   GRANT SELECT ON LARGE OBJECT 90003 TO reader`;
 
-describe('dumps and the servers that they come from', () => {
+describe('dumps and their source servers', () => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-dumps-'));
   const server = new VanillaPostgres(17);
   let port: number;
@@ -86,7 +86,7 @@ describe('dumps and the servers that they come from', () => {
     rmSync(folder, { recursive: true, force: true });
   });
 
-  test('a dump of any format is restored whole', async () => {
+  test('a dump in any format is restored completely', async () => {
     await dump('script.sql', []);
     await dump('created.sql', ['--create', '--inserts']);
     await dump('custom.dump', ['--format=custom']);
@@ -121,7 +121,7 @@ describe('dumps and the servers that they come from', () => {
   });
 
   test(
-    'archives that an installed pg_dump wrote are read too, as its pg_restore reads them',
+    'archives from an installed pg_dump are restored as its pg_restore would',
     { skip: noDebianPostgres },
     async () => {
       await using old = new VanillaPostgres(15);
@@ -188,7 +188,7 @@ describe('dumps and the servers that they come from', () => {
     writeFileSync(file(to), change(readFileSync(file(from), 'utf8')));
   const withoutComments = (text: string): string => text.replace(/^--.*\n/gm, '');
 
-  test('a script gives the same database with any usual option, without comments and with CRLF', async () => {
+  test('a SQL dump restores the same with common options, without comments and with CRLF', async () => {
     const admin = await open('postgres')();
     await admin.query('CREATE DATABASE small');
     await admin.query("CREATE ROLE plain; ALTER DATABASE small SET work_mem = '5MB'");
@@ -294,7 +294,7 @@ describe('dumps and the servers that they come from', () => {
     await assert.rejects(restoreFile('two.zst'), /several zstd frames/);
   });
 
-  test('what is no whole dump of one database is refused, with what it is', async () => {
+  test('a truncated, empty or multi-database dump is rejected with the reason', async () => {
     await dump('whole.sql', []);
     await dump('whole.dump', ['--format=custom']);
     const cut = (name: string, from: string, share: number): void => {
@@ -332,7 +332,7 @@ describe('dumps and the servers that they come from', () => {
     }
   });
 
-  test('strings lead where psql goes with them', { skip: noPsql }, async () => {
+  test('connection strings connect to the same server and database as in psql', { skip: noPsql }, async () => {
     const password = encodeURIComponent(PASSWORD);
     const sql = `SELECT concat_ws(' ', current_user, current_database(), inet_server_port(), current_setting('application_name'), current_setting('geqo'))`;
     const environment = { ...process.env, PGPASSWORD: PASSWORD, PGAPPNAME: 'shown' };

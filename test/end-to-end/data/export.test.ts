@@ -114,7 +114,7 @@ describe('strata export', () => {
 
   for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 18)) continue;
-    test(`a stock Postgres ${version} starts from a branch, as it is and as it was`, async () => {
+    test(`a plain Postgres ${version} starts from an export of the head and of an old LSN`, async () => {
       const project = await createProject(platform, version);
       await makeContents(platform, project.uri);
       const client = await platform.connect(project.uri);
@@ -145,7 +145,7 @@ describe('strata export', () => {
     });
   }
 
-  test('what is written meanwhile is in it whole or not at all', async () => {
+  test('an export under concurrent writes has only complete transactions', async () => {
     const project = await createProject(platform, 17);
     await platform.fillPgbench(1, project.uri);
     const client = await platform.connect(project.uri);
@@ -173,7 +173,7 @@ describe('strata export', () => {
     assert.deepEqual(await amcheck(copy), []);
   });
 
-  test('the platform’s own password is nowhere in the directory', async () => {
+  test("the platform's own password does not work in an exported directory", async () => {
     const secrets = JSON.parse(readFileSync(join(platform.dataDir, 'secrets.json'), 'utf8')) as {
       adminPassword: string;
     };
@@ -195,7 +195,7 @@ describe('strata export', () => {
     assert.equal(rows[0].me, 'Grand Duke');
   });
 
-  test('a directory that is not empty, a file, and an unknown point are refused, and nothing is left', async () => {
+  test('an export rejects an unusable target or point, and leaves nothing behind', async () => {
     const project = (await platform.cliJson<{ id: string; name: string }[]>(['projects', 'list']))[0]!;
     const attempt = (...args: string[]) => platform.cli(['export', '--project', project.id, ...args]);
     mkdirSync(join(folder, 'full'));

@@ -68,7 +68,7 @@ describe('strata import --from', () => {
     await server?.[Symbol.asyncDispose]();
   });
 
-  test('a server becomes a project, and what its owner cannot have is listed', async () => {
+  test('a server is imported as a project, and objects that need a superuser are listed', async () => {
     const imported = await platform.cliJson<Imported>(['import', '--from', uri('shop'), '--name', 'shop']);
     assert.equal(imported.pg_version, 15, 'the server’s own major');
     assert.deepEqual([imported.tables, imported.rows], [2, 25_000]);
@@ -91,7 +91,7 @@ describe('strata import --from', () => {
     assert.match((await platform.cli(['projects', 'list'])).stdout, /shop/);
   });
 
-  test('a branch of another project is imported like any server, into a branch that exists, when that is empty', async () => {
+  test("another project's branch can be imported into an existing empty branch", async () => {
     const source = (await platform.cliJson<{ id: string; name: string }[]>(['projects', 'list'])).find(
       ({ name }) => name === 'shop',
     )!;
@@ -121,7 +121,7 @@ describe('strata import --from', () => {
     await here.end();
   });
 
-  test('lost data is fatal: nothing is left of the project, and the source is as it was', async () => {
+  test('an import that loses data fails, removes the project and leaves the source intact', async () => {
     const count = await projects();
     const broken = await server.connect('broken', 'postgres', undefined, port);
     // The check constraint passes only if `z_limits` is already filled, which a dump restores later.
@@ -142,7 +142,7 @@ describe('strata import --from', () => {
     assert.equal((await broken.query('SELECT count(*) FROM t')).rows[0].count, '1000');
   });
 
-  test('what cannot be is refused with the next step', async () => {
+  test('invalid import sources and options are rejected with a hint', async () => {
     const refused = (reason: RegExp, ...args: string[]) => assert.rejects(platform.cli(['import', ...args]), reason);
     await refused(/neither an existing file nor a connection string such as/, '--from', 'nonsense');
     await refused(/must begin with postgresql:\/\//, '--from', 'mysql://x');
@@ -173,7 +173,7 @@ describe('strata import --from', () => {
     assert.equal(await projects(), count);
   });
 
-  test('a server of another version that is only to be read is imported, and so are its dump and that of the project', async () => {
+  test('a read-only server of another version can be imported, directly and through dumps', async () => {
     await using newer = new VanillaPostgres(18);
     await newer.initdb();
     await newer.start({ default_transaction_read_only: 'on', fsync: 'off' });
@@ -216,7 +216,7 @@ describe('strata import --from', () => {
     assert.match((await platform.cli(['dump', '--project', again.project_id])).stdout, /^1000\n0$/m);
   });
 
-  test('passwords are in no arguments of any process, nor in any log', async () => {
+  test("no password appears in any process's arguments or in any log", async () => {
     const executable = join(import.meta.dirname, '../../../bin/strata');
     const child = spawn(executable, ['import', '--from', uri('shop'), '--name', 'watched'], {
       env: { ...process.env, STRATA_DATA_DIR: platform.dataDir },

@@ -129,7 +129,7 @@ describe('strata import --pgdata', () => {
     [19, true],
   ] as const) {
     if (!testsVersion(version, 18)) continue;
-    test(`a cluster of Postgres ${version} ${checksums ? 'with' : 'without'} data checksums is a project, and a cluster again`, async () => {
+    test(`Postgres ${version} ${checksums ? 'with' : 'without'} checksums imports and exports`, async () => {
       await using server = new VanillaPostgres(version);
       await server.initdb(version < 18 && checksums ? ['--data-checksums'] : []);
       await server.start(SETTINGS);
@@ -275,7 +275,7 @@ describe('strata import --pgdata', () => {
     });
   }
 
-  test('a cluster that was promoted, without a database postgres, whose superuser has another name, is imported', async () => {
+  test('a promoted cluster with a renamed superuser and no postgres database is imported', async () => {
     await using server = new VanillaPostgres(17);
     await server.initdb(['--data-checksums']);
     await server.start();
@@ -316,7 +316,7 @@ describe('strata import --pgdata', () => {
   });
 
   test(
-    'a cluster of Debian with ICU collations of another version is imported, and told what to do',
+    'a Debian cluster with other ICU collation versions is imported with a REINDEX hint',
     { skip: noDebianPostgres },
     async () => {
       await using server = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
@@ -358,7 +358,7 @@ describe('strata import --pgdata', () => {
     },
   );
 
-  test('a cluster that runs, that crashed, or is damaged is refused, and no project is left', async () => {
+  test('a running, crashed or corrupt cluster is rejected, and leaves no project', async () => {
     await using server = new VanillaPostgres(17);
     await server.initdb(['--data-checksums']);
     await server.start();
@@ -402,7 +402,7 @@ describe('strata import --pgdata', () => {
     await platform.cli(['projects', 'delete', id]);
   });
 
-  test('an import that is interrupted, or whose pageserver or platform dies, leaves nothing, and can be run again', async () => {
+  test('an interrupted or crashed import leaves nothing behind, and can be repeated', async () => {
     await using server = new VanillaPostgres(17);
     await server.initdb(['--data-checksums']);
     await server.start({ fsync: 'off', max_wal_size: '4GB' });

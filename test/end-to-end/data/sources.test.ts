@@ -69,7 +69,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
     rmSync(folder, { recursive: true, force: true });
   });
 
-  test('requirepeer names the system user that a server on a Unix socket must run as', async () => {
+  test('requirepeer checks the system user of a server on a Unix socket', async () => {
     const from = `postgresql://postgres@/postgres?host=${encodeURIComponent(server.socketDir)}&port=${port}`;
     const user = unprivilegedUser()?.name ?? process.env['USER'];
     assert.equal(await read(`${from}&requirepeer=${user}`), 100);
@@ -77,7 +77,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
     await assert.rejects(read(from, { ...process.env, PGREQUIREPEER: 'nobody-else' }), /requirepeer specifies/);
   });
 
-  test('require_auth is kept by a libpq that knows it, and named by one that does not', async () => {
+  test('require_auth is enforced by a new libpq, and reported as unsupported by an old one', async () => {
     const newer = { ...process.env, ...installationEnvironment(new VanillaPostgres(17).installation) };
     assert.equal(await read(overTcp('require_auth=scram-sha-256'), newer), 100);
     await assert.rejects(read(overTcp('require_auth=md5'), newer), /"md5".* failed: .*SASL/);
@@ -87,7 +87,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
     );
   });
 
-  test('a certificate that was revoked is refused', async () => {
+  test('a revoked server certificate is rejected', async () => {
     const verified = `sslmode=verify-full&sslrootcert=${file('ca.crt')}`;
     assert.equal(await read(overTcp(`${verified}&sslcrl=${file('none.crl')}`)), 100);
     await assert.rejects(read(overTcp(`${verified}&sslcrl=${file('revoked.crl')}`)), /certificate revoked/);
@@ -100,7 +100,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
     await assert.rejects(read(overTcp(`${verified}&sslcrldir=${file('revoked')}`)), /certificate verify failed/);
   });
 
-  test('Kerberos proves who one is, and encrypts', { skip: noKerberos }, async () => {
+  test('an import can authenticate and encrypt with Kerberos', { skip: noKerberos }, async () => {
     const kdcPort = await freePort();
     writeFileSync(
       file('krb5.conf'),

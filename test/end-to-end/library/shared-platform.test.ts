@@ -47,7 +47,7 @@ function script(code: string): string[] {
   return ['--input-type=module', '-e', imports + code];
 }
 
-test('eight processes share one project and one build, and all get the error of a failed setup', (t) =>
+test("eight processes share one project and one build, and all get a failed setup's error", (t) =>
   assertBuiltOnce(t, access, async () => (await branches('')).map(({ name }) => name)));
 
 test('the leases of killed processes expire, and the next run frees their space', async () => {
@@ -78,7 +78,7 @@ test('a stalled build is taken over, and both builders then use the same templat
   assert.deepEqual(await branches('test-build-'), []);
 });
 
-test('leases copy a named project, flush commits, have no superuser, and are deleted with the pool', async (t) => {
+test('shared-platform leases copy a named project, commit durably, and have no superuser', async (t) => {
   t.mock.timers.enable({ apis: ['Date'], now: 0 }); // Expiry follows the platform's clock.
   const strata = await connectStrata({ ...access, project: 'first' });
   const db = await (await strata.template({ poolSize: 2 })).lease();
@@ -90,7 +90,7 @@ test('leases copy a named project, flush commits, have no superuser, and are del
   assert.deepEqual(await branches('test-lease-', 'first'), []);
 });
 
-test('wrong options are rejected with the next step', async () => {
+test('invalid library options are rejected with a hint', async () => {
   await assert.rejects(connectStrata({ ...access, key: 'wrong' }), /rejected the API key/);
   await assert.rejects(connectStrata({ ...access, project: 'frist' }), /project "frist" does not exist/);
   await assert.rejects(connectStrata({ ...access, url: platform.connectionString }), /form https:\/\/HOST:PORT$/);
@@ -100,7 +100,7 @@ test('wrong options are rejected with the next step', async () => {
   assert(!existsSync(join(platform.dataDir, 'sessions')));
 });
 
-test('strata exec passes on the exit status, and deletes its branch', async () => {
+test("strata exec returns the program's exit status, and deletes its branch", async () => {
   const code = `console.log(await column(process.env.DATABASE_URL, 'DELETE FROM notes RETURNING id'));
     console.log(await column(undefined, 'TABLE notes')); process.exitCode = 7`;
   await assert.rejects(exec('--', process.execPath, ...script(code)), { code: 7, stdout: '[ 1 ]\n[]\n' });
@@ -114,7 +114,7 @@ test('strata exec passes on the exit status, and deletes its branch', async () =
   assert.equal(await platform.psql('TABLE notes'), '1');
 });
 
-test('strata exec --keep-failed reports without the password, also below a parent that expires soon', async () => {
+test('strata exec --keep-failed hides the password, and works under an expiring parent', async () => {
   await platform.cli(['branches', 'create', 'preview', '--project', 'first']);
   await age((await branches('preview', 'first'))[0]!, 600_000);
   const code = script("await column(process.env.DATABASE_URL, 'DELETE FROM notes'); process.exitCode = 1");
@@ -124,7 +124,7 @@ test('strata exec --keep-failed reports without the password, also below a paren
   assert.equal((await branches('test-kept-', 'first')).length, 1);
 });
 
-test('over HTTPS, connection strings have the host name of the API and use TLS', async () => {
+test("over HTTPS, connection strings use the API's host name and TLS", async () => {
   const env = {
     STRATA_API_URL: `https://localhost:${platform.httpPort}`,
     STRATA_API_KEY: access.key,

@@ -49,7 +49,7 @@ describe('SQL functions that compare branches', () => {
   });
   after(() => platform?.destroy());
 
-  test('show counts by table, rows with the cells that changed, and the schema', async () => {
+  test('the branch_diff functions show table counts, changed cells and schema changes', async () => {
     assert.equal(await platform.psql(counts(`'dev'`), main), 'public|items|1|1|1');
     assert.equal(await platform.psql(counts(''), dev), 'public|items|1|1|1');
     assert.equal(await platform.psql(counts(`'main', 'dev'`), dev), 'public|items|1|1|1');
@@ -62,7 +62,7 @@ describe('SQL functions that compare branches', () => {
     assert.match(await platform.psql(schema, main), /^\+ +note text$/m);
   });
 
-  test('say what is left out of a long answer', async () => {
+  test('branch_diff_rows reports in a notice how many rows it omitted', async () => {
     const client = await platform.connect(main);
     const notices: (string | undefined)[] = [];
     client.on('notice', ({ message }) => notices.push(message));
@@ -73,7 +73,7 @@ describe('SQL functions that compare branches', () => {
     await assert.rejects(platform.psql(rows(`'dev', 'items', max_rows => 1001`), main), /from 0 to 1000/);
   });
 
-  test('work where nothing can be written, and in new databases', async () => {
+  test('branch_diff works in read-only transactions, on replicas and in new databases', async () => {
     await platform.psql(`BEGIN READ ONLY; ${counts(`'dev'`)}; COMMIT`, main);
     const replica = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
     const uri = await uriOf(replica.id);
@@ -84,7 +84,7 @@ describe('SQL functions that compare branches', () => {
     await assert.rejects(platform.psql(counts(`'dev'`), notes), /database "notes" does not exist on either side/);
   });
 
-  test('see no other project, and name a branch that is not there', async () => {
+  test('branch_diff cannot see another project, and reports an unknown branch', async () => {
     await platform.cli(['projects', 'create', '--name', 'other']);
     const other = await uriOf('--project', 'other');
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['branches', 'list', '--project', 'other']);
@@ -99,13 +99,13 @@ describe('SQL functions that compare branches', () => {
     await assert.rejects(platform.psql(counts(''), other), /main has no parent .*: specify another branch as base/);
   });
 
-  test('say which name is too long', async () => {
+  test('branch_diff reports which argument is too long', async () => {
     const tooLong = /the name given as (branch|table) is too long: it has 200000 characters/;
     await assert.rejects(platform.psql(counts(`repeat('x', 200000)`), main), tooLong);
     await assert.rejects(platform.psql(rows(`'dev', repeat('x', 200000)`), main), tooLong);
   });
 
-  test('are for the owners of the project', async () => {
+  test('only project owners can call branch_diff', async () => {
     await platform.psql(`CREATE ROLE ann LOGIN PASSWORD 'secret'`, main);
     const ann = Object.assign(new URL(main), { username: 'ann', password: 'secret' }).toString();
     const isRefused = ({ code, message, hint }: DatabaseError) =>
@@ -116,7 +116,7 @@ describe('SQL functions that compare branches', () => {
     assert.equal(await platform.psql(counts(`'dev'`), bob), 'public|items|1|1|1');
   });
 
-  test('can be cancelled, and the next one is answered', async () => {
+  test('a branch_diff call can be cancelled, and the next call succeeds', async () => {
     // Planning any query on the table `slow` blocks for an hour.
     await platform.psql(
       `CREATE TABLE pauses (seconds int);
@@ -137,7 +137,7 @@ describe('SQL functions that compare branches', () => {
     await client.end();
   });
 
-  test('of a schema that is cancelled leave the way free, though a lock still holds it up', async () => {
+  test('a cancelled branch_diff_schema call that waits for a lock blocks no later call', async () => {
     const [locker, client] = await Promise.all([platform.connect(dev), platform.connect(main)]);
     await locker.query('BEGIN; LOCK TABLE items');
     await client.query(`SET statement_timeout = '5s'`);
@@ -147,13 +147,13 @@ describe('SQL functions that compare branches', () => {
     await Promise.all([locker.end(), client.end()]);
   });
 
-  test('are in no dump', async () => {
+  test('the branch_diff functions do not appear in dumps', async () => {
     const { stdout } = await platform.cli(['dump', 'main', '--project', project]);
     assert.match(stdout, /CREATE TABLE public.items/);
     assert.doesNotMatch(stdout, /neon_local_pg|branch_diff/);
   });
 
-  test('of an earlier version are renewed, and keep their rights', async () => {
+  test('outdated branch_diff functions are upgraded, and keep their privileges', async () => {
     const admin = await connectAdmin();
     await admin.query(
       `CREATE OR REPLACE FUNCTION neon_local_pg.ask_platform(question jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT jsonb_build_array()';
@@ -165,7 +165,7 @@ describe('SQL functions that compare branches', () => {
     assert.equal(await platform.psql(rights, earlier), 'f');
   });
 
-  test('come to branches of a time that had none', async () => {
+  test('the branch_diff functions are added to branches that predate them', async () => {
     const admin = await connectAdmin();
     for (const name of ['ask_platform', 'branch_diff', 'branch_diff_rows', 'branch_diff_schema']) {
       const own = `FUNCTION neon_local_pg.${name}`;

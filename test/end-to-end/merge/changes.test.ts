@@ -46,7 +46,7 @@ interface Side {
   readonly tables: readonly Table[];
 }
 
-describe('what changed in a branch', () => {
+describe('change tracking', () => {
   let platform: TestPlatform;
   let pageserver: PageserverClient;
   let project: string;
@@ -151,7 +151,7 @@ describe('what changed in a branch', () => {
     return { differing, named };
   }
 
-  test('rows of known pages, and every page that differs, whatever is done to tables', async () => {
+  test('change tracking reports every differing page, for all kinds of table changes', async () => {
     await platform.psql(`
       CREATE TABLE items (id int PRIMARY KEY, n int, note text) WITH (fillfactor = 70, autovacuum_enabled = off);
       CREATE TABLE quiet (id int PRIMARY KEY);
@@ -233,7 +233,7 @@ describe('what changed in a branch', () => {
     assert.match(stdout, /system catalogs \(\d+\)/);
   });
 
-  test('a branch and its parent since they parted; nobody is woken when that is not wanted', async () => {
+  test('changes of a branch and its parent are reported, and --no-wake wakes nothing', async () => {
     await platform.cli(['branches', 'create', '--name', 'side']);
     const side = await uriOf('side');
     await platform.psql('UPDATE quiet SET id = id WHERE id < 10; CREATE TABLE only_here (id int)', side);
@@ -268,7 +268,7 @@ describe('what changed in a branch', () => {
     assert.equal(after.find((each) => each.id === endpoint)?.current_state, 'idle');
   });
 
-  test('between two times', async () => {
+  test('branches changes reports the tables changed between two times', async () => {
     await sleep(20);
     const from = new Date().toISOString();
     await sleep(20);
@@ -282,7 +282,7 @@ describe('what changed in a branch', () => {
     assert.deepEqual(names, ['public.quiet']);
   });
 
-  test('what cannot be is refused by value', async () => {
+  test('branches changes rejects invalid points and branches, with the value in the error', async () => {
     const fails = async (words: RegExp, ...args: string[]): Promise<void> => {
       await assert.rejects(platform.cli(['branches', 'changes', ...args]), words);
     };

@@ -40,7 +40,7 @@ async function whenInspected(source: string): Promise<void> {
   await waitUntil(isStaged, 'the source is copied');
 }
 
-test('a rejected merge suggests a fast-forward, which keeps what belongs to the target and can be undone', async () => {
+test('a rejected merge suggests a fast-forward, which preserves the target and can be undone', async () => {
   await branches.create('dev');
   await branches.run(
     'dev',
@@ -100,7 +100,7 @@ test('a rejected merge suggests a fast-forward, which keeps what belongs to the 
   assert.equal(await branches.run('main', 'SELECT name FROM items'), 'tea');
 });
 
-test('both branches go on with disjoint sequence ranges, and merge in both directions', async () => {
+test('after a fast-forward, both branches keep disjoint sequences and merge both ways', async () => {
   await branches.run('main', 'CREATE TABLE orders (id serial PRIMARY KEY, who text)');
   await platform.cli(['branches', 'create', 'apart', '--disjoint-sequences']);
   branches = await MergedBranches.of(platform);
@@ -118,7 +118,7 @@ test('both branches go on with disjoint sequence ranges, and merge in both direc
   }
 });
 
-test('changes of the target that a diff does not show prevent a fast-forward', async () => {
+test('target changes that a diff does not show prevent a fast-forward', async () => {
   await branches.create('blocked');
   await branches.run('blocked', 'CREATE TABLE blocked ()');
   const options = { fast_forward: true };
@@ -144,7 +144,7 @@ test('changes of the target that a diff does not show prevent a fast-forward', a
   assert.equal(await branches.run('main', 'SELECT max(m), (SELECT count(*) FROM blocked) FROM log'), '8|0');
 });
 
-test('a commit after the inspection fails the fast-forward, and is kept', async () => {
+test("a commit after the target's inspection fails the fast-forward, and is not lost", async () => {
   await branches.create('raced');
   await branches.run('raced', 'CREATE TABLE raced ()');
   const failed = refused('raced', { fast_forward: true }, /rows of public\.log/);
@@ -154,7 +154,7 @@ test('a commit after the inspection fails the fast-forward, and is kept', async 
   assert.equal(await branches.run('main', `SELECT max(m), to_regclass('raced') IS NULL FROM log`), '9|t');
 });
 
-test('a transaction that is prepared after the inspection fails the fast-forward, and is kept', async () => {
+test('a transaction prepared after the inspection fails the fast-forward, and is not lost', async () => {
   await branches.create('prepared');
   await branches.run('prepared', 'CREATE TABLE prepared ()');
   const failed = refused('prepared', { fast_forward: true }, /main has prepared transactions \(late\)/);
@@ -165,7 +165,7 @@ test('a transaction that is prepared after the inspection fails the fast-forward
   assert.equal(await branches.run('main', 'SELECT max(m) FROM log'), '10');
 });
 
-test('a crash during a fast-forward leaves the target as it was', { skip: unlessAll }, async () => {
+test('a crash during a fast-forward leaves the target unchanged', { skip: unlessAll }, async () => {
   await branches.create('crashed');
   await branches.run('crashed', 'CREATE TABLE crashed ()');
   const interrupted = assert.rejects(branches.ask('crashed', { fast_forward: true }));

@@ -20,7 +20,7 @@ after(() => platform.destroy());
 const files = (branch: string) =>
   branches.run(branch, "SELECT string_agg(encode(lo_get(object), 'escape'), ' ' ORDER BY name) FROM files");
 
-test('what a branch has made of them comes along with its rows, and goes back', async () => {
+test('large object changes are merged together with rows, and can be undone', async () => {
   await branches.create('dev');
   await branches.run(
     'dev',
@@ -51,7 +51,7 @@ test('what a branch has made of them comes along with its rows, and goes back', 
   assert.equal(await files('main'), 'first second later');
 });
 
-test('an object of a role that is missing here waits for it', async () => {
+test('a large object whose role is missing in the target conflicts until the role exists', async () => {
   await branches.create('roles');
   await branches.run('roles', 'CREATE ROLE carol; SELECT lo_create(3001); ALTER LARGE OBJECT 3001 OWNER TO carol');
   const { conflicts } = await branches.merge('roles');
@@ -65,7 +65,7 @@ test('an object of a role that is missing here waits for it', async () => {
   assert.deepEqual((await branches.merge('roles')).conflicts, []);
 });
 
-test('objects to which both branches gave the same number are a conflict that a side settles', async () => {
+test('large objects with the same OID on both sides conflict, and either side can be chosen', async () => {
   await branches.create('mine');
   for (const branch of ['main', 'mine']) await branches.run(branch, `SELECT lo_from_bytea(2001, '${branch}')`);
   const { conflicts } = await branches.merge('mine');

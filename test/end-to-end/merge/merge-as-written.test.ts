@@ -32,7 +32,7 @@ async function refusal(source: string, options: Parameters<MergedBranches['ask']
   return `${status} ${(body as { message: string }).message}`;
 }
 
-test('functions find names by the path of their table’s owner, and one that refuses is named with its table', async () => {
+test("functions use their table owner's search path, and their errors name the table", async () => {
   await sides(
     'path',
     `CREATE FUNCTION slug(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
@@ -50,7 +50,7 @@ test('functions find names by the path of their table’s owner, and one that re
   assert.match(await refusal('refusing', {}), /^409 Postgres rejected the rows of public.lines.*it is kept.*noted\(\)/);
 });
 
-test('the condition of a pick is true for the rows for which it is in psql', async () => {
+test('a cherry-pick condition selects the same rows as it does in psql', async () => {
   await sides(
     'picked',
     `CREATE TABLE "User" (id int PRIMARY KEY, email citext, seen timestamptz, n int); CREATE TABLE staff (id int); INSERT INTO staff VALUES (1), (2), (3);
@@ -63,7 +63,7 @@ test('the condition of a pick is true for the rows for which it is in psql', asy
   assert.match(await refusal('picked', { pick: [{ table: 'User', where: ' ' }] }), /^400 the condition is empty/);
 });
 
-test('the owner of a table does not choose the operators of somebody else’s pick', async () => {
+test("a table's owner cannot inject operators into another role's cherry-pick condition", async () => {
   await sides(
     'tenant',
     `CREATE ROLE tenant; GRANT tenant TO current_user; CREATE SCHEMA tenant AUTHORIZATION tenant; ALTER ROLE tenant SET search_path = tenant;
@@ -76,7 +76,7 @@ test('the owner of a table does not choose the operators of somebody else’s pi
   assert.equal(await branches.run('main', 'TABLE tenant.notes'), 'a');
 });
 
-test('casts, checks and views have the time zone of the database', async () => {
+test("casts, checks and views in a merge use the database's time zone", async () => {
   await sides(
     'times',
     `CREATE TABLE events (id int PRIMARY KEY, at timestamp); INSERT INTO events VALUES (1, '2020-01-02 00:30')`,
@@ -90,7 +90,7 @@ test('casts, checks and views have the time zone of the database', async () => {
   );
 });
 
-test('what was picked in another time zone is not added up again', async () => {
+test('the sum rule does not re-add a row that was cherry-picked in another time zone', async () => {
   await sides(
     'zones',
     `CREATE TABLE hours (at timestamptz PRIMARY KEY, n int); INSERT INTO hours VALUES ('2020-01-01', 10)`,
@@ -108,7 +108,7 @@ test('what was picked in another time zone is not added up again', async () => {
   assert.equal(await branches.run('main', 'SELECT n FROM hours'), '16');
 });
 
-test('a conflict is settled with the very value that was typed, or that is refused by name', async () => {
+test('a conflict is resolved with the exact value given, and an invalid value is rejected', async () => {
   await sides(
     'values',
     `CREATE TABLE amounts (id bigint PRIMARY KEY, big bigint, exact numeric, doc jsonb); INSERT INTO amounts VALUES (9007199254740993, 0, 0, '0')`,
@@ -139,7 +139,7 @@ test('a conflict is settled with the very value that was typed, or that is refus
   );
 });
 
-test('a rule that names nothing is refused, and one may be quoted as in SQL', async () => {
+test('a merge rule that matches no column is rejected, and names can be quoted as in SQL', async () => {
   await sides(
     'rules',
     'CREATE TABLE likes (id int PRIMARY KEY, "likeCount" int); INSERT INTO likes VALUES (1, 10)',
@@ -158,7 +158,7 @@ test('a rule that names nothing is refused, and one may be quoted as in SQL', as
   assert.equal(await branches.run('main', 'SELECT "likeCount" FROM likes'), '16');
 });
 
-test('a new sequence belongs to an old column, and an old one to a new table', async () => {
+test('a merge carries sequence ownership between new and existing objects', async () => {
   await sides(
     'owned',
     'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
@@ -170,7 +170,7 @@ test('a new sequence belongs to an old column, and an old one to a new table', a
   assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
 });
 
-test('a column that was dropped and made again has its new values, and an undo brings back those of a dropped one', async () => {
+test("a recreated column gets its new values, and an undo restores a dropped column's values", async () => {
   await sides(
     'columns',
     `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)`,
@@ -182,7 +182,7 @@ test('a column that was dropped and made again has its new values, and an undo b
   assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
 });
 
-test('a partition keeps its values when it is detached and its table renames a column; a serial key becomes a larger identity', async () => {
+test('a detached partition keeps its values, and a serial key can become a bigint identity', async () => {
   await sides(
     'detached',
     `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
@@ -201,7 +201,7 @@ test('a partition keeps its values when it is detached and its table renames a c
   );
 });
 
-test('a table with a serial column gets another owner, and more statistics', async () => {
+test('a merge changes the owner and statistics target of a table with a serial column', async () => {
   await sides(
     'given',
     'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; GRANT ALL ON SCHEMA public TO taker',
@@ -212,7 +212,7 @@ test('a table with a serial column gets another owner, and more statistics', asy
   assert.equal(await branches.run('main', sees), 'taker|500');
 });
 
-test('a request with a field that is misspelt or misplaced merges nothing', async () => {
+test('a merge request with an unknown or misplaced field is rejected', async () => {
   await sides('asked', 'CREATE TABLE asked (a int)', 'INSERT INTO asked VALUES (1)');
   assert.match(await refusal('asked', { dry_run: true } as object), /^400 .*dry_run/);
   const misplaced = await branches.ask('asked', {}, { preview: true });
@@ -220,7 +220,7 @@ test('a request with a field that is misspelt or misplaced merges nothing', asyn
   assert.equal(await branches.run('main', 'TABLE asked'), '');
 });
 
-test('an undo that cannot bring back the values of an attribute says so', async () => {
+test("an undo reports a conflict if it cannot restore a dropped type attribute's values", async () => {
   await sides(
     'attribute',
     'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots VALUES (1, (1, 2))',
@@ -234,7 +234,7 @@ test('an undo that cannot bring back the values of an attribute says so', async 
   );
 });
 
-test('a column takes the name of one that is dropped, two swap theirs, and a copy takes the place of its table', async () => {
+test('a merge handles replaced and swapped column names, and a table replaced by its copy', async () => {
   await sides(
     'contract',
     `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text); INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
@@ -253,7 +253,7 @@ test('a column takes the name of one that is dropped, two swap theirs, and a cop
   assert.equal(await branches.run('main', 'SELECT total, total_new, l FROM sums'), '1|7|left');
 });
 
-test('a column gets another collation, keeps its own with another type, and its grants with one on its table', async () => {
+test('a merge carries column collations, and keeps column grants beside table grants', async () => {
   await sides(
     'collated',
     `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); GRANT UPDATE (a) ON words TO PUBLIC`,
@@ -264,7 +264,7 @@ test('a column gets another collation, keeps its own with another type, and its 
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
-test('converted values in a column that has taken the place of another are as after USING; those of a column that is generated no more come', async () => {
+test('a replaced column with converted values conflicts, and ex-generated values are merged', async () => {
   await sides(
     'converted',
     `CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); INSERT INTO prices VALUES (1, 150)`,
@@ -280,7 +280,7 @@ test('converted values in a column that has taken the place of another are as af
   assert.equal(await branches.run('main', 'SELECT price, twice FROM prices WHERE id = 2'), '40|4');
 });
 
-test('both add labels to an enum, make the same table and give a column the same type', async () => {
+test('enum labels, tables and type changes that both sides made merge without conflict', async () => {
   const both = `ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); CREATE TYPE size AS ENUM ('s')`;
   await sides(
     'alike',
@@ -294,7 +294,7 @@ test('both add labels to an enum, make the same table and give a column the same
   assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
 });
 
-test('a column that both have added, and that has taken another’s place in one, is asked about', async () => {
+test('a column added on both sides conflicts if one side used it to replace another', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
     'expanded',
@@ -308,7 +308,7 @@ test('a column that both have added, and that has taken another’s place in one
   );
 });
 
-test('rows that were made or deleted since do not keep a merge of columns from being undone', async () => {
+test('rows inserted or deleted after a merge do not prevent undoing its column changes', async () => {
   await sides(
     'defaults',
     `CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,

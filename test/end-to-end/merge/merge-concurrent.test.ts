@@ -7,7 +7,7 @@ import { startThreeDatabases, until } from './three-databases.ts';
 
 const { platform, branches } = await startThreeDatabases();
 
-test('merges in both directions at once bring each row once', async () => {
+test('concurrent merges in both directions apply each row once', async () => {
   await branches.run('main', 'CREATE TABLE lines (line text)');
   await branches.create('back');
   for (const name of ['main', 'back']) await branches.run(name, `INSERT INTO lines VALUES ('of ${name}')`);
@@ -20,7 +20,7 @@ test('merges in both directions at once bring each row once', async () => {
   }
 });
 
-test('a merge that waits for another brings all that the branch lacks by then, and none of a branch that is restored meanwhile', async () => {
+test('a queued merge applies the latest changes, but not those of a since-restored branch', async () => {
   await branches.run(
     'main',
     `CREATE UNLOGGED TABLE opened ();
@@ -63,7 +63,7 @@ test('a merge that waits for another brings all that the branch lacks by then, a
 });
 
 test(
-  'a statement of a merge may take longer than the platform waits for others of its own',
+  "a merge's statement may run longer than the timeout for Strata's other statements",
   { skip: unlessAll },
   async () => {
     await branches.run(
@@ -80,7 +80,7 @@ test(
   },
 );
 
-test('where commits are in the WAL is known of all of them, or of none', async () => {
+test('findCommits returns the WAL positions of all given transactions, or of none', async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   await platform.psql('SELECT 1'); // Wakes the compute.
   const client = await platform.connectAdmin(endpoint!.id);

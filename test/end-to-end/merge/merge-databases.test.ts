@@ -10,7 +10,7 @@ const namesIn = (database: string) =>
   branches.run('main', "SELECT string_agg(name, ' ' ORDER BY id) FROM items", database);
 const names = async () => [await namesIn('stratadb'), await namesIn('billing')];
 
-test('all databases come together, and go back together', async () => {
+test('a merge and its undo apply to all databases together', async () => {
   await branches.create('dev');
   await branches.run('dev', "UPDATE items SET name = 'eins' WHERE id = 1; REFRESH MATERIALIZED VIEW seen");
   await branches.run('dev', "INSERT INTO items VALUES (3, 'drei'); ALTER TABLE items ADD price int", 'billing');
@@ -39,7 +39,7 @@ test('all databases come together, and go back together', async () => {
   assert.deepEqual(await names(), ['eins two', 'one two drei']);
 });
 
-test('a conflict in one database keeps all as they are, and each is settled by itself', async () => {
+test('a conflict in one database blocks all databases, and each is resolved separately', async () => {
   await branches.create('both');
   for (const [branch, name] of Object.entries({ both: 'theirs', main: 'ours' })) {
     for (const database of DATABASES)
@@ -65,7 +65,7 @@ test('a conflict in one database keeps all as they are, and each is settled by i
   await assert.rejects(branches.merge('both', { pick: [{ table: 'items' }] }), /specify db_name \(stratadb, billing/);
 });
 
-test('triggers that wait for the commit of several databases run with an ownerâ€™s rights in each', async () => {
+test("deferred triggers of a multi-database merge run with an owner's privileges", async () => {
   for (const database of DATABASES) {
     await branches.run(
       'main',
@@ -107,7 +107,7 @@ test('triggers that wait for the commit of several databases run with an ownerâ€
   await branches.run('main', 'ALTER DATABASE billing RESET default_transaction_isolation');
 });
 
-test('if its worker is killed, a merge reports whether it was committed, and all databases agree', async () => {
+test('a merge whose worker is killed reports whether it committed, and all databases agree', async () => {
   for (const database of DATABASES) {
     await branches.run('main', 'CREATE TABLE steps (line text)', database);
   }

@@ -6,7 +6,7 @@ import { kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('rows that were renumbered are the same rows in later merges, until the branch has their new numbers', async () => {
+test('renumbered rows keep their identity in later merges, until the source has the new IDs', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -62,7 +62,7 @@ test('rows that were renumbered are the same rows in later merges, until the bra
   await branches.delete('posting');
 });
 
-test('new rows of branches with ids apart have no number in common, merge after merge', async () => {
+test('branches with disjoint sequences never share an ID, across repeated merges', async () => {
   const main = await uriOf('main');
   const order = (from: number) => `INSERT INTO orders (customer, total) SELECT 1, 900 FROM generate_series(1, ${from})`;
   const before = Number(await platform.psql('SELECT count(*) FROM orders', main));
@@ -90,7 +90,7 @@ test('new rows of branches with ids apart have no number in common, merge after 
   assert(skipped >= 0 && skipped <= 33, `${skipped} numbers were left out`);
 });
 
-test('ids stay apart after the merge of one database, in a branch of the past and after a restore', async () => {
+test('sequences stay disjoint after a one-database merge, a past branch and a restore', async () => {
   const main = await uriOf('main');
   await platform.psql('CREATE DATABASE billing', main);
   const billing = (uri: string) => uri.replace(/\/stratadb(?!_)/, '/billing');

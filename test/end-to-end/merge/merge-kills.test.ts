@@ -77,7 +77,7 @@ const KILLS: readonly Kill[] = [
   },
 ];
 
-test('killed at any step, a merge is there as a whole or not at all, leaves nothing behind, can be undone, and the next one is right', async () => {
+test('a merge killed at any step is atomic, leaves nothing behind, and can be undone or redone', async () => {
   const [endpoint] = await platform.cliJson<{ id: string; project_id: string; branch_id: string }[]>([
     ...['endpoints', 'list'],
   ]);

@@ -162,7 +162,7 @@ async function inBatches(
   return tally;
 }
 
-test('the migrations of tools merge with the privileges of users, and from changed pages', async () => {
+test('migrations of real tools merge with user privileges, reading only changed pages', async () => {
   const migrations = testsAll ? TOOL_MIGRATIONS : CONVERSIONS;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));
@@ -183,7 +183,7 @@ test('the migrations of tools merge with the privileges of users, and from chang
 });
 
 test(
-  `what one side has migrated the other gets as it is: twice, the other way, and back (seeds from ${SEED})`,
+  `a one-sided migration merges exactly, repeatedly and back (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('rounds', async (batch, target) => {
@@ -207,7 +207,7 @@ test(
 );
 
 test(
-  `rows of one side and a migration of the other are as if the rows had come first (seeds from ${SEED})`,
+  `rows merged with a migration act as if written before it (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('beside', async (batch, first, index) => {

@@ -7,7 +7,7 @@ import { startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('what users have put into their tables runs with no superuser’s rights, in a comparison and in a merge', async () => {
+test('user code in tables never runs as a superuser during a diff or merge', async () => {
   await platform.psql(
     `CREATE FUNCTION is_mine() RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
        BEGIN PERFORM set_config('role', 'none', true); EXCEPTION WHEN OTHERS THEN NULL; END;
@@ -39,7 +39,7 @@ test('what users have put into their tables runs with no superuser’s rights, i
   assert.equal(await platform.psql(`SELECT count(*) FROM pg_roles WHERE rolname LIKE 'strata_merge%'`), '0');
 });
 
-test('what users have left for the commit of a merge runs with users’ rights', async () => {
+test("user code deferred to a merge's commit runs with user privileges", async () => {
   await platform.psql(
     `CREATE UNLOGGED TABLE ran (step text, is_owner bool, is_superuser bool);
      CREATE FUNCTION note(step text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
@@ -83,7 +83,7 @@ test('what users have left for the commit of a merge runs with users’ rights',
   );
 });
 
-test('nobody gains rights by what he has put into a table that is merged: its owner writes it', async () => {
+test('a merge writes each table as its owner, so that table code gains no privileges', async () => {
   const asClerk = (uri: string) => Object.assign(new URL(uri), { username: 'clerk', password: 'secret' }).toString();
   await platform.psql(
     `CREATE ROLE clerk LOGIN PASSWORD 'secret'; CREATE SCHEMA desk; CREATE SCHEMA attic; GRANT ALL ON SCHEMA desk, attic TO clerk; CREATE TABLE salaries (id int)`,
@@ -138,7 +138,7 @@ test('nobody gains rights by what he has put into a table that is merged: its ow
   assert.equal(await platform.psql(`SELECT tableowner FROM pg_tables WHERE tablename = 'tasks'`), 'clerk');
 });
 
-test('nobody gains rights by what he has made in a schema that is merged: each owner does what runs functions there', async () => {
+test("a merge runs each schema change that calls functions as the object's owner", async () => {
   const asTemp = (uri: string) => Object.assign(new URL(uri), { username: 'temp', password: 'secret' }).toString();
   await platform.psql(
     `CREATE ROLE temp LOGIN PASSWORD 'secret'; GRANT temp TO stratadb_owner; CREATE SCHEMA bureau; GRANT ALL ON SCHEMA bureau TO temp; CREATE TABLE wages (id int); INSERT INTO wages VALUES (7);
@@ -198,7 +198,7 @@ test('nobody gains rights by what he has made in a schema that is merged: each o
   );
 });
 
-test('triggers that wait for the commit see all that was merged, each as the owner of its table', async () => {
+test("deferred triggers see all merged rows, and run as their table's owner", async () => {
   await platform.psql(
     `CREATE ROLE guard; GRANT guard TO stratadb_owner; CREATE SCHEMA gate; GRANT ALL ON SCHEMA gate TO guard`,
   );
@@ -224,7 +224,7 @@ test('triggers that wait for the commit see all that was merged, each as the own
   assert.equal(await platform.psql('SELECT * FROM gate.first_ran, gate.second_ran'), 'stratadb_owner|t|guard|t');
 });
 
-test('roles come before their grants, and without their passwords; partitions and views change with users’ rights', async () => {
+test('roles are merged before grants and without passwords, and DDL runs unprivileged', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -257,7 +257,7 @@ test('roles come before their grants, and without their passwords; partitions an
   assert.match((await branches.merge('granting')).conflicts[0]!.message!, /warden/);
 });
 
-test('user mappings come with their passwords, which the answer does not have', async () => {
+test('user mappings are merged with their passwords, which the response omits', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.create('mapped');
   const passwords = 'SELECT unnest(umoptions) FROM pg_user_mappings ORDER BY 1';
@@ -274,7 +274,7 @@ test('user mappings come with their passwords, which the answer does not have', 
   }
 });
 
-test('a role of users that is named like those of merges stays', async () => {
+test("a user's role that is named like a merge's temporary role is not dropped", async () => {
   await platform.psql(`CREATE ROLE strata_merge_fedcba9876543210 LOGIN PASSWORD 'secret'`);
   await create('with_role');
   await merge('with_role');

@@ -7,7 +7,7 @@ import { counts, kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('a merge is taken back, with its schema, and what was written since stays', async () => {
+test('undoing a merge reverts its rows and schema changes, and preserves later writes', async () => {
   const main = await uriOf('main');
   const fifth = await create('fifth');
   const shown = 'SELECT id, name, visits FROM customers WHERE id IN (100, 101, 102, 103, 4000) ORDER BY id';
@@ -48,7 +48,7 @@ test('a merge is taken back, with its schema, and what was written since stays',
   assert.deepEqual(kinds(await merge('fifth', '--preview')), ['update_update customers name']);
 });
 
-test('what was merged back before a merge was undone is still the branch’s own work', async () => {
+test("after an undo, a merge from the target does not revert the branch's own changes", async () => {
   const main = await uriOf('main');
   const again = await create('again');
   const shown = 'SELECT name FROM customers WHERE id IN (110, 111) ORDER BY id';
@@ -66,7 +66,7 @@ test('what was merged back before a merge was undone is still the branch’s own
   assert.deepEqual([await platform.psql(lines, main), await platform.psql(lines, again)], ['1', '1']);
 });
 
-test('conflicts are settled one by one, and what was decided for a value that is another by now is asked again', async () => {
+test('conflicts are resolved one by one, and a resolution expires when the value changes', async () => {
   const main = await uriOf('main');
   const sixth = await create('sixth');
   await platform.psql("UPDATE customers SET name = 'theirs' WHERE id IN (200, 201, 202)", sixth);
@@ -92,7 +92,7 @@ test('conflicts are settled one by one, and what was decided for a value that is
   assert.equal(await platform.psql(shown, main), 'theirs\nboth\nours');
 });
 
-test('single rows are picked, and the rest comes with the next merge', async () => {
+test('a cherry-pick applies single rows, and the next merge applies the rest', async () => {
   const main = await uriOf('main');
   const seventh = await create('seventh');
   await platform.psql(
@@ -134,7 +134,7 @@ test('single rows are picked, and the rest comes with the next merge', async () 
   assert.equal(await platform.psql(shown('title'), main), 'picked|7\npicked|7');
 });
 
-test('by the rule sum each increment counts once: after picks, merges back and forth and an undo; where nobody knows, it asks', async () => {
+test('the sum rule counts each increment once across cherry-picks, merges and an undo', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',

@@ -45,7 +45,7 @@ async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>
   return () => client.query('ROLLBACK');
 }
 
-test('who waits for a merged row goes first, and the merge begins again, with all that it has to say', async (t) => {
+test('a merge yields to a client that waits for a merged row, retries, and keeps its notes', async (t) => {
   await changeBoth('once');
   await branches.run('once', "ALTER TYPE mood ADD VALUE 'better'");
   const before = await likes();
@@ -61,7 +61,7 @@ test('who waits for a merged row goes first, and the merge begins again, with al
   assert.match(statements.join('\n'), /^ALTER TYPE .*'better'[^\n]*$/);
 });
 
-test('clients that come again wait for its end, and the answer says so', async (t) => {
+test('a merge that has already yielded makes clients wait, and its response says so', async (t) => {
   await changeBoth('again');
   const before = await likes();
   const letGo = await keep(t, 'SELECT FROM late FOR UPDATE');
@@ -79,7 +79,7 @@ test('clients that come again wait for its end, and the answer says so', async (
   assert.match(notes.join(), /blocked clients for \d{3,} ms because .*: use --max-wait/);
 });
 
-test('with --max-wait it is refused instead, and leaves nothing; then it keeps what was before under a name', async (t) => {
+test('with --max-wait, a merge that keeps blocking clients fails and changes nothing', async (t) => {
   await changeBoth('strict');
   const before = await rows();
   const letGo = await keep(t, 'SELECT FROM late FOR UPDATE');
@@ -104,7 +104,7 @@ test('with --max-wait it is refused instead, and leaves nothing; then it keeps w
   assert.equal(await rows(), 'strict|strict');
 });
 
-test('readers do not queue behind a change of the schema that waits for its table', async (t) => {
+test("readers do not queue behind a merge's schema change that waits for a table lock", async (t) => {
   await branches.create('altered');
   await branches.run('altered', 'ALTER TABLE late ADD note text');
   const letGo = await keep(t, 'SELECT FROM late');
@@ -118,7 +118,7 @@ test('readers do not queue behind a change of the schema that waits for its tabl
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
-test('with --max-wait, a schema change is rehearsed on a copy, which takes no lock in the target', async (t) => {
+test('with --max-wait, a schema change is tried on a copy and takes no lock in the target', async (t) => {
   await branches.create('rehearsed');
   await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
   await platform.psql(`UPDATE late SET name = 'ours'`);
@@ -131,7 +131,7 @@ test('with --max-wait, a schema change is rehearsed on a copy, which takes no lo
   assert.equal(await platform.psql('SELECT name FROM late'), 'theirs');
 });
 
-test('a wait that is none, or too short to be promised, is refused with what would do', async () => {
+test('an invalid or too short --max-wait is rejected with the accepted values', async () => {
   for (const wait of ['10ms', 'soon', '-1', '1h', '']) {
     await assert.rejects(
       platform.cli(['branches', 'merge', 'once', `--max-wait=${wait}`]),

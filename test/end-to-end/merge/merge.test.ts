@@ -14,7 +14,7 @@ import { counts, kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('rows that each side changed come together, cell by cell', async () => {
+test('a merge combines the row changes of both branches cell by cell', async () => {
   const main = await uriOf('main');
   const dev = await create('dev');
   await platform.psql(
@@ -61,7 +61,7 @@ test('rows that each side changed come together, cell by cell', async () => {
   assert.match(await platform.psql(shown, dev), /2\|later\|/);
 });
 
-test('conflicts are all told, nothing is merged then, and rules settle them', async () => {
+test('a merge with conflicts reports all of them and changes nothing; rules resolve them', async () => {
   const main = await uriOf('main');
   const other = await create('other');
   await platform.psql(
@@ -118,7 +118,7 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
   assert((await written()).includes('customers'), 'a merge does');
 });
 
-test('the rules of a file apply unless --rule overrides them, and those that match nothing are mentioned', async () => {
+test('--rule overrides the rules in a file, and rules that match nothing are reported', async () => {
   await platform.psql(
     'CREATE TABLE tallies (id int PRIMARY KEY, a int, b int); INSERT INTO tallies VALUES (1, 10, 10)',
   );
@@ -137,7 +137,7 @@ test('the rules of a file apply unless --rule overrides them, and those that mat
   assert.equal(await platform.psql('SELECT a, b FROM tallies; DROP TABLE tallies'), '13|11');
 });
 
-test('conflicts are a 409 with both LSNs, and where there are too many to list, it says how many', async () => {
+test('merge conflicts return 409 with both LSNs, and a truncated list has the total count', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -178,7 +178,7 @@ test('conflicts are a 409 with both LSNs, and where there are too many to list, 
   await branches.delete('crowded');
 });
 
-test('a row of ours is never lost with its parent, and Postgres’ own rules hold', async () => {
+test('a merge never deletes a target row by cascade, and enforces constraints', async () => {
   const main = await uriOf('main');
   const third = await create('third');
   await platform.psql('DELETE FROM customers WHERE id = 500; UPDATE orders SET total = 5000 WHERE id = 1', third);
@@ -201,7 +201,7 @@ test('a row of ours is never lost with its parent, and Postgres’ own rules hol
   assert.equal(await platform.psql('SELECT count(*) FROM orders WHERE customer = 500', main), '1');
 });
 
-test('with the LSNs of a preview, nothing is merged that has changed since; a vacuum and a suspend change nothing', async () => {
+test("a merge with a preview's LSNs fails after a change, but not after VACUUM or a suspend", async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run('main', 'CREATE TABLE seen (id serial PRIMARY KEY)');
   await branches.create('seen');
@@ -240,7 +240,7 @@ test('with the LSNs of a preview, nothing is merged that has changed since; a va
   await branches.delete('seen');
 });
 
-test('rows are gone after a merge that VACUUM has cut off with the end of their table since the last one', async () => {
+test('a merge deletes rows whose pages VACUUM has truncated since the previous merge', async () => {
   const main = await uriOf('main');
   await platform.psql('CREATE TABLE events (id int PRIMARY KEY, text text)', main);
   const dev = await create('cut');
@@ -252,7 +252,7 @@ test('rows are gone after a merge that VACUUM has cut off with the end of their 
   assert.equal(await platform.psql('SELECT count(*) FROM events', main), '100');
 });
 
-test('rows swap unique values in a table to which others refer', async () => {
+test('a merge applies swapped unique values in a table that a foreign key references', async () => {
   await platform.psql(
     `CREATE TABLE seats (id int PRIMARY KEY, place int UNIQUE); CREATE TABLE sitting (seat int REFERENCES seats);
      INSERT INTO seats VALUES (1, 1), (2, 2); INSERT INTO sitting VALUES (1)`,

@@ -98,7 +98,7 @@ async function withKnex<T>(branch: string, names: string[], use: (migrator: Knex
   }
 }
 
-test('Knex: two developers add migrations, one merge is undone, and the next migration follows', async () => {
+test('Knex: two developers add migrations, one merge is undone, and a later migration runs', async () => {
   const latest = (branch: string, ...names: string[]) => withKnex(branch, names, (migrator) => migrator.latest());
   await latest('main', 'first');
   for (const name of ['cy', 'di']) {

@@ -101,7 +101,7 @@ async function runAll(sql: string, uri: string): Promise<void> {
 }
 
 test(
-  'names the rows that a branch changed, and writes SQL for psql that does the same to its parent',
+  "diff lists a branch's changed rows, and writes SQL that applies them to the parent",
   { skip: noPsql },
   async () => {
     await create('dev');
@@ -143,7 +143,7 @@ test(
   },
 );
 
-test('sees what was written before the branch began and committed after it', async () => {
+test('diff finds rows written before the branch point and committed after it', async () => {
   const writer = await platform.connect();
   await writer.query('BEGIN');
   await writer.query("INSERT INTO customers VALUES (2000, 'open@example.com')");
@@ -161,7 +161,7 @@ test('sees what was written before the branch began and committed after it', asy
   assert.deepEqual(counts(await diff('early')), { customers: [1, 0, 0] });
 });
 
-test('sees what was prepared before a suspend and committed after it', async () => {
+test('diff finds rows of a transaction prepared before a suspend and committed after it', async () => {
   await platform.psql(
     "BEGIN; INSERT INTO customers VALUES (3000, 'asleep@example.com'); PREPARE TRANSACTION 'asleep'",
     await branchUri('main'),
@@ -177,7 +177,7 @@ test('sees what was prepared before a suspend and committed after it', async () 
   assert.deepEqual(counts(await diff('late', 'main')), { customers: [0, 0, 1] });
 });
 
-test('names rows that lay where a table has no pages any more', async () => {
+test('diff finds deleted rows whose pages VACUUM has truncated', async () => {
   await create('cut');
   await runAll('DELETE FROM items WHERE id > 1000;\nVACUUM items', await branchUri('cut'));
   const gone = Number(await platform.psql('SELECT count(*) FROM items WHERE id > 1000'));
@@ -185,7 +185,7 @@ test('names rows that lay where a table has no pages any more', async () => {
   assert.deepEqual(counts(await diff('main', 'cut')), { items: [gone, 0, 0] });
 });
 
-test('reads the pages of many changed rows, and not their whole table', async () => {
+test('diff reads only the pages of changed rows, not the whole table', async () => {
   const pagesRead = async (): Promise<number> => {
     const headers = { authorization: `Bearer ${platform.apiKey}` };
     const text = await (await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers })).text();
@@ -210,7 +210,7 @@ test('reads the pages of many changed rows, and not their whole table', async ()
   assert(read < pages, `${read} pages were read for two sides of a table that has ${pages}`);
 });
 
-test('tells what is otherwise in the schema, and compares what both have', async () => {
+test('diff reports schema differences, and compares the columns that both branches have', async () => {
   await create('other');
   const uri = await branchUri('other');
   await runAll(
@@ -234,7 +234,7 @@ test('tells what is otherwise in the schema, and compares what both have', async
   assert.match(notes.join('\n'), /"public"."tree": the table was dropped\n.*public.fast: unlogged table/);
 });
 
-test('what cannot be compared is refused with the next step', async () => {
+test('diff rejects invalid arguments with a hint', async () => {
   const refused = (args: string[], message: RegExp) =>
     assert.rejects(platform.cli(['branches', 'diff', ...args]), message);
   await create('rejected');
@@ -269,7 +269,7 @@ const STATEMENTS = [
   'TRUNCATE keyless',
 ];
 
-test(`over random histories, pages tell what a full comparison finds (seed ${RUNS.seed})`, async () => {
+test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})`, async () => {
   const statement = fc
     .record({ kind: fc.constantFrom(...STATEMENTS), n: fc.nat(49) })
     .map(({ kind, n }) => kind.replaceAll('$', String(n)));

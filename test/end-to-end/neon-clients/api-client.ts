@@ -5,7 +5,7 @@ import { createApiClient, EndpointType } from '@neondatabase/api-client';
 import type { TestPlatform } from '../../harness/platform.ts';
 
 export function testApiClient(platform: () => TestPlatform): void {
-  void test('@neondatabase/api-client makes a branch with a compute, whose host its strings can have', async () => {
+  void test('@neondatabase/api-client creates a branch with an endpoint and connects to it', async () => {
     const { apiKey, httpPort } = platform();
     const api = createApiClient({ apiKey, baseURL: `http://127.0.0.1:${httpPort}/api/v2` });
     const { project, branch, databases } = (await api.createProject({ project: { name: 'api-client' } })).data;

@@ -90,7 +90,7 @@ export async function startLinkedProject() {
 
 /** Tests an older neonctl, which is installed in node_modules as `neonctl-<major>`. */
 export function testOlderNeonctl(major: number, platform: () => TestPlatform): void {
-  void test(`neonctl ${major} makes a branch with roles and databases, lists them, and brings it back to what was`, async () => {
+  void test(`neonctl ${major} creates, lists and restores a branch with roles and databases`, async () => {
     const neonctl = new Neonctl(`neonctl-${major}`, platform);
     try {
       const { project } = await neonctl.json<Created>(`projects create --name of-neonctl-${major}`);

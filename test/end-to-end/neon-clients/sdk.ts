@@ -5,7 +5,7 @@ import { createNeonClient } from '@neon/sdk';
 import type { TestPlatform } from '../../harness/platform.ts';
 
 export function testSdk(platform: () => TestPlatform): void {
-  void test('@neon/sdk makes projects and branches that it connects to', async () => {
+  void test('@neon/sdk creates projects and branches, and connects to them', async () => {
     const { apiKey, httpPort } = platform();
     const neon = createNeonClient({
       apiKey,

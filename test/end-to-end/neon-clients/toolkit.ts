@@ -6,7 +6,7 @@ import { NeonToolkit } from '@neondatabase/toolkit';
 import type { TestPlatform } from '../../harness/platform.ts';
 
 export function testToolkit(platform: () => TestPlatform): void {
-  void test('@neondatabase/toolkit makes a project, asks it, and deletes it', async () => {
+  void test('@neondatabase/toolkit creates, queries and deletes a project', async () => {
     const toolkit = new NeonToolkit(platform().apiKey);
     toolkit.apiClient.instance.defaults.baseURL = `http://127.0.0.1:${platform().httpPort}/api/v2`;
     neonConfig.fetchEndpoint = (host, port) => `http://${host}:${port}/sql`;

@@ -67,7 +67,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     return rows.map((row) => row.replaceAll(/\s+/g, ' ').trim());
   }
 
-  test('a review shows warnings, conflicts, schema changes and rows, and merges after a confirmation', async () => {
+  test('a review shows conflicts, schema changes and rows, and merges after confirmation', async () => {
     await branches.run(
       'main',
       `CREATE TABLE products (id int PRIMARY KEY, name text, price int, stock int, legacy_code text);
@@ -140,7 +140,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     assert.equal(await branches.run('main', merged), '2|Coffee|7|7|f\nAnn Lee\n100');
   });
 
-  test('after a merge, Compare names the changed tables', async () => {
+  test('after a merge, the Compare page lists the changed tables', async () => {
     await select('bystander', 'Compare');
     const cells = region('Changed in main').locator('td:first-child');
     await cells.first().waitFor();
@@ -148,7 +148,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     await saveScreenshot(page, 'Compare after a merge');
   });
 
-  test('a past merge is on the timeline, and its undo is reviewed with its conflicts', async () => {
+  test('a past merge appears on the timeline, and its undo has a review with conflicts', async () => {
     await branches.run('main', 'UPDATE products SET price = 9 WHERE id = 2');
     await goTo('Branches');
     const arrow = page.getByRole('link', { name: /^Merge of shop into main/ });
@@ -173,7 +173,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     assert.equal(await page.getByRole('link', { name: 'Undo…' }).count(), 0);
   });
 
-  test('only the displayed state is merged, and a conflict that appears later is shown', async () => {
+  test('the console merges only the displayed state, and shows a conflict that appears later', async () => {
     await branches.run(
       'main',
       "CREATE TABLE prices (id int PRIMARY KEY, price text); INSERT INTO prices SELECT i, 'old' FROM generate_series(1, 4) AS i",
@@ -227,7 +227,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     assert.deepEqual(await prices(), ['main', 'main', 'main', 'old']);
   });
 
-  test('a conflict of schemas has the choices that resolve it', async () => {
+  test('a schema conflict is shown with the choices that resolve it', async () => {
     await branches.run(
       'main',
       "CREATE TABLE goods (id serial PRIMARY KEY, old text); INSERT INTO goods (old) VALUES ('old')",

@@ -44,7 +44,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('button', { name: /^Run/ }).waitFor();
   }
 
-  test('a link signs in once', async () => {
+  test('a sign-in link works only once', async () => {
     const url = await link();
     await page.goto(url);
     await page.getByRole('heading', { name: 'Branches of first' }).waitFor();
@@ -61,7 +61,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('banner').getByText(`Version ${packageVersion()}`).waitFor();
   });
 
-  test('deleted rows are found at the moment before, and brought back', async () => {
+  test('a point-in-time query finds deleted rows, which can then be restored', async () => {
     await runSql(
       "CREATE TABLE orders AS SELECT i AS id, ';' AS note FROM generate_series(1, 100000) AS i; SELECT 1 AS one",
     );
@@ -92,7 +92,7 @@ describe('the console', { skip: noChromium }, () => {
     assert(!names.some((name) => name.endsWith('(console)')), `what was made to look at is gone: ${names.join(', ')}`);
   });
 
-  test('a branch of the moment before says what was changed since, and gives rows back, or everything', async () => {
+  test('a point-in-time branch shows later changes, and restores some rows or all', async () => {
     const moment = new Date(Math.ceil(Date.now() / 1000) * 1000);
     await waitUntil(() => Date.now() > moment.getTime() + 100, 'the moment is over');
     await runSql('DELETE FROM orders WHERE id <= 1000; CREATE TABLE mistake (id int)');
@@ -136,7 +136,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByText('No schema differences.').waitFor();
   });
 
-  test('a branch is made where an LSN says, and the page shows what others change', async () => {
+  test('the console creates a branch at an LSN, and shows changes made by the CLI', async () => {
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await goTo('Branches');
     await page.getByLabel('LSN').fill(lsn);
@@ -150,7 +150,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('region', { name: 'Branch checked' }).waitFor();
   });
 
-  test('of many branches one is found, and those that begin in another go with it', async () => {
+  test('the branch tree can be searched and collapsed, and is deleted by subtree', async () => {
     const list = await platform.cliJson<{ id: string; name: string; project_id: string }[]>(['branches', 'list']);
     const { id: parent_id, project_id: project } = list.find(({ name }) => name === 'checked')!;
     const create = (name: string) =>
@@ -184,7 +184,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByLabel('Search branches').fill('');
   });
 
-  test('rows are found and changed by their key, but not over what somebody else has changed', async () => {
+  test('the table editor edits rows by key, and does not overwrite concurrent changes', async () => {
     await platform.psql(
       "CREATE TABLE people (id int PRIMARY KEY, name text); INSERT INTO people VALUES (1, 'Ann'), (2, 'Bob')",
     );
@@ -213,7 +213,7 @@ describe('the console', { skip: noChromium }, () => {
     assert.equal(await platform.psql('SELECT name FROM people WHERE id = 1'), 'Anna');
   });
 
-  test('databases and roles are made, changed and deleted, and a new password lets in', async () => {
+  test('the console creates, changes and deletes databases and roles, and resets passwords', async () => {
     await goTo('Databases');
     const dialog = page.getByRole('dialog');
     await page.getByRole('button', { name: 'New role' }).click();
@@ -264,7 +264,7 @@ describe('the console', { skip: noChromium }, () => {
     );
   });
 
-  test('a query that runs is seen and cancelled', async () => {
+  test('the Activity page shows a running query and cancels it', async () => {
     const running = platform.psql('SELECT pg_sleep(600)');
     const cancelled = assert.rejects(running, /canceling statement due to user request/);
     await waitUntil(async () => {
@@ -277,7 +277,7 @@ describe('the console', { skip: noChromium }, () => {
     await cancelled;
   });
 
-  test('statements are counted when that is wanted', async () => {
+  test('the Activity page shows query statistics once they are enabled', async () => {
     await goTo('Activity');
     await page.getByRole('button', { name: 'Enable query statistics…' }).click();
     await page.getByRole('dialog').getByRole('button', { name: 'Enable and restart' }).click();
@@ -288,7 +288,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('cell', { name: 'SELECT $1 AS counted' }).waitFor();
   });
 
-  test('how an endpoint did is drawn and read, which wakes nobody, as a button does', async () => {
+  test("the Monitoring page charts an endpoint's metrics without waking it", async () => {
     await goTo('Monitoring');
     const chart = page.getByRole('slider', { name: 'Transactions' });
     const said = async () => (await chart.getAttribute('aria-valuetext')) ?? '';
@@ -324,7 +324,7 @@ describe('the console', { skip: noChromium }, () => {
     await waitUntil(async () => (await platform.psql('SHOW work_mem')) === '7MB', 'the setting is in force');
   });
 
-  test('a process that does not answer is shown with what to do, and logs come as they are written', async () => {
+  test('the Platform page reports an unresponsive process with a hint, and streams logs', async () => {
     await goTo('Platform');
     await page.getByText('No problems found.').waitFor();
     const { pid } = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
@@ -342,7 +342,7 @@ describe('the console', { skip: noChromium }, () => {
     await alert.waitFor({ state: 'detached' });
   });
 
-  test('projects are made, empty, of a database of a server or of a dump, which a branch takes too', async () => {
+  test('the console creates projects that are empty or imported from a server or dump', async () => {
     await page.getByRole('link', { name: 'Strata' }).click();
     const dialog = page.getByRole('dialog');
     await page.getByRole('button', { name: 'New project' }).click();
@@ -382,7 +382,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('link', { name: 'first' }).click();
   });
 
-  test('a project’s settings are changed, and what is wrong is said', async () => {
+  test('the Settings page saves project settings, and reports invalid values', async () => {
     await goTo('Settings');
     const form = page.getByRole('form', { name: 'Project' });
     await form.getByLabel('Retention period (hours)').fill('48');
@@ -401,13 +401,13 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('button', { name: 'Revoke deploy' }).waitFor();
   });
 
-  test('text from the database is text', async () => {
+  test('HTML in query results is displayed as plain text', async () => {
     await runSql(`SELECT '<img src=x onerror=alert(1)>' AS "<b>bold</b>"`);
     await page.getByRole('cell', { name: '<img src=x onerror=alert(1)>' }).waitFor();
     await page.getByRole('columnheader', { name: '<b>bold</b>' }).waitFor();
   });
 
-  test('every page can be read by everybody, light and dark, and fits a narrow window', async () => {
+  test('every page is accessible in light and dark mode, and fits a narrow window', async () => {
     const names = await page.getByRole('navigation').getByRole('link').allTextContents();
     assert(names.length > 8, names.join(', '));
     for (const name of names) {

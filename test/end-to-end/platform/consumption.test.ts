@@ -32,7 +32,7 @@ interface Endpoint {
   readonly suspended_at: string;
 }
 
-test('time awake, written WAL and storage are as they were, and stay when everything is killed', async () => {
+test('reported active time, WAL and storage are accurate, and survive a kill of all processes', async () => {
   const { projects } = await call<{ projects: { id: string }[] }>('GET', '/projects');
   const project = `/projects/${projects[0]!.id}`;
   const made = await call<{

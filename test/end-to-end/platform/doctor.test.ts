@@ -8,7 +8,7 @@ import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-test('branches that an older state does not know, one that storage has lost, and a log that is damaged or gone are told apart, without the pageserver too', async (context) => {
+test('doctor distinguishes unknown branches, lost branches, and corrupt or missing WAL', async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   const doctor = async (): Promise<{ about: string; problem: string }[]> => {

@@ -10,7 +10,7 @@ const { folder, clone, env, pack } = await newMachine();
 const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
-  test('the testing example runs on the package, type-checks, and reports the rows of failed tests', async (t) => {
+  test('the testing example type-checks, runs, and prints the rows of failed tests', async (t) => {
     const cwd = join(folder, 'project');
     const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
     const npm = (...args: string[]) => run('npm', args, { cwd, env: { ...env, NO_COLOR: '1' } });

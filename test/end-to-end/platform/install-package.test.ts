@@ -15,7 +15,7 @@ const { folder, env, use, pack } = await newMachine();
 const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
-  test('npm 12 installs the package into an empty project, and npx runs it', async () => {
+  test('npm 12 installs the package into an empty project, and npx runs strata', async () => {
     const project = join(folder, 'project');
     mkdirSync(project);
     await run('npx', ['--yes', NPM_12, 'install', tarball], { cwd: project, env });
@@ -32,7 +32,7 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
     assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
   });
 
-  test('the package adds no program but strata, so the project’s scripts keep their Node', async () => {
+  test('the package adds only the strata binary, so project scripts keep their own Node', async () => {
     const options = { cwd: join(folder, 'project'), env };
     assert.deepEqual(readdirSync(join(options.cwd, 'node_modules/.bin')), ['strata']);
     const inScript = await run('npm', ['exec', '--call', 'node -p process.execPath'], options);

@@ -9,13 +9,13 @@ import { newMachine, run } from './new-machine.ts';
 const { folder, clone, env, use } = await newMachine();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
-  test('a clone runs after npm ci, which has nothing to warn of', async () => {
+  test('npm ci prints no warnings in a clone, and the platform then starts', async () => {
     const { stderr } = await run('npm', ['ci'], { cwd: clone, env });
     assert.doesNotMatch(stderr, /warn/i);
     await use(clone, ['npm', 'start', '--'], ['bin/strata']);
   });
 
-  test('npm installs it from git', { skip: unlessAll }, async () => {
+  test('npm installs Strata from a git URL', { skip: unlessAll }, async () => {
     const git = async (...args: string[]): Promise<unknown> => run('git', args, { cwd: clone, env });
     await git('init', '--quiet');
     await git('add', '--all');

@@ -26,7 +26,7 @@ suite('metrics', () => {
     return found.reduce((sum, line) => sum + Number(line.slice(line.lastIndexOf(' '))), 0);
   }
 
-  test('need a key of the API', async () => {
+  test('the metrics route requires an API key', async () => {
     assert.equal((await fetchMetrics('wrong')).status, 401);
     assert.equal((await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`)).status, 401);
     const answer = await fetchMetrics();
@@ -34,7 +34,7 @@ suite('metrics', () => {
     assert.match(answer.headers.get('content-type') ?? '', /^text\/plain; version=0\.0\.4/);
   });
 
-  test('tell what clients did', async () => {
+  test('metrics count the sessions, commits, page reads and WAL of clients', async () => {
     const before = await valueOf('strata_commits_total');
     const client = await platform.connect();
     await client.query('CREATE TABLE counted (n int)');
@@ -57,7 +57,7 @@ suite('metrics', () => {
     assert.equal(await valueOf('strata_compute_start_duration_seconds_count'), 1);
   });
 
-  test('tell of the pool', async () => {
+  test("metrics report the pool's clients and backends", async () => {
     const url = new URL(platform.connectionString);
     url.port = String(platform.pooledPort);
     const [first, second] = [await platform.connect(url.href), await platform.connect(url.href)];
@@ -69,14 +69,14 @@ suite('metrics', () => {
     await Promise.all([first.end(), second.end()]);
   });
 
-  test('tell of an endpoint that sleeps only that it does', async () => {
+  test('a suspended endpoint is reported as idle, without compute metrics', async () => {
     const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
     await platform.cli(['endpoints', 'suspend', endpoint!.id]);
     await waitUntil(async () => (await valueOf('strata_endpoints', { state: 'idle' })) === 1, 'it is idle');
     assert.equal(await valueOf('strata_compute_memory_bytes'), 0);
   });
 
-  test('say which process does not answer', async () => {
+  test('strata_process_up identifies an unresponsive process', async () => {
     assert.equal(await valueOf('strata_process_up'), 3);
     const { pid } = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
     process.kill(pid, 'SIGSTOP');
@@ -88,7 +88,7 @@ suite('metrics', () => {
     }
   });
 
-  test('are there for each that the dashboard names', async () => {
+  test('every metric that the Grafana dashboard uses exists', async () => {
     const types = (await (await fetchMetrics()).text()).matchAll(/^# TYPE (\S+)/gm);
     const known = new Set(Array.from(types, ([, name]) => name));
     const dashboard = readFileSync(resolve(import.meta.dirname, '../../../deploy/grafana-dashboard.json'), 'utf8');
@@ -98,7 +98,7 @@ suite('metrics', () => {
     assert.deepEqual(missing, []);
   });
 
-  test('are as Prometheus wants them', { skip: noPromtool }, async () => {
+  test("metrics pass promtool's check", { skip: noPromtool }, async () => {
     const input = await (await fetchMetrics()).text();
     const { status, stdout, stderr } = spawnSync('promtool', ['check', 'metrics'], { input, encoding: 'utf8' });
     assert.deepEqual({ status, stdout, stderr }, { status: 0, stdout: '', stderr: '' });

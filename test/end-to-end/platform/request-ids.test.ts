@@ -26,7 +26,7 @@ suite('request ids', () => {
     return Object.fromEntries(found.filter(([, messages]) => messages.length > 0));
   }
 
-  test('lead from SQL over HTTP through its wake', async () => {
+  test("the ID of an HTTP query that wakes an endpoint appears in every process's log", async () => {
     const requestId = 'checkout-4711';
     const answer = await fetch(`http://127.0.0.1:${platform.httpPort}/sql`, {
       method: 'POST',
@@ -42,7 +42,7 @@ suite('request ids', () => {
     assert(logs['pageserver.log'] !== undefined, JSON.stringify(logs));
   });
 
-  test('are made where a client gives none that could stand in a log', async () => {
+  test("the API generates a request ID if the client's is missing or unsafe to log", async () => {
     for (const given of ['with space', 'x'.repeat(129), undefined]) {
       const headers = {
         authorization: `Bearer ${platform.apiKey}`,

@@ -166,12 +166,12 @@ async function same(name: readonly string[], args: readonly string[], input = ''
   assert.deepEqual(stable(await runOurs(args, input)), expected, JSON.stringify([...args, input]));
 }
 
-test('statements print the same with every flag', async () => {
+test('the shell prints the same results as psql with every flag', async () => {
   const statements = STATEMENTS.flatMap((statement) => ['-c', `SELECT ${escapeLiteral(statement)}`, '-c', statement]);
   for (const flags of FLAGS) await same(['statements', ...flags], [...flags, ...statements]);
 });
 
-test('exit codes and errors are psql’s', async () => {
+test('the shell has the same exit codes and errors as psql', async () => {
   const file = join(folder, 'fails.sql');
   writeFileSync(file, 'SELECT 1;\nSELEC');
   for (const args of ARGUMENTS)
@@ -181,7 +181,7 @@ test('exit codes and errors are psql’s', async () => {
     );
 });
 
-test('scripts run the same, from a file and from standard input', async () => {
+test('the shell runs scripts like psql, from a file and from standard input', async () => {
   for (const script of SCRIPTS) {
     const file = join(folder, 'script.sql');
     writeFileSync(file, script);
@@ -190,14 +190,14 @@ test('scripts run the same, from a file and from standard input', async () => {
   }
 });
 
-test('standard input is let go at the end, whoever still writes to it', async () => {
+test('the shell closes standard input on exit, even if the writer is still open', async () => {
   const input = new PassThrough();
   input.write('\\q\n');
   assert.equal(await runShell([], environment, { input, output: new PassThrough(), errors: new PassThrough() }), 0);
   assert(input.destroyed);
 });
 
-test('a person types statements, cancels them, and goes on after the server was gone', async () => {
+test('the interactive shell reads and cancels statements, and recovers from a disconnect', async () => {
   const admin = await postgres.connect();
   const input = Object.assign(new PassThrough(), { isTTY: true });
   const output = Object.assign(new PassThrough(), { isTTY: true });

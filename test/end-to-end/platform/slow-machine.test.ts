@@ -31,7 +31,7 @@ const own = groupsIn(readFileSync('/proc/self/cgroup', 'utf8'), readFileSync('/p
 const skip = unlessAll || ((own === undefined || process.getuid!() !== 0) && 'it needs root and cgroup v1');
 const START_TIMEOUT_MS = 20 * 60_000;
 
-describe('with a tenth of a core', { skip, timeout: 3 * START_TIMEOUT_MS }, () => {
+describe('a platform limited to 0.1 CPU', { skip, timeout: 3 * START_TIMEOUT_MS }, () => {
   let directory: string;
   let group: string;
   let platform: ChildProcess;
@@ -76,7 +76,7 @@ describe('with a tenth of a core', { skip, timeout: 3 * START_TIMEOUT_MS }, () =
     assert.match(output, /^ready$/m);
   });
 
-  test('the README tour runs', async () => {
+  test("the commands of the README's tour succeed", async () => {
     const { stdout } = await shell(shellBlocks('README.md', 'Branch, change, diff and merge').join('\n'));
     assert.match(stdout, /^merged dev into main$[^]*pro +\| +25/m);
   });

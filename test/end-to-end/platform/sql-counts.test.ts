@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('SQL counts', () => {
+describe('databases and roles changed with SQL', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -45,7 +45,7 @@ describe('SQL counts', () => {
 
   const databases = `SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE datname !~ '^(postgres|template.)$'`;
 
-  test('a renamed database keeps its data under its new name only, and every connection string leads there', async () => {
+  test('a renamed database has only its new name, and connection strings use that name', async () => {
     const main = await connectionString('main');
     await platform.psql('CREATE TABLE orders AS SELECT 1 AS id', main);
     const earlier = await moment(main);
@@ -68,7 +68,7 @@ describe('SQL counts', () => {
     assert.equal(await platform.psql(databases, before), 'stratadb');
   });
 
-  test('a dropped database stays dropped, and is there with its data in the past', async () => {
+  test('a dropped database is not recreated, but exists in a branch from before the drop', async () => {
     const uri = await newBranch('dropping');
     const other = withDatabase(uri, 'other');
     await platform.psql('CREATE TABLE kept AS SELECT 2 AS id', other);
@@ -84,7 +84,7 @@ describe('SQL counts', () => {
     assert.equal(await platform.psql('SELECT id FROM orders', restored), '1');
   });
 
-  test('databases that SQL made are known, those that let nobody in are not offered', async () => {
+  test('databases created with SQL get connection strings only if they allow connections', async () => {
     const uri = await newBranch('many');
     await platform.psql(`CREATE DATABASE "it's ""quoted"""`, uri);
     await platform.psql('CREATE DATABASE closed ALLOW_CONNECTIONS false', uri);
@@ -98,7 +98,7 @@ describe('SQL counts', () => {
     }
   });
 
-  test('a password that was set with SQL stays, on new branches too, and the platform says how to get another', async () => {
+  test('a password set with SQL persists on new branches, and errors say how to reset it', async () => {
     const old = await newBranch('passwords');
     const earlier = await moment(old);
     await platform.psql(`ALTER ROLE stratadb_owner PASSWORD 'only I know'`, old);
@@ -129,7 +129,7 @@ describe('SQL counts', () => {
     assert(!platform.logs().includes('only I know'));
   });
 
-  test('owners may change: each database is reached as somebody whose password is known', async () => {
+  test('after an owner changes, connection strings use a role whose password is known', async () => {
     const uri = await newBranch('owners');
     await platform.psql(`CREATE ROLE "New Boss" LOGIN PASSWORD 'boss'; GRANT "New Boss" TO stratadb_owner`, uri);
     await platform.psql('ALTER DATABASE "My Shop" OWNER TO "New Boss"', uri);
@@ -149,7 +149,7 @@ describe('SQL counts', () => {
     );
   });
 
-  test('a project’s own names are the only ones, from its beginning on', async () => {
+  test('a project created with custom role and database names uses only those names', async () => {
     const { status, body } = await platform.api('POST', '/projects', {
       project: { name: 'named', branch: { role_name: 'Ann "A"', database_name: 'Ann’s' } },
     });
