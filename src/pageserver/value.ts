@@ -1,20 +1,20 @@
 /**
- * Values of the page store: one change of one key at one LSN.
+ * The values of the page store. A value is one change of one key at one LSN.
  *
- * The first byte is the kind (VALUE_KIND); integers are little-endian:
+ * The first byte is the kind (VALUE_KIND). Integers are little-endian:
  *
- *   0 tombstone     nothing follows             the key does not exist from here on
- *   1 image         payload                     the whole value; 8192 bytes for pages
- *   2 record        u8 blockId, u48 start LSN,  a WAL record to be applied to the value as it was before
- *                   the record's bytes
- *                                               (its xl_prev and CRC zeroed: nobody needs them, and they do not compress)
- *   3 init record   as for 2                    a WAL record that needs no prior value: it initialises the block or
- *                                               carries a full page image that is applied
- *   4 derived       u8 subtype, payload         a change that follows from a record that does not reference the block
+ *   kind           following bytes             meaning
+ *   0 tombstone    none                        the key does not exist from this LSN on
+ *   1 image        payload                     the complete value; 8192 bytes for pages
+ *   2 record       u8 blockId, u48 start LSN,  a WAL record to apply to the previous value. Its xl_prev and CRC
+ *                  the record's bytes          are zeroed, because they are not needed and do not compress
+ *   3 init record  as for 2                    a WAL record that needs no previous value: it initialises the
+ *                                              block, or has a full-page image to apply
+ *   4 derived      u8 subtype, payload         a change implied by a record that does not reference the block
  *
- * A value is stored under the END LSN of its record, which is therefore not repeated here. The value of a key at LSN L
- * is the newest tombstone, image or init record at or below L, then all the changes after it up to L, in order. Several
- * values of one key may have the same LSN: they apply in the order in which they were put.
+ * A value is stored under the END LSN of its record, so that LSN is not repeated here. To read a key at LSN L, take its
+ * newest tombstone, image or init record at or below L, and apply all later changes up to L in order. Several values of
+ * one key may share an LSN; they apply in the order in which they were put.
  */
 
 import type { Lsn } from '../postgres/lsn.ts';
@@ -32,7 +32,7 @@ export type Value =
     }
   | { readonly kind: 'derived'; readonly subtype: number; readonly payload: Buffer };
 
-/** Bytes before the payload of an image, and before the bytes of a WAL record. */
+/** The header sizes of an image value and of a record value. */
 export const IMAGE_HEADER_BYTES = 1;
 export const RECORD_HEADER_BYTES = 8;
 const TWO_32 = 2 ** 32;
@@ -41,7 +41,7 @@ export class ValueError extends Error {
   override name = 'ValueError';
 }
 
-/** True for the values that end the search for a key's history: nothing older is needed. */
+/** Returns true for self-contained kinds of value, at which the search of a key's history ends. */
 export function needsNoPrior(kind: number): boolean {
   return kind === VALUE_KIND.tombstone || kind === VALUE_KIND.image || kind === VALUE_KIND.initRecord;
 }
@@ -57,7 +57,7 @@ export function encodeImage(payload: Uint8Array): Buffer {
   return bytes;
 }
 
-/** An image that is one u32: the sizes of relation forks and SLRU segments. */
+/** Encodes an image of one u32, as used for the sizes of relation forks and SLRU segments. */
 export function encodeCountImage(count: number): Buffer {
   const bytes = Buffer.allocUnsafe(IMAGE_HEADER_BYTES + 4);
   bytes[0] = VALUE_KIND.image;
@@ -65,7 +65,10 @@ export function encodeCountImage(count: number): Buffer {
   return bytes;
 }
 
-/** `record` is the whole WAL record; `needsNoPriorValue` is true when it initialises the block or restores it from an image. */
+/**
+ * Encodes a complete WAL record as a value. `needsNoPriorValue` is true if it initialises the block or restores it from
+ * an image.
+ */
 export function encodeRecord(record: Uint8Array, startLsn: Lsn, blockId: number, needsNoPriorValue: boolean): Buffer {
   const bytes = Buffer.allocUnsafe(RECORD_HEADER_BYTES + record.length);
   writeRecordHeader(bytes, 0, startLsn, blockId, needsNoPriorValue);
@@ -74,13 +77,13 @@ export function encodeRecord(record: Uint8Array, startLsn: Lsn, blockId: number,
   return bytes;
 }
 
-/** Zeroes what is of no use in a stored record that begins at `offset`: where the one before it starts, and the CRC. */
+/** Zeroes xl_prev and the CRC of the record at `offset`, which a stored record does not need. */
 export function clearRecordLinks(bytes: Buffer, offset: number): void {
   for (let at = offset + 8; at < offset + 16; at++) bytes[at] = 0;
   for (let at = offset + 20; at < offset + 24; at++) bytes[at] = 0;
 }
 
-/** What goes before the bytes of a WAL record. */
+/** Writes the header that precedes the WAL record's bytes in a record value. */
 export function writeRecordHeader(
   bytes: Buffer,
   offset: number,
@@ -107,7 +110,7 @@ export function encodeDerived(subtype: number, payload: Uint8Array): Buffer {
   return bytes;
 }
 
-/** The result refers to `bytes`; nothing is copied. */
+/** Decodes a value without copying: the result has views of `bytes`. */
 export function decodeValue(bytes: Buffer): Value {
   switch (bytes[0]) {
     case VALUE_KIND.tombstone:

@@ -1,15 +1,17 @@
 /**
- * Garbage collection: moves each timeline's horizon up with time, and rewrites layers that hold much that nobody can read any more.
+ * Garbage collection advances each timeline's horizon over time, and rewrites layers that contain much unreadable
+ * history.
  *
- *   1. The horizon is where the history window of the timeline's project begins. It never goes back. It counts at once for who reads or branches,
- *      and is durable in the index before anything is removed because of it. It also records the WAL that replication
- *      slots still need below it, which safekeepers then keep.
- *   2. Runs of layers that lie wholly at or below the horizon are merged into one (merge.ts leaves out what is not needed), when those that were
- *      not collected before are a fair part of them. Other merges leave it out as well, as they come. The image layers of an import count as the
- *      oldest run: what of them is still needed becomes part of the merged one.
+ * 1. The horizon is the start of the project's retention period, and never moves back. It applies to reads and new
+ *    branches immediately, and is durable in the index before any data is removed. It also records any older WAL that
+ *    replication slots still need, which the safekeepers then retain.
  *
- * Nothing is collected until a lease's time after the start, when everybody who held one has taken it again. The clock is believed as far as it agrees
- * with the time that has passed since the start.
+ * 2. The runs that lie entirely at or below the horizon are merged into one, once the uncollected runs make up a
+ *    substantial part of them. That merge drops unneeded values (merge.ts), and so does every ordinary compaction. The
+ *    image layers of an import count as the oldest run, and their remaining values become part of the merged run.
+ *
+ * Nothing is collected for one lease duration after startup, so that lease holders can renew. The wall clock is trusted
+ * only as far as it agrees with the time elapsed since startup.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -30,33 +32,36 @@ import type { Repair } from '../timeline/whole-reads.ts';
 export interface GarbageCollectionOptions {
   readonly compaction: Compaction;
   readonly log: Logger;
-  /** Milliseconds since 1970. */
+  /** Returns the wall-clock time in milliseconds since 1970. */
   readonly now: () => number;
-  /** Milliseconds since any moment; it never steps. */
+  /** Returns a monotonic time in milliseconds. */
   readonly steadyNow: () => number;
   readonly leaseMs: number;
   readonly retentionMsOf: (timeline: Timeline) => number;
-  /** The LSN of a timeline's state at a time; undefined when it is not known, or before the timeline began. */
+  /** Returns the LSN of a timeline's state at a time, or undefined if it is unknown or precedes the timeline. */
   readonly lsnAt: (timeline: Timeline, timeMs: number) => Lsn | undefined;
   /** The restart LSNs of a timeline's replication slots. */
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
-  /** Collected when this much, and half of what is kept, has come below the horizon. */
+  /**
+   * Layers are rewritten once the uncollected bytes below the horizon reach this size, and half the size of the already
+   * collected runs.
+   */
   readonly collectBytesMin: number;
 }
 
-/** How far the clock may get ahead of the time that passed, by being set right, before it is no longer followed. */
+/** How far the wall clock may jump ahead of the elapsed time before garbage collection stops following it. */
 const CLOCK_AHEAD_MAX_MS = 10 * 60_000;
-/** Most of thousands of timelines have nothing to collect; all the same, reads do not wait for the look at them. */
+/** The time slice after which a run yields, so that checking thousands of timelines does not delay reads. */
 const SLICE_MS = 5;
 
 export class GarbageCollection {
   readonly #options: GarbageCollectionOptions;
   readonly #startedAtMs: number;
   readonly #steadyStartMs: number;
-  /** Up to where each timeline's layers were collected. */
+  /** The horizon up to which each timeline's layers have been collected. */
   readonly #collectedLsns = new WeakMap<Timeline, Lsn>();
-  /** By tenant, since the start. */
+  /** When each tenant's collection was last paused, in milliseconds since startup. */
   readonly #pausedAtMs = new Map<string, number>();
 
   constructor(options: GarbageCollectionOptions) {
@@ -65,12 +70,15 @@ export class GarbageCollection {
     this.#steadyStartMs = options.steadyNow();
   }
 
-  /** Collects nothing of the project for the duration of a lease, as after a start. */
+  /** Suspends the project's garbage collection for one lease duration, as after a start. */
   pause(tenantId: string): void {
     this.#pausedAtMs.set(tenantId, this.#elapsedMs);
   }
 
-  /** Above 0 while there may be leases that are not yet taken again. */
+  /**
+   * Returns the time until the project may be collected. It is positive while holders may not have renewed their leases
+   * yet.
+   */
   allowedInMs(tenantId: string): number {
     return (this.#pausedAtMs.get(tenantId) ?? 0) + this.#options.leaseMs - this.#elapsedMs;
   }
@@ -83,21 +91,21 @@ export class GarbageCollection {
     return this.#options.steadyNow() - this.#steadyStartMs;
   }
 
-  /** What has to stay readable of a timeline, for merges; undefined: everything. */
+  /** Returns the history that a merge of the timeline must keep readable, or undefined for all of it. */
   retentionOf(timeline: Timeline): Retention | undefined {
-    // What is durable: a merge must not leave out what a restart would offer again.
+    // Use the durable horizon, so that a merge never drops history that would be readable again after a restart.
     const { horizon } = timeline.index;
     if (horizon === undefined || !this.#isAllowed(timeline)) return undefined;
     const lsns = [...new Set(timeline.retainedLsns())].filter((lsn) => lsn < horizon.lsn);
     return { horizonLsn: horizon.lsn, lsns: lsns.sort((a, b) => a - b) };
   }
 
-  /** To be called when something that was retained of the timeline no longer is: it is looked at anew. */
+  /** Call when a retained LSN of the timeline is released, so that its layers are collected again. */
   released(timeline: Timeline): void {
     this.#collectedLsns.delete(timeline);
   }
 
-  /** Goes through all timelines once. `isForced`: what can go goes, however little it is. */
+  /** Collects each timeline once. With `isForced`, all garbage is removed, however little there is. */
   async run(timelines: Iterable<Timeline>, isForced = false): Promise<void> {
     let sliceStartMs = performance.now();
     for (const timeline of [...timelines]) {
@@ -116,7 +124,7 @@ export class GarbageCollection {
 
   async #collect(timeline: Timeline, isForced: boolean): Promise<void> {
     const { now, retentionMsOf, lsnAt, compaction, collectBytesMin, repair, log } = this.#options;
-    // A clock that is set forward by mistake would take history with it.
+    // Cap the time, because a clock that is set forward by mistake would destroy history.
     const nowMs = Math.min(now(), this.#startedAtMs + this.#elapsedMs + CLOCK_AHEAD_MAX_MS);
     const timeMs = nowMs - retentionMsOf(timeline);
     const found = await readWhole(() => lsnAt(timeline, timeMs), repair);
@@ -134,7 +142,7 @@ export class GarbageCollection {
     this.#collectedLsns.set(timeline, horizon.lsn);
   }
 
-  /** Moves the horizon up to `wanted`, updates the WAL that it keeps for slots, and makes both durable. */
+  /** Advances the horizon to `wanted`, updates the WAL that is retained for slots, and makes both durable. */
   async #moveHorizon(timeline: Timeline, wanted: Horizon): Promise<void> {
     const { slotLsnsOf, repair } = this.#options;
     const isMoving = (): boolean => wanted.lsn > (timeline.horizon?.lsn ?? timeline.index.startLsn);
@@ -156,8 +164,9 @@ export class GarbageCollection {
 }
 
 /**
- * The runs at or below the horizon, when it is worth rewriting them; with what was imported, once that may be for a third a thing of the past. An
- * import of several layers with overlapping keys (many parts) is left as it is.
+ * Returns the runs at or below the horizon if they are worth rewriting. Imported image layers are included once those
+ * runs reach half their size. An import whose layers have overlapping key ranges (a multi-part import) is never
+ * included.
  */
 export function runsToCollect(
   runs: readonly LayerRun[],

@@ -1,15 +1,20 @@
 /**
- * Merges runs of delta layers into one run of larger layers, sorted by key: what a compaction does away from the main thread. It reads
- * immutable files and writes new ones; nothing refers to those until the timeline's index does.
+ * Merges runs of delta layers into one run of larger layers, sorted by key. This is the part of compaction that runs
+ * off the main thread. It reads immutable files and writes new ones, which take effect only once the timeline's index
+ * lists them.
  *
- * Chains of changes are kept short: where a page has CHAIN_RECORDS_MAX changes in a row, or its newest changes in this run are
- * TAIL_RECORDS_MAX or more, or CHAIN_BYTES_MAX large, an image made by replaying them goes in after them, under the LSN of the last one.
+ * It keeps chains of changes short. A page image is added after CHAIN_RECORDS_MAX consecutive changes, after
+ * CHAIN_BYTES_MAX of changes, or if the run ends with at least TAIL_RECORDS_MAX changes. The image has the LSN of the
+ * last change.
  *
- * History that nobody can read any more is left out (`retention`). A value is read at LSN p when it is at or below p and no value that
- * needs nothing before it lies between; so it is needed when there is such a p among the retained LSNs or at or above the horizon. A
- * block at or past the end of its fork is zeroes to every reader, and ingest gives it a value that ends the search when the fork grows over it
- * again: so values of it up to p are not needed for p either. A long chain of changes that only the horizon needs becomes an image. Of the WAL index, the chunks from the one on that has the last record at the
- * horizon are needed, and below it those that have the last record at a retained LSN: searches go there (timeline/wal-search.ts).
+ * It drops history that can no longer be read (`retention`):
+ * - A read at LSN p uses a value if the value is at or below p, with no self-contained value in between. A value is
+ *   kept if there is such a p among the retained LSNs, or at or above the horizon.
+ * - A block at or beyond its fork's end at p reads as zeros, and ingest resets it if the fork grows again. Its values
+ *   up to p are therefore not needed for p.
+ * - A long chain of changes that only the horizon needs is replaced by an image.
+ * - WAL index chunks are kept from the one with the last record at the horizon. Below that, only chunks with the last
+ *   record at a retained LSN are kept, because searches use them (timeline/wal-search.ts).
  */
 
 import assert from 'node:assert/strict';
@@ -39,23 +44,29 @@ export const CHAIN_RECORDS_MAX = 200;
 export const TAIL_RECORDS_MAX = 20;
 const CHAIN_BYTES_MAX = 64 * 1024;
 const SLICE_MS = 5;
-/** Memory for blocks comes in multiples of this, so that what one leaves fits another; so many of each size are kept. */
+/**
+ * Block memory is allocated in multiples of this size, so that it can be reused. `FREE_COUNT_MAX` buffers of each size
+ * are pooled.
+ */
 const MEMORY_STEP_BYTES = 16 * 1024;
 const FREE_COUNT_MAX = 4;
 
-/** What a merge needs to know; it can be sent to another thread. */
+/** The description of a merge. It is plain data, so that it can be sent to another thread. */
 export interface MergeJob {
   readonly directory: string;
   readonly timelineId: string;
   readonly versions: WalVersions;
-  /** Oldest first, each by key. */
+  /** The runs to merge, oldest first, each sorted by key. */
   readonly runs: readonly (readonly LayerDescription[])[];
-  /** All layers of the timeline, then of its ancestors, and up to where they count: for pages whose history begins before these runs. */
+  /**
+   * All layers of the timeline and then of its ancestors, each with its end LSN. They are needed for pages whose
+   * history begins before these runs.
+   */
   readonly lineage: readonly MergeLineageStep[];
   readonly retention: Retention | undefined;
-  /** Of the new layers: above that of the runs' layers. */
+  /** The revision of the new layers, which is above that of every input layer. */
   readonly revision: number;
-  /** Its first element becomes 1 when the merge is to be given up. */
+  /** Shared memory whose first element is set to 1 to cancel the merge. */
   readonly cancel: Int32Array;
 }
 
@@ -65,7 +76,7 @@ export interface MergeLineageStep {
   readonly endLsn: Lsn;
 }
 
-/** What has to stay readable: every LSN from `horizonLsn` on, and each of `lsns` below it (rising). */
+/** The history that must stay readable: every LSN from `horizonLsn` on, and each of the ascending `lsns` below it. */
 export interface Retention {
   readonly horizonLsn: Lsn;
   readonly lsns: readonly Lsn[];
@@ -75,7 +86,7 @@ export class MergeCancelled extends Error {
   override name = 'MergeCancelled';
 }
 
-/** The new layers, durable under their names. */
+/** Runs a merge and returns the new layers, which are durable. */
 export async function mergeLayers(job: MergeJob, replay: Replay): Promise<LayerDescription[]> {
   const merge = new Merge(job, replay);
   try {
@@ -96,12 +107,12 @@ class Merge {
   readonly #lsnEnd: Lsn;
   readonly #written: LayerDescription[] = [];
   #writer: LayerWriter | undefined;
-  /** The value of the image that was made last: memory that is given up for each costs more than making it. */
+  /** A reusable buffer for the latest image, because allocating one per image costs more than building it. */
   readonly image = newImage();
-  /** Sizes at the retained LSNs and at the horizon of the fork that was looked at last. */
+  /** The most recently used fork. `#sizes` caches its sizes at the retained LSNs and at the horizon. */
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
-  /** Of the WAL index. */
+  /** The oldest WAL index bucket that the horizon needs. `#retainedBuckets` has those that the retained LSNs need. */
   #oldestBucket: number | undefined;
   #retainedBuckets: ReadonlySet<number> | undefined;
 
@@ -145,7 +156,7 @@ class Merge {
       return this.#written;
     } catch (error) {
       await this.#writer?.abort();
-      // Nothing names them; on a full disk they would be in the way of the next attempt.
+      // Remove the unreferenced output, which would block the next attempt on a full disk.
       for (const layer of this.#written) await rm(layerPath(directory, layer), { force: true });
       throw error;
     }
@@ -171,7 +182,7 @@ class Merge {
     for (let i = 0; i < entries.length; i++) {
       const { lsn, value } = entries[i]!;
       const nextLsn = entries[i + 1]?.lsn;
-      // The newest image of a page is what most reads want.
+      // Put a page's newest image into the newest section, because most reads need it.
       const isNewest = chain !== undefined && nextLsn === undefined;
       if (isNewest && value[0] === VALUE_KIND.image) writer.addNewest(key, lsn, value);
       else writer.add(key, lsn, value);
@@ -196,11 +207,11 @@ class Merge {
     const sizes = key.kind === KEY_KIND.relationBlock ? this.#sizesAt(key, retention) : undefined;
     const isVisibleAt = (point: number): boolean => sizes === undefined || key.blk < sizes[point]!;
     const kept: LayerEntry[] = [];
-    /** Of those, what only the horizon needs. */
+    /** The kept entries that only the horizon needs. */
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
     let lastOfHorizon: LayerEntry | undefined;
-    /** Of the next newer value that needs nothing before it. */
+    /** The LSN of the next newer self-contained value. */
     let nextBaseLsn: Lsn = Infinity;
     for (let i = entries.length - 1; i >= 0; i--) {
       const entry = entries[i]!;
@@ -209,7 +220,7 @@ class Merge {
       for (let point = 0; !isNeeded && point < lsns.length; point++) {
         isNeeded = lsn <= lsns[point]! && lsns[point]! < nextBaseLsn && isVisibleAt(point);
       }
-      // Of all LSNs from the horizon on, the horizon itself is the one at which an older value is still to be seen, if at any.
+      // If any read from the horizon on needs a value below the horizon, a read at the horizon itself needs it.
       if (lsn <= horizonLsn && nextBaseLsn > horizonLsn && isVisibleAt(lsns.length)) {
         lastOfHorizon ??= entry;
         if (!isNeeded) {
@@ -227,7 +238,7 @@ class Merge {
     return this.#endAtHorizon(key, kept, ofHorizon, lastOfHorizon);
   }
 
-  /** An image of the page as it is at the horizon in the place of what makes it. */
+  /** Replaces the entries that only the horizon needs with an image of the page at the horizon. */
   #endAtHorizon(
     key: Key,
     kept: readonly LayerEntry[],
@@ -239,7 +250,7 @@ class Merge {
       image = this.read(key, last.lsn);
     } catch (error) {
       if (error instanceof LayerDamagedError) throw error;
-      return kept; // A page that cannot be made keeps its records, and who reads it gets the error.
+      return kept; // If the page cannot be built, keep its records. A read of it then reports the error.
     }
     if (image === undefined) return kept;
     const value = encodeImage(image);
@@ -249,7 +260,7 @@ class Merge {
     });
   }
 
-  /** Sizes of the block's fork at each retained LSN, the horizon's last. 0 where there is none. */
+  /** Returns the size of the block's fork at each retained LSN, and last at the horizon. A missing fork has size 0. */
   #sizesAt(key: Key, { horizonLsn, lsns }: Retention): readonly number[] {
     const of = this.#sizesOf;
     if (of?.rel === key.rel && of.fork === key.fork && of.db === key.db && of.spc === key.spc) return this.#sizes;
@@ -266,7 +277,10 @@ class Merge {
     return this.#retainedBuckets.has(bucket);
   }
 
-  /** The newest bucket below that of `lsn` which has a chunk, so a record that ends at or before `lsn`; the bucket of `lsn` when there is none. */
+  /**
+   * Returns the newest bucket before that of `lsn` that has a chunk, and so a record that ends at or before `lsn`.
+   * Returns the bucket of `lsn` if there is none.
+   */
   #bucketBefore(lsn: Lsn): number {
     const { versions } = this.#job;
     const own = walIndexBucket(lsn);
@@ -299,11 +313,13 @@ class Merge {
   }
 }
 
-/** Follows one page through its values, and makes an image when it is time. */
+/** Follows one page's values during a merge, and builds an image when the chain gets too long. */
 class ImageChain {
   readonly #merge: Merge;
   readonly #key: Key;
-  /** The page as it was before `#values`; undefined: as it was before the run, or, when there is a base in the run, what that makes. */
+  /**
+   * The page before `#values`. If undefined, the base is either the page before the run or, if `#isBaseKnown`, zeros.
+   */
   #page: Buffer | undefined;
   #isBaseKnown = false;
   #values: { value: Buffer; lsn: Lsn }[] = [];
@@ -315,7 +331,10 @@ class ImageChain {
     this.#key = key;
   }
 
-  /** Takes the next value; gives the value of an image to be put after it, to be copied at once, or undefined. `nextLsn` is that of the value after it. */
+  /**
+   * Adds the next value. Returns an image value to store after it, which the caller must copy immediately, or
+   * undefined. `nextLsn` is the LSN of the following value.
+   */
   add(value: Buffer, lsn: Lsn, nextLsn: Lsn | undefined): Buffer | undefined {
     const kind = value[0]!;
     if (needsNoPrior(kind)) {
@@ -334,7 +353,7 @@ class ImageChain {
       return this.#image();
     } catch (error) {
       if (error instanceof LayerAbsentError) throw error;
-      // A page that cannot be made is not served either; its records are kept as they are, and who reads it gets the error.
+      // If the page cannot be built, keep its records unchanged. A read of it then reports the error.
       this.#isBroken = true;
       return undefined;
     }
@@ -356,12 +375,12 @@ class ImageChain {
   }
 }
 
-/** Goes through the entries of a run in order, in memory that is used again: what was taken is good until `recycle`. */
+/** Iterates over a run's entries in order, reusing block memory. Returned entries are valid until `recycle`. */
 class RunCursor {
   readonly #entries: Iterator<KeyEntries, undefined>;
-  /** By its size. */
+  /** Reusable block memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
-  /** Has only values that were taken. */
+  /** Block memory whose values have all been returned. */
   readonly #left: ArrayBufferLike[] = [];
   current: KeyEntries | undefined;
 
@@ -370,7 +389,7 @@ class RunCursor {
     this.current = this.#entries.next().value;
   }
 
-  /** Adds the entries of `key` to `to`. */
+  /** Appends the entries of `key` to `to`. */
   take(key: Key, to: LayerEntry[]): void {
     while (this.current !== undefined && compareKeys(this.current.key, key) === 0) {
       const { entries, left } = this.current;
@@ -380,7 +399,7 @@ class RunCursor {
     }
   }
 
-  /** Nobody looks any more at what was taken. */
+  /** Invalidates the entries returned so far, and makes their memory reusable. */
   recycle(): void {
     for (let memory = this.#left.pop(); memory !== undefined; memory = this.#left.pop()) {
       const alike = this.#free.get(memory.byteLength);

@@ -1,9 +1,10 @@
 /**
- * How long each project's history is kept, as the control plane has told: a file, `<data dir>/retention`, replaced whole. A project that is not in it, as on a disk that was
- * lost, has the longest window until it is told again: nothing is collected too early. So have all when the file is damaged.
+ * Stores each project's retention period, as set by the control plane, in the atomically replaced file `<data
+ * dir>/retention`. A project that is not listed, as after a disk loss, gets the longest period until it is set again,
+ * so that nothing is collected too early. If the file is corrupt, this applies to all projects.
  *
  *   line 1   `strata-retention 1 <CRC32C of the rest, 8 hex digits>`
- *   rest     JSON: an object from tenant id to milliseconds
+ *   rest     JSON: an object that maps tenant IDs to milliseconds
  */
 
 import { mkdirSync, readFileSync } from 'node:fs';
@@ -28,12 +29,12 @@ export class RetentionWindows {
       log.error({ file }, 'the stored retention periods are corrupt; all history is kept until they are set again');
   }
 
-  /** Milliseconds. */
+  /** Returns the project's retention period in milliseconds. */
   of(tenantId: string): number {
     return this.#windows.get(tenantId) ?? RETENTION_MS.max;
   }
 
-  /** Durable when it returns. Throws `bad-request` for a window that is not offered. */
+  /** Durably sets the project's retention period. Throws `bad-request` if it is out of range. */
   set(tenantId: string, retentionMs: number): void {
     if (this.#windows.get(tenantId) === checkRetentionMs(retentionMs)) return;
     mkdirSync(dirname(this.#file), { recursive: true });
@@ -44,7 +45,7 @@ export class RetentionWindows {
   }
 }
 
-/** Undefined when the file is damaged. */
+/** Reads the retention file. Returns undefined if it is corrupt. */
 function read(file: string): Record<string, number> | undefined {
   let text: string;
   try {
@@ -59,7 +60,7 @@ function read(file: string): Record<string, number> | undefined {
   const rest = text.slice(head?.[0].length ?? 0);
   if (head !== null && crc32c(Buffer.from(rest)) !== parseInt(head[1]!, 16)) return undefined;
   try {
-    // Without a first line it is one that an earlier version wrote.
+    // A file without the header line was written by an earlier version.
     return JSON.parse(rest) as Record<string, number>;
   } catch {
     return undefined;

@@ -1,9 +1,10 @@
 /**
- * What a record says besides its blocks, in the words of pg_waldump of the record's version: the most used types. (Sources: the
- * desc functions of rmgrdesc.)
+ * Describes the most common record types with the same text as pg_waldump of the record's version. (Postgres: the desc
+ * functions in rmgrdesc.)
  *
- * 16 has other words than 15 for heap and btree. Left out: the lists of offsets that 16 prints besides their counts, what pruning says
- * from 16 on, the invalidation messages of commits, and the statistics that a prepared transaction drops. Times are in UTC.
+ * Postgres 16 changed the wording for heap and B-tree records. Omitted are the offset lists that 16 prints after their
+ * counts, the details of pruning from 16 on, the invalidation messages of commits, and the statistics that a prepared
+ * transaction drops. Times are in UTC.
  */
 
 import { decodeCheckPoint } from '../../postgres/checkpoint.ts';
@@ -19,7 +20,7 @@ import { parseXactRecord, timestampToDate } from '../../postgres/xact-record.ts'
 import type { XactEnd, XactPrepare } from '../../postgres/xact-record.ts';
 import { recordTypeName } from '../redo/record-type.ts';
 
-/** Empty when there is nothing to say, or nothing known of the type. */
+/** Returns the record's description, or an empty string if it has none or its type is not covered. */
 export function describeRecord(record: WalRecord, version: PgVersion): string {
   try {
     if (record.rmid === RM_XACT) return describeTransaction(record, version);
@@ -30,7 +31,7 @@ export function describeRecord(record: WalRecord, version: PgVersion): string {
       ''
     );
   } catch (error) {
-    // A record that is shorter than its type.
+    // The record is too short for its type.
     if (error instanceof RangeError || error instanceof WalError) return '';
     throw error;
   }
@@ -43,7 +44,7 @@ const WAL_LEVELS = ['minimal', 'replica', 'logical'];
 const COMPLETION_APPLY_FEEDBACK = 2 ** 29;
 const COMPLETION_FORCE_SYNC = 2 ** 31;
 
-/** Types whose words are the same in all versions, but for a word or two. */
+/** The descriptions that are nearly the same in all Postgres versions. */
 const WORDS: Readonly<Record<string, Describe>> = {
   'XLOG/CHECKPOINT_SHUTDOWN': (main, version) => describeCheckpoint(main, version, 'shutdown'),
   'XLOG/CHECKPOINT_ONLINE': (main, version) => describeCheckpoint(main, version, 'online'),
@@ -67,7 +68,7 @@ const WORDS: Readonly<Record<string, Describe>> = {
   'Standby/RUNNING_XACTS': describeRunning,
 };
 
-/** 15 ends lists of flags with a space. */
+/** The descriptions of Postgres 15, which ends flag lists with a space. */
 const WORDS_15: Readonly<Record<string, Describe>> = {
   'Heap/INSERT': (main) => `off ${u16(main, 0)} flags ${hex(main, 2)}`,
   'Heap/DELETE': (main) => `off ${u16(main, 4)} flags ${hex(main, 7)} ${infobits15(main, 6)}`,
@@ -181,7 +182,7 @@ function deletedPages(record: WalRecord): number {
   return block === undefined ? 0 : u32(blockData(record, block), 20);
 }
 
-/** The field came with 16, the words with 17. */
+/** Formats isCatalogRel. The field exists from Postgres 16, but is printed only from 17. */
 function catalogFlag(main: Buffer, at: number, version: PgVersion): string {
   return version < 17 ? '' : `, isCatalogRel: ${bool(main, at, 'T', 'F')}`;
 }
@@ -249,7 +250,7 @@ function subtransactions(xids: readonly number[]): string {
   return xids.length === 0 ? '' : `; subxacts: ${xids.join(' ')}`;
 }
 
-/** As Postgres writes a time in the zone UTC. */
+/** Formats a timestamp as Postgres does in the UTC time zone. */
 function timestamp(timeUs: number): string {
   const seconds = timestampToDate(timeUs).toISOString().slice(0, 19).replace('T', ' ');
   const microseconds = ((timeUs % 1_000_000) + 1_000_000) % 1_000_000;
@@ -287,7 +288,7 @@ function hasFlag(flags: number, flag: number): boolean {
   return (flags & flag) !== 0;
 }
 
-/** From 19, the low half always has eight digits. */
+/** Formats an LSN as pg_waldump does. From Postgres 19, the low half is padded to eight digits. */
 function lsnText(lsn: number, version: PgVersion): string {
   return formatLsn(lsn).replace(/\w+$/, (low) => (version < 19 ? low : low.padStart(8, '0')));
 }

@@ -1,9 +1,9 @@
 /**
- * Whether WAL goes on after the place where it could not be read any further. Where it ends for good there is nothing that Postgres wrote
- * later: zeroes, or pages of a segment that was reused under a new name, which say an older address; perhaps the first part of a record
- * that was being written. Where a page with its own address or a record that links back follows, something in the middle is damaged.
+ * Distinguishes the end of WAL from corruption in the middle. After the true end, there are only zeros, recycled pages
+ * with older addresses, or the start of a partly written record. If a page with the correct address or a record that
+ * links back follows, then the WAL is corrupt at the stop.
  *
- * The last record of all cannot be judged so: a damaged one looks like one that was half written.
+ * This cannot classify the very last record, because a corrupt one looks the same as a partly written one.
  */
 
 import { WAL_PAGE_SIZE, maxAlign, pageOffset, pageStart, readLsn } from '../../postgres/lsn.ts';
@@ -16,18 +16,18 @@ import { recordCrc } from '../../postgres/wal/reader.ts';
 import { RECORD_HEADER_SIZE } from '../../postgres/wal/record.ts';
 
 export interface WalStop {
-  /** End of the last record that is whole and right. */
+  /** The end of the last complete, valid record. */
   readonly goodUntil: Lsn;
-  /** What the reader complained about; at or after `goodUntil`, as a record may span pages. */
+  /** The position of the reader's error. It may be after `goodUntil`, because a record can span pages. */
   readonly errorLsn: Lsn;
 }
 
-/** Looks at bytes, which begin at `lsn`, for WAL that goes on after the stop. Returns where it does. */
+/** Searches `bytes`, which begin at `lsn`, for valid WAL after the stop. Returns its position, if any. */
 export function findWalAfter(stop: WalStop, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   return findRecord(stop.goodUntil, lsn, bytes) ?? findPage(stop.errorLsn, lsn, bytes, version);
 }
 
-/** A whole record in the rest of the page. */
+/** Searches the rest of the page for a complete, valid record. */
 function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
   const pageEnd = pageStart(after) + WAL_PAGE_SIZE;
   for (let at = Math.max(maxAlign(after + 8), maxAlign(lsn)); at + RECORD_HEADER_SIZE <= pageEnd; at += 8) {
@@ -43,7 +43,10 @@ function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
   return undefined;
 }
 
-/** A page that says that it is where it is. The one with the error counts when it is not its header's place that is wrong. */
+/**
+ * Finds a page whose header has the correct address. The page with the error counts only if the error is at its very
+ * start.
+ */
 function findPage(errorLsn: Lsn, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   const first = Math.max(nextPage(errorLsn), nextPage(lsn));
   for (let page = first; page - lsn + 40 <= bytes.length; page += WAL_PAGE_SIZE) {
@@ -57,7 +60,7 @@ function findPage(errorLsn: Lsn, lsn: Lsn, bytes: Buffer, version: PgVersion): L
   return undefined;
 }
 
-/** The first page that begins at or after this. */
+/** Returns the first page boundary at or after `lsn`. */
 function nextPage(lsn: Lsn): Lsn {
   return pageOffset(lsn) === 0 ? lsn : pageStart(lsn) + WAL_PAGE_SIZE;
 }

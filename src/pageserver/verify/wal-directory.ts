@@ -1,9 +1,9 @@
 /**
- * A directory of WAL segment files as a stream of bytes with a known first record.
+ * Reads a directory of WAL segment files as a byte stream that starts at a known record.
  *
- * Files are named as Postgres names them (24 hex digits); others are ignored. Where several timelines have the same segment, the newest
- * timeline's is taken, as that one has all that the older one had and goes on. The stream begins with the first segment and goes on while
- * the next one is there: a gap ends it.
+ * Only files with Postgres' segment names (24 hex digits) are used. If several Postgres timelines have the same
+ * segment, the newest timeline's file is used, because it includes and continues the older one. The stream starts at
+ * the first segment and ends at the first gap.
  */
 
 import { open, readdir } from 'node:fs/promises';
@@ -40,18 +40,18 @@ const CHECKPOINT_ONLINE = 0x10;
 
 export interface WalChunk {
   readonly lsn: Lsn;
-  /** Never written to again. */
+  /** The chunk's bytes, which are never modified or reused. */
   readonly bytes: Buffer;
 }
 
-/** WAL from one position on, as it comes from a directory, a branch or a test. */
+/** A stream of WAL from a directory, a branch or a test. */
 export interface WalSource {
   readonly version: PgVersion;
-  /** Start of a record. */
+  /** The start of the first record. */
   readonly startLsn: Lsn;
-  /** The end of what there is, so that progress can be told. */
+  /** The end of the available WAL, for progress reporting. */
   readonly endLsn: Lsn;
-  /** There is WAL at this LSN, past `endLsn`, but none between: a segment is missing. */
+  /** If a segment is missing at `endLsn`, the LSN at which WAL resumes. */
   readonly resumesAtLsn?: Lsn;
   readonly chunks: AsyncIterable<WalChunk>;
 }
@@ -63,8 +63,8 @@ interface Segment {
 }
 
 /**
- * Opens a directory at the first record that begins at or after `startLsn`; without it, at the first record that begins in the first
- * segment. Throws `not-found` when there is no WAL, WalError when it is of no supported version.
+ * Opens a directory at the first record that begins at or after `startLsn`, or by default at the first record of the
+ * first segment. Throws `not-found` if there is no WAL, and WalError if its version is unsupported.
  */
 export async function openWalDirectory(directory: string, startLsn?: Lsn): Promise<WalSource> {
   const all = await listSegments(directory);
@@ -99,8 +99,8 @@ export async function openWalDirectory(directory: string, startLsn?: Lsn): Promi
 }
 
 /**
- * Opens a directory at its first checkpoint: at the redo point of the first checkpoint record whose redo point is there too. From there on
- * the first change to each page carries an image. Without such a checkpoint, at the first record.
+ * Opens a directory at the redo LSN of the first checkpoint whose redo LSN is also in the directory. From there, the
+ * first change to each page has a full-page image. Without such a checkpoint, opens it at the first record.
  */
 export async function openWalDirectoryAtCheckpoint(directory: string): Promise<WalSource> {
   const source = await openWalDirectory(directory);
@@ -114,7 +114,7 @@ export async function openWalDirectoryAtCheckpoint(directory: string): Promise<W
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
-      break; // Whoever reads it from the first record on meets it again.
+      break; // The caller hits the same error when it reads from the first record.
     }
   }
   return openWalDirectory(directory);
@@ -149,7 +149,7 @@ function checkSegmentSize(header: Buffer, first: Segment): void {
   );
 }
 
-/** Start of the first record at or after `wanted`. */
+/** Returns the start of the first record at or after `wanted`. */
 async function firstRecord(paths: readonly string[], baseLsn: Lsn, wanted: Lsn, version: PgVersion): Promise<Lsn> {
   const page = pageStart(wanted);
   const headerSize = pageHeaderSize(page);
@@ -172,7 +172,7 @@ async function firstRecord(paths: readonly string[], baseLsn: Lsn, wanted: Lsn, 
   throw new WalError(wanted, 'no record begins at or after this position');
 }
 
-/** The first of these segments that has been written, and is not one that waits to be reused under a new name. */
+/** Returns the start of the first segment that has real WAL, skipping recycled segments. */
 async function findNextWritten(segments: readonly Segment[], version: PgVersion): Promise<Lsn | undefined> {
   for (const { path, startLsn } of segments) {
     const header = await readBytes(path, 0, WAL_LONG_HEADER_SIZE);
@@ -200,7 +200,7 @@ async function* readSegments(paths: readonly string[], firstLsn: Lsn, startLsn: 
     const file = await open(paths[i]!);
     try {
       for (let at = Math.max(startLsn - base, 0); at < WAL_SEGMENT_SIZE;) {
-        // Whole pages but for the first, so that a page's header is never cut in two.
+        // Align the chunks to page boundaries, so that a page header is never split.
         const bytes = Buffer.allocUnsafe(CHUNK_BYTES - (at % CHUNK_BYTES));
         const { bytesRead } = await file.read(bytes, 0, bytes.length, at);
         if (bytesRead === 0) return;

@@ -1,6 +1,4 @@
-/**
- * The records of a WAL source that pass a filter, as they are named by pg_waldump: which blocks they refer to and how large they are.
- */
+/** Lists the records of a WAL source that pass a filter, with their pg_waldump names, block references and sizes. */
 
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -15,10 +13,10 @@ import type { WalSource } from './wal-directory.ts';
 
 export interface WalFilter {
   readonly startLsn?: Lsn;
-  /** Records that end after this are left out. */
+  /** Records that end after this LSN are omitted. */
   readonly endLsn?: Lsn;
   readonly relation?: { readonly spc: number; readonly db: number; readonly rel: number };
-  /** As rmgrName gives it. */
+  /** A resource manager name, as returned by `rmgrName`. */
   readonly rmgr?: string;
   readonly limit?: number;
 }
@@ -26,13 +24,13 @@ export interface WalFilter {
 export interface RecordSummary {
   readonly rmgr: string;
   readonly type: string;
-  /** What the record says besides; may be empty. */
+  /** The pg_waldump description of the record's contents. May be empty. */
   readonly description: string;
   readonly lsn: Lsn;
   readonly endLsn: Lsn;
   readonly prevLsn: Lsn;
   readonly xid: number;
-  /** Without images. */
+  /** The record's size without full-page images. */
   readonly recordBytes: number;
   readonly totalBytes: number;
   readonly blocks: readonly BlockSummary[];
@@ -49,8 +47,8 @@ export interface BlockSummary {
 }
 
 /**
- * Gives the records to `onRecords`, some at a time. Resolves to why there is nothing after the last one, or undefined where the filter
- * ended it or the bytes end with a record.
+ * Passes the records to `onRecords` in batches. Resolves to the reason why the WAL ended, or to undefined if the filter
+ * ended the dump or the WAL ends at a record boundary.
  */
 export async function dumpWal(
   source: WalSource,

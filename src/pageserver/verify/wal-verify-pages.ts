@@ -1,9 +1,11 @@
 /**
- * The pages that WAL verification has in its hands: as many as fit in memory, the others in a file that has no name any more.
+ * The page store of WAL verification. It holds a limited number of pages in memory, and spills the rest to an unlinked
+ * temporary file.
  *
- * A page is found by relation fork and block. Nothing here survives the process; a page that is dropped is unknown afterwards.
+ * Pages are keyed by relation fork and block. Nothing outlives the process, and a dropped page is unknown afterwards.
  *
- * Invariant: a page is either in memory or in the file, never in both; the buffer that `get` returns may be changed until the next call.
+ * Invariant: a page's current contents are either in memory or in the file, never both. The caller may modify the
+ * buffer from `get` until the next call.
  */
 
 import { closeSync, openSync, readSync, unlinkSync, writeSync } from 'node:fs';
@@ -19,15 +21,15 @@ export type ForkName = string;
 interface Slot {
   readonly fork: ForkName;
   readonly blk: number;
-  /** Undefined while the page is in the file. */
+  /** The page's contents, or undefined while it is spilled to the file. */
   page: Buffer | undefined;
-  /** Where the page has its place in the file, once it had to be put there. */
+  /** The page's position in the spill file, assigned when it is first spilled. */
   place: number | undefined;
 }
 
 export class VerifyPages {
   readonly #forks = new Map<ForkName, Map<number, Slot>>();
-  /** Slots in memory, the one that was used longest ago first. */
+  /** The slots in memory, least recently used first. */
   readonly #inMemory = new Set<Slot>();
   readonly #limit: number;
   readonly #freePlaces: number[] = [];
@@ -53,7 +55,7 @@ export class VerifyPages {
     return slot.page;
   }
 
-  /** Takes over `page`, which is new here, or replaces the one that was. */
+  /** Adds or replaces a page, and takes ownership of the buffer. */
   set(fork: ForkName, blk: number, page: Buffer): void {
     let blocks = this.#forks.get(fork);
     if (blocks === undefined) this.#forks.set(fork, (blocks = new Map()));
@@ -72,7 +74,7 @@ export class VerifyPages {
     this.#release(slot);
   }
 
-  /** Forgets the blocks of a fork from `blocks` on. */
+  /** Drops the fork's blocks from number `blocks` on. */
   truncate(fork: ForkName, blocks: number): void {
     const slots = this.#forks.get(fork);
     if (slots === undefined) return;
@@ -84,12 +86,12 @@ export class VerifyPages {
     if (slots.size === 0) this.#forks.delete(fork);
   }
 
-  /** Forgets all forks whose names begin so: `spc/db/` is a database, `spc/db/rel/` a relation. */
+  /** Drops all forks whose names start with `prefix`: `spc/db/` for a database, or `spc/db/rel/` for a relation. */
   drop(prefix: string): void {
     for (const fork of this.#forks.keys()) if (fork.startsWith(prefix)) this.truncate(fork, 0);
   }
 
-  /** Calls back with every page, which is not to be changed. */
+  /** Calls `visit` for every page. It must not modify the page. */
   forEach(visit: (page: Buffer, fork: ForkName, blk: number) => void): void {
     for (const [fork, slots] of this.#forks) {
       for (const blk of slots.keys()) visit(this.get(fork, blk)!, fork, blk);

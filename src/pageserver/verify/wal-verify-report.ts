@@ -1,17 +1,20 @@
-/** What a verification of redo found (wal-verify.ts), by type of record. */
+/** The results of a redo verification (wal-verify.ts), by record type. */
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import type { WalBlock } from '../../postgres/wal/record.ts';
 
-/** The first difference of a record type. */
+/** A difference between redo and Postgres. The report keeps the first one for each record type. */
 export interface Mismatch {
-  /** Where the record starts. */
+  /** The start LSN of the record. */
   readonly lsn: Lsn;
-  /** Absent when it is not a page that cannot be made, but what the record implies for others. */
+  /** The affected block. Absent if the problem is in the record's implied changes. */
   readonly block?: Pick<WalBlock, 'id' | 'spc' | 'db' | 'rel' | 'fork' | 'blk'>;
-  /** What could not be done; or how the page differs. */
+  /** The error, or a description of the difference. */
   readonly reason: string;
-  /** Offset in the page of the first byte that differs, and some bytes from there on in hex; absent when redo failed. */
+  /**
+   * The page offset of the first differing byte. `expected` and `found` show some bytes from there in hex. Absent if
+   * redo failed.
+   */
   readonly offset?: number;
   readonly expected?: string;
   readonly found?: string;
@@ -21,17 +24,17 @@ export interface TypeReport {
   readonly rmgr: string;
   readonly type: string;
   records: number;
-  /** Pages compared with their images. */
+  /** The number of pages that were compared with their images. */
   compared: number;
-  /** Pages restored from an image that is to be applied. */
+  /** The number of pages that were restored from an image marked for applying. */
   restored: number;
-  /** Pages met first without such an image, which took the expected one. */
+  /** The number of pages that were first seen without a restorable image, and were copied from the expected image. */
   trusted: number;
-  /** Pages for which the record has no image: replayed where the page was known, else still unknown. */
+  /** The number of pages for which the record has no image. They were replayed if known, and otherwise stay unknown. */
   unchecked: number;
-  /** Records that are refused on principle: of extensions that are not known, of tablespaces. */
+  /** The number of unsupported records, which belong to unknown extensions or tablespaces. */
   refused: number;
-  /** Pages that differ from their image, or that redo could not make. */
+  /** The number of pages that differ from their image or failed redo. */
   mismatches: number;
   firstMismatch: Mismatch | undefined;
 }
@@ -41,9 +44,14 @@ export interface VerifyReport {
   readonly startLsn: Lsn;
   /** End of the last record replayed. */
   readonly endLsn: Lsn;
-  /** Why the bytes after endLsn are no record. Undefined when the bytes just end there, or at the LSN that was asked for. */
+  /**
+   * The reason why the bytes after `endLsn` are not a record. Undefined if the input or the requested range ends there.
+   */
   readonly stoppedBy: string | undefined;
-  /** Where WAL goes on after endLsn: then what stopped verification is damage, or a missing segment, and not the end of WAL. */
+  /**
+   * The LSN at which valid WAL resumes after `endLsn`, if any. Verification was then stopped by corruption or a missing
+   * segment, not by the end of WAL.
+   */
   readonly resumesAtLsn: Lsn | undefined;
   readonly records: number;
   readonly compared: number;
@@ -52,9 +60,12 @@ export interface VerifyReport {
   readonly unchecked: number;
   readonly refused: number;
   readonly mismatches: number;
-  /** By resource manager and record type, in order of first appearance. */
+  /** The counts by resource manager and record type, in order of first appearance. */
   readonly types: readonly TypeReport[];
-  /** Visibility-map bits that we have and the primary had not, and that no record cleared. They are mismatches too. */
+  /**
+   * The number of visibility map bits that redo had set but the primary did not, and that no later record cleared. They
+   * also count as mismatches.
+   */
   readonly visibilityBitsLeft: number;
 }
 
@@ -63,7 +74,7 @@ export function newType(rmgr: string, type: string): TypeReport {
   return { rmgr, type, ...counts, firstMismatch: undefined };
 }
 
-/** Some types have more than one value of info: they are one line in the report. */
+/** Adds one report to another. Some types have several info values, which share one line of the report. */
 export function addType(to: TypeReport, from: TypeReport): void {
   to.records += from.records;
   to.compared += from.compared;

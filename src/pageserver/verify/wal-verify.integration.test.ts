@@ -37,7 +37,7 @@ before(async () => {
 
 after(() => wal[Symbol.dispose]());
 
-/** A database whose visibility maps lost their bits in WAL, and some of which are then changed. */
+/** Copies a database with WAL_LOG, which loses its visibility map bits in WAL, and then changes some of those maps. */
 async function copyDatabase(client: pg.Client): Promise<void> {
   await client.query('CREATE DATABASE copied STRATEGY wal_log');
   const copied = new pg.Client({ host: client.host, port: client.port, user: 'postgres', database: 'copied' });
@@ -85,7 +85,7 @@ test('WAL whose last record is cut off ends there, whatever stale segments follo
     (each) => each.startLsn % WAL_PAGE_SIZE > 4000 && each.startLsn > wal.startLsn + 200_000,
   );
   bytes.fill(0, record.startLsn + 20 - baseLsn);
-  // A segment that was reused under a new name: its pages say older addresses.
+  // Simulate a recycled segment, whose pages have older addresses.
   bytes.copyWithin(bytes.length - 3 * WAL_PAGE_SIZE, 0, 3 * WAL_PAGE_SIZE);
   const cut = await verifyWal(toSource({ source, baseLsn, bytes }));
   assert.equal(cut.endLsn, record.startLsn);
@@ -195,7 +195,7 @@ interface RecordedSource {
   readonly bytes: Buffer;
 }
 
-/** The whole WAL in memory, to be changed. */
+/** Loads the recorded WAL into memory, so that a test can modify it. */
 async function recordedSource(): Promise<RecordedSource> {
   const source = await openWalDirectory(wal.directory, wal.startLsn);
   const baseLsn = segmentStart(wal.startLsn);

@@ -1,29 +1,26 @@
 /**
- * Verification of redo against Postgres itself.
+ * Verifies Strata's redo against Postgres.
  *
- * WAL that was written with wal_consistency_checking = all carries, for every block that a record changes, the page as it was on the
- * primary after the change. Here each record is replayed with our redo on pages kept from record to record, and every page is compared
- * with its image, under the masks that Postgres uses when a standby does the same (verifyBackupPageConsistency in xlogrecovery.c). No
- * data directory is needed:
+ * WAL written with wal_consistency_checking = all includes an image of every changed block, as it was on the primary
+ * after the change. This module replays each record on pages that it keeps between records, and compares each page with
+ * its image. It uses the same masks as a Postgres standby (verifyBackupPageConsistency in xlogrecovery.c). No data
+ * directory is needed:
+ * - An image that is marked for applying restores its page, so there is nothing to compare.
+ * - If a record needs a page that has not been seen yet, the page is copied from the expected image and counted as
+ *   trusted.
+ * - If a page differs or redo fails, the mismatch is counted and the page is reset to the expected image. Each fault is
+ *   thus counted once.
  *
- * - an image that is to be applied restores its page, and there is nothing to compare;
- * - a page that is met first by a record that needs it, without such an image, takes the expected image: it is counted as trusted;
- * - where a page differs, or redo fails, the difference is counted and the page takes the expected image, so that one fault is counted
- *   once.
+ * It also checks two things that Postgres' own check masks:
+ * - Visibility map bits. An extra bit is a fault only if no later record clears it, because the primary clears a bit
+ *   before it writes that record. A missing bit is always a fault. CREATE DATABASE with WAL_LOG logs map pages with a
+ *   hole over their bits, so every replay loses them. Such a page is unknown until its next image, which is trusted.
+ * - PD_ALL_VISIBLE on heap pages, which determines whether the map's bits are ever cleared again.
  *
- * Beyond Postgres' own check, which masks them wholly:
+ * Records of unknown extensions and of tablespaces are unsupported, and are counted separately. Their applicable images
+ * are still restored.
  *
- * - bits of visibility-map pages are compared with the images of those pages. A bit that we have and the image has not may be cleared
- *   by a record that comes a little later, as the primary clears the bit before it writes that record; it is a fault only if none does.
- *   A bit that the image has and we have not is a fault at once.
- *   CREATE DATABASE by WAL logs pages of maps as if they had a hole, which is where their bits are, so that every replay loses them: such a
- *   page is not known until its next image, which it takes on trust.
- * - PD_ALL_VISIBLE of heap pages, which decides whether the map's bits are ever cleared again.
- *
- * Records that redo refuses, because only the extension that wrote them knows what they mean or because Strata has no tablespaces, are
- * counted apart. Images that are to be applied are restored all the same.
- *
- * WAL is read in bounded memory; pages beyond `memoryPages` wait in a file.
+ * WAL is read in bounded memory, and pages beyond `memoryPages` are spilled to a file.
  */
 
 import { setImmediate } from 'node:timers/promises';
@@ -66,11 +63,11 @@ const PAGE_HEADER_SIZE = 24;
 export interface VerifyOptions {
   /** Stop at the first record that ends after this. */
   readonly endLsn?: Lsn;
-  /** Pages kept in memory (8 KiB each). */
+  /** The most pages (8 KiB each) to keep in memory. */
   readonly memoryPages?: number;
-  /** Called now and then, and at the end. */
+  /** Called periodically, and at the end. */
   readonly onProgress?: (progress: VerifyProgress) => void;
-  /** Called at the end with the pages as replay left them. */
+  /** Called at the end with the replayed pages. */
   readonly onPages?: (pages: VerifyPages) => void;
   readonly signal?: AbortSignal;
 }
@@ -83,7 +80,10 @@ export interface VerifyProgress {
   readonly mismatches: number;
 }
 
-/** Replays and compares all records of the source. Throws what reading the source throws; differences are in the report. */
+/**
+ * Replays and compares all records of the source. Differences go into the report; only errors from reading the source
+ * are thrown.
+ */
 export async function verifyWal(source: WalSource, options: VerifyOptions = {}): Promise<VerifyReport> {
   const verifier = new Verifier(source, options);
   try {
@@ -99,11 +99,14 @@ class Verifier {
   readonly #version: PgVersion;
   readonly #pages: VerifyPages;
   readonly #types = new Map<number, TypeReport>();
-  /** Relations whose creation is in this WAL: their pages that were never met are all zeros. */
+  /** The relations that were created in this WAL. Their unseen pages are known to be zeros. */
   readonly #created = new Set<string>();
-  /** Visibility-map pages whose last image left out their bits. */
+  /** The visibility map pages whose last image omitted their bits. */
   readonly #mapsWithoutBits = new Set<string>();
-  /** Visibility-map bits that await a record that clears them: relation and heap block, the record that lacked them. */
+  /**
+   * The extra visibility map bits that a later record must clear, keyed by relation and heap block, with the mismatch
+   * to report otherwise.
+   */
   readonly #pendingClears = new Map<string, { type: TypeReport; mismatch: Mismatch }>();
   readonly #replayed = Buffer.alloc(BLOCK_SIZE);
   readonly #expected = Buffer.alloc(BLOCK_SIZE);
@@ -153,7 +156,7 @@ class Verifier {
       }
       await setImmediate();
     }
-    // Without an error, nothing but a missing segment keeps the stream from going on.
+    // If no later WAL was found in the stream, it may still resume after a missing segment.
     if (!isLimited) resumesAtLsn ??= this.#source.resumesAtLsn;
     this.#settlePendingClears();
     this.#progress();
@@ -161,7 +164,7 @@ class Verifier {
     return this.#report(stoppedBy?.message, resumesAtLsn);
   }
 
-  /** False when the LSN is reached at which verification is to end. */
+  /** Verifies the records of a chunk. Returns false once `limit` is reached. */
   #verifyChunk(reader: WalReader, chunk: WalChunk, limit: Lsn): boolean {
     reader.push(chunk.lsn, chunk.bytes);
     for (let record = reader.next(); record !== undefined; record = reader.next()) {
@@ -204,7 +207,7 @@ class Verifier {
       applyRecord(page, record, block.id, this.#version);
     } catch (error) {
       if (!(error instanceof RedoError)) throw error;
-      // The record itself is counted as refused.
+      // An unsupported record has already been counted as refused.
       if (!isRefused(record)) this.#mismatch(type, { ...placeOf(record, block), reason: error.message });
       this.#takeExpected(record, block, fork, page);
       return;
@@ -237,7 +240,7 @@ class Verifier {
     this.#takeExpected(record, block, fork, page);
   }
 
-  /** Compares the bits of a visibility-map page with its image, both as they are before masking. */
+  /** Compares the unmasked bits of a visibility map page with its image. Returns a description of any missing bit. */
   #compareVisibilityBits(record: WalRecord, block: WalBlock, type: TypeReport): string | undefined {
     if (block.fork !== FORK_VM) return undefined;
     let lost: string | undefined;
@@ -327,7 +330,7 @@ class Verifier {
     this.#forgetPendingClears(`${relationName(relation)}/`);
   }
 
-  /** A map page that is not known stays so. */
+  /** Applies a change to a visibility map page, if that page is known. */
   #applyDerived(relation: RelationKey, change: DerivedChange): void {
     const page = this.#pages.get(forkName(relation, FORK_VM), change.page);
     if (page !== undefined) applyDerived(page, change.subtype, change.payload);
@@ -403,7 +406,7 @@ class Verifier {
   }
 }
 
-/** What no redo of ours can replay, and what is not a fault of it. */
+/** Returns true for records that Strata does not support, which are not redo faults. */
 function isRefused(record: WalRecord): boolean {
   return record.rmid >= RM_MIN_CUSTOM || record.rmid === RM_TBLSPC;
 }
@@ -431,7 +434,7 @@ function compareAllVisible(replayed: Buffer, expected: Buffer): string | undefin
   return ours === theirs ? undefined : `PD_ALL_VISIBLE is ${ours}, the primary had ${theirs}`;
 }
 
-/** Masks both pages; returns why that cannot be done. */
+/** Masks both pages. Returns the error message if either cannot be masked. */
 function maskBoth(
   replayed: Buffer,
   expected: Buffer,
