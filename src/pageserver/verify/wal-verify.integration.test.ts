@@ -47,7 +47,7 @@ async function copyDatabase(client: pg.Client): Promise<void> {
   await copied.end();
 }
 
-test('every page of a real workload is compared and none differs, however few pages are kept in memory', async () => {
+test('every page of a real workload matches, even when pages are spilled to disk', async () => {
   const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn));
   assert.equal(report.mismatches, 0);
   assert(report.compared > 2000, `${report.compared} pages compared`);
@@ -57,7 +57,7 @@ test('every page of a real workload is compared and none differs, however few pa
   assert.deepEqual(spilled, report);
 });
 
-test('a directory is read from the first record of its first segment when no LSN is given', async () => {
+test('without a start LSN, a directory is read from its first record', async () => {
   const source = await openWalDirectory(wal.directory);
   const report = await verifyWal(source);
   assert(report.startLsn < wal.startLsn);
@@ -66,7 +66,7 @@ test('a directory is read from the first record of its first segment when no LSN
   assert.equal(report.resumesAtLsn, undefined);
 });
 
-test('a directory is verified from its first checkpoint on, or from the first record at or after an LSN', async () => {
+test('verification can start at the first checkpoint, or at the first record after an LSN', async () => {
   const atCheckpoint = await openWalDirectoryAtCheckpoint(wal.directory);
   const first = await openWalDirectory(wal.directory);
   assert(atCheckpoint.startLsn >= first.startLsn && atCheckpoint.startLsn <= wal.startLsn);
@@ -77,7 +77,7 @@ test('a directory is verified from its first checkpoint on, or from the first re
   assert.equal((await verifyWal(inside)).mismatches, 0);
 });
 
-test('WAL whose last record is cut off ends there, whatever stale segments follow', async () => {
+test('a truncated last record ends the WAL, even if recycled segments follow', async () => {
   const { source, baseLsn, bytes } = await recordedSource();
   const whole = await verifyWal(toSource({ source, baseLsn, bytes }));
   const record = findRecord(
@@ -93,7 +93,7 @@ test('WAL whose last record is cut off ends there, whatever stale segments follo
   assert.equal(cut.resumesAtLsn, undefined);
 });
 
-test('a page of zeros in the middle, and a damaged length, are damage and no end', async () => {
+test('a zeroed page or a corrupt length in the middle is not taken for the end of WAL', async () => {
   const zeroed = await recordedSource();
   const from = 20 * WAL_PAGE_SIZE + segmentStart(wal.startLsn) - zeroed.baseLsn;
   const at = Math.ceil((wal.startLsn - zeroed.baseLsn + 1) / WAL_PAGE_SIZE) * WAL_PAGE_SIZE + from;
@@ -109,13 +109,13 @@ test('a page of zeros in the middle, and a damaged length, are damage and no end
   assert(second.resumesAtLsn !== undefined);
 });
 
-test('a missing segment is no end of WAL', async () => {
+test('a missing segment is not taken for the end of WAL', async () => {
   const { source, baseLsn, bytes } = await recordedSource();
   const report = await verifyWal({ ...toSource({ source, baseLsn, bytes }), resumesAtLsn: baseLsn + 2 ** 30 });
   assert.equal(report.resumesAtLsn, baseLsn + 2 ** 30);
 });
 
-test("records of an extension's resource manager are refused apart, and images of theirs are used", async () => {
+test("an extension's record counts as refused, not as a mismatch", async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => {
     const inOnePage = (each.startLsn % WAL_PAGE_SIZE) + each.totalLength <= WAL_PAGE_SIZE;
@@ -131,7 +131,7 @@ test("records of an extension's resource manager are refused apart, and images o
   assert.deepEqual([custom?.records, custom?.refused], [1, 1]);
 });
 
-test('a byte of a record that redo gets wrong is one mismatch, with its place and both values', async () => {
+test('one wrong byte gives one mismatch, with its position and both values', async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => {
     const block = each.blocks[0];
@@ -160,7 +160,7 @@ test('a byte of a record that redo gets wrong is one mismatch, with its place an
   );
 });
 
-test('damage that the CRC shows ends verification where it is', async () => {
+test('a CRC error stops verification at the corrupt record', async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => each.rmid === RM_HEAP);
   source.bytes[record.startLsn - source.baseLsn + 30]! ^= 1;
@@ -170,7 +170,7 @@ test('damage that the CRC shows ends verification where it is', async () => {
   assert(report.resumesAtLsn !== undefined && report.resumesAtLsn > record.startLsn, 'WAL goes on after the damage');
 });
 
-test('verification stops at the LSN asked for and when it is aborted', async () => {
+test('verification stops at the requested LSN, and when it is aborted', async () => {
   const endLsn = wal.startLsn + 100_000;
   const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), { endLsn });
   assert(report.endLsn <= endLsn && report.endLsn > wal.startLsn);
@@ -181,7 +181,7 @@ test('verification stops at the LSN asked for and when it is aborted', async () 
   });
 });
 
-test('a directory without WAL, or without the segment asked for, is refused', async () => {
+test('a directory without WAL, or without the requested segment, is rejected', async () => {
   await assert.rejects(openWalDirectory(import.meta.dirname), { code: 'not-found', message: /^no WAL segments in / });
   await assert.rejects(openWalDirectory(wal.directory, 2 ** 40), {
     code: 'not-found',
