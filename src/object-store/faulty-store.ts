@@ -1,8 +1,9 @@
 /**
- * An object store that fails on purpose, around any other: for tests of those who use one.
+ * A wrapper that injects faults into any object store, for testing the store's users.
  *
- * A plan says for each call what happens to it. `randomFaults` is a plan from a seed: the same seed and the same order of calls give the same faults.
- * After a crash every call fails until `restart`: the process that used the store is as good as dead.
+ * A fault plan decides the outcome of each call. `randomFaults` builds a plan from a seeded generator, so the same seed
+ * and call order give the same faults. After a simulated crash, every call fails until `restart`, as if the calling
+ * process had died.
  */
 import { copyFile, readFile, rename, truncate } from 'node:fs/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -23,35 +24,40 @@ export type StoreOperation = Exclude<keyof ObjectStore, 'description' | 'support
 
 export interface StoreCall {
   readonly operation: StoreOperation;
-  /** The object's name, the list's prefix, or the names of deleteMany joined by commas. */
+  /** The object name, the prefix of a `list`, or the comma-separated names of a `deleteMany`. */
   readonly name: string;
-  /** Number of the call, from 0. */
+  /** The zero-based sequence number of the call. */
   readonly index: number;
 }
 
 export type StoreFault =
-  /** Fails before it has any effect. */
+  /** The call fails without any effect. */
   | { readonly kind: 'error'; readonly errorKind: ObjectErrorKind }
-  /** Happens later, or not at all when the caller gives up. */
+  /** The call is delayed. It has no effect if the caller aborts or times out first. */
   | { readonly kind: 'slow'; readonly delayMs: number }
-  /** A read gives only the first `keep` (0 to 1) of the bytes, as if that were all: a store that does not notice. Other calls succeed. */
+  /** A read silently returns only the first `keep` fraction (0 to 1) of the bytes. Other calls succeed. */
   | { readonly kind: 'truncated'; readonly keep: number }
-  /** Takes effect, then fails as `transient`. */
+  /** The call takes effect, then fails as `transient`. */
   | { readonly kind: 'lost-reply' }
-  /** A put fails as `transient` and takes effect later, whatever its caller does meanwhile. Other calls fail and have no effect. */
+  /**
+   * A put fails as `transient` but takes effect after the delay, whatever the caller does meanwhile. Other calls fail
+   * without any effect.
+   */
   | { readonly kind: 'late'; readonly delayMs: number }
-  /** The process dies, before or after the effect. */
+  /** The process crashes, before or after the call takes effect. */
   | { readonly kind: 'crash'; readonly when: 'before' | 'after' };
 
 export type FaultPlan = (call: StoreCall) => StoreFault | undefined;
 
-/** What every call of a crashed store throws. Not an ObjectStoreError: nobody may handle it. */
+/**
+ * Thrown by every call after a simulated crash. It is not an `ObjectStoreError`, because callers must not handle it.
+ */
 export class StoreCrash extends Error {
   override name = 'StoreCrash';
 }
 
 export class FaultyStore implements ObjectStore {
-  /** May be replaced at any time. */
+  /** Tests may replace the plan at any time. */
   plan: FaultPlan;
   readonly calls: StoreCall[] = [];
   readonly #inner: ObjectStore;
@@ -80,7 +86,7 @@ export class FaultyStore implements ObjectStore {
     await Promise.all(this.#late);
   }
 
-  /** The process was started again. */
+  /** Simulates a process restart, after which calls work again. */
   restart(): void {
     this.#isCrashed = false;
   }
@@ -95,7 +101,7 @@ export class FaultyStore implements ObjectStore {
 
   putFile(name: string, path: string, options: PutOptions & FileOptions = {}): Promise<void> {
     const putLate = async (delayMs: number): Promise<void> => {
-      const bytes = await readFile(path).catch(() => undefined); // it is on its way already
+      const bytes = await readFile(path).catch(() => undefined); // read first: the upload is already in flight
       await sleep(delayMs);
       if (bytes !== undefined) await this.#inner.put(name, bytes).catch(() => {});
     };
@@ -115,7 +121,7 @@ export class FaultyStore implements ObjectStore {
   getToFile(name: string, path: string, options: FileOptions = {}): Promise<Downloaded> {
     const cut = async (received: Downloaded, keep: number): Promise<Downloaded> => {
       const sizeBytes = Math.floor(received.sizeBytes * keep);
-      await copyFile(path, `${path}.copy`); // it may share its bytes with the store
+      await copyFile(path, `${path}.copy`); // the file may be a hard link to the stored object
       await rename(`${path}.copy`, path);
       await truncate(path, sizeBytes);
       return { sizeBytes, crc32: received.crc32 ^ 1 };
@@ -168,7 +174,7 @@ export class FaultyStore implements ObjectStore {
     }
     if (fault?.kind === 'slow') await this.#wait(call, fault.delayMs, options);
     const result = await run();
-    // Another call may have crashed the store meanwhile: this one's reply does not arrive any more.
+    // If a concurrent call crashed the store meanwhile, this call's response is lost.
     if (this.#isCrashed) throw new StoreCrash(`${operation} ${name}: the store has crashed`);
     if (fault?.kind === 'crash') throw this.#crash(call);
     if (fault?.kind === 'lost-reply') {
@@ -194,7 +200,7 @@ export class FaultyStore implements ObjectStore {
   }
 }
 
-/** The chance, 0 to 1, of each fault per call. */
+/** The probability (0 to 1) of each fault, per call. */
 export interface FaultRates {
   readonly error?: number;
   readonly lostReply?: number;
@@ -205,7 +211,7 @@ export interface FaultRates {
   readonly slowMs?: number;
 }
 
-/** A plan from numbers in [0, 1): give a seeded generator. */
+/** Returns a plan that draws faults from `random`, which should be a seeded generator of numbers in [0, 1). */
 export function randomFaults(random: () => number, rates: FaultRates): FaultPlan {
   return () => {
     let left = random();

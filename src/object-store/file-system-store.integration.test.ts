@@ -80,7 +80,7 @@ describe('file system store', () => {
   test('a failed put leaves nothing behind', async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('a', Buffer.from('x'));
-    await rejectsWith(store.put('a/b', Buffer.from('x')), 'rejected'); // a is an object, so no folder
+    await rejectsWith(store.put('a/b', Buffer.from('x')), 'rejected'); // `a` is an object, so it cannot be a directory
     await store.put('folder/b', Buffer.from('x'));
     await rejectsWith(store.put('folder', Buffer.from('x')), 'rejected');
     const controller = new AbortController();

@@ -1,6 +1,4 @@
-/**
- * What every object store must do: one suite, run against each implementation by its own test file.
- */
+/** The contract tests for object stores. The test file of each implementation runs this suite. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -12,9 +10,9 @@ import { isObjectError, listAll, ObjectStoreError } from './object-store.ts';
 import type { ObjectStore } from './object-store.ts';
 
 export interface ContractSubject {
-  /** An empty store. */
+  /** Opens an empty store. */
   open(): Promise<{ readonly store: ObjectStore; close(): Promise<void> }>;
-  /** A size that this store handles in several steps. */
+  /** An object size that this store transfers in several parts or chunks. */
   readonly largeSizeBytes: number;
   readonly propertyRuns: number;
 }
@@ -46,7 +44,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       if (info.crc32 !== undefined) assert.equal(info.crc32, crc32(Buffer.from('the second one')));
       await store.delete(name);
       await rejectsWith(store.get(name), 'not-found');
-      await store.delete(name); // again, as after a lost reply
+      await store.delete(name); // repeated, as after a lost response
     });
 
     test('an empty object is an object', async () => {
@@ -115,7 +113,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       rmSync(from, { force: true });
       writeFileSync(from, bytes);
       await store.putFile('shared/object', from, { share: true });
-      await store.putFile('shared/object', from, { share: true }); // as after a lost reply
+      await store.putFile('shared/object', from, { share: true }); // repeated, as after a lost response
       rmSync(from);
       writeFileSync(to, 'something else that is replaced');
       const { sizeBytes, crc32: checksum } = await store.getToFile('shared/object', to, { share: true });
@@ -225,7 +223,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
     });
 
     test('random histories: what is read and listed is what a map would hold', async () => {
-      // Folders end in d and leaves in f, so that no name is the folder of another.
+      // Directory names end in d and file names in f, so no object name is the directory of another.
       const alphabet = ['a', 'b', 'a-', 'a.b', 'A', '0', '_', 'a-b', 'ab'];
       const folder = fc.constantFrom(...alphabet).map((segment) => `${segment}d`);
       const leaf = fc.constantFrom(...alphabet).map((segment) => `${segment}f`);
@@ -277,7 +275,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
               listed.push(object.name);
             }
             assert.deepEqual(listed, expected);
-            // A listing may begin after any name, there or not.
+            // A listing may start after any name, even one that does not exist.
             const page = await store.list(prefix, { after: root + each.name, limit: each.limit });
             const rest = expected.filter((one) => one > root + each.name);
             assert.deepEqual(page.objects.map((object) => object.name), rest.slice(0, each.limit)); // prettier-ignore
@@ -304,7 +302,7 @@ export async function namesOf(store: ObjectStore, prefix: string): Promise<strin
   return names;
 }
 
-/** Bytes in which no two stretches are alike. */
+/** Returns test data without repeating sections, so that misplaced bytes are detected. */
 export function patternOf(sizeBytes: number): Buffer {
   const bytes = Buffer.alloc(sizeBytes);
   for (let at = 0; at + 4 <= sizeBytes; at += 4) bytes.writeUInt32LE(Math.imul(at, 0x9e3779b1) >>> 0, at);

@@ -1,11 +1,13 @@
 /**
- * The object store that a URL names, as it stands in a configuration:
+ * Opens an object store from its URL in the configuration:
  *
  *   /path/of/a/directory, or file:///path/of/a/directory
- *   s3://bucket/prefix?endpoint=http://host:port&region=…&profile=…&path-style=true|false&checksums=crc32|md5|none&conditional-puts=true|false
+ *   s3://bucket/prefix?endpoint=http://host:port&region=…&profile=…&path-style=true|false
+ *     &checksums=crc32|md5|none&conditional-puts=true|false
  *
- * Credentials are not part of it: they come from the usual places (environment, profile, the machine's role). The S3 client is loaded only when
- * it is wanted. Both kinds try again by `retry`. What a server can do is found out once, for all who open the store then (`withAbilities`).
+ * The URL contains no credentials. They come from the environment, an AWS profile or the machine's role. The S3 client
+ * is loaded only when needed. Both kinds of store retry according to the `retry` option. `withAbilities` detects a
+ * server's features once and records them in the URL for everything that opens the store later.
  */
 import { fileURLToPath } from 'node:url';
 import { FileSystemStore } from './file-system-store.ts';
@@ -16,7 +18,10 @@ import type { RetryEnvironment, RetryPolicy } from './retry.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
 export interface OpenOptions {
-  /** Makes a directory that is not there. Without it one that is not mounted is noticed (file-system-store.ts). */
+  /**
+   * Creates the directory if it is missing. Without this option, an unmounted directory is detected
+   * (file-system-store.ts).
+   */
   readonly mayCreate?: boolean;
   readonly retry?: RetryPolicy;
   readonly environment?: RetryEnvironment;
@@ -24,7 +29,7 @@ export interface OpenOptions {
 
 const S3_SETTINGS = ['endpoint', 'region', 'profile', 'path-style', 'checksums', 'conditional-puts'];
 
-/** Throws `rejected` when the URL is not understood. Nothing is sent to an S3 server yet. */
+/** Throws `rejected` if the URL is invalid. Opening a store sends no request to an S3 server. */
 export async function openObjectStore(url: string, options: OpenOptions = {}): Promise<ObjectStore> {
   const { mayCreate = false, retry = DEFAULT_RETRY, environment = REAL_ENVIRONMENT } = options;
   const openDirectory = async (path: string): Promise<ObjectStore> => {
@@ -38,7 +43,9 @@ export async function openObjectStore(url: string, options: OpenOptions = {}): P
   return new S3Store({ ...s3Options, retry, environment });
 }
 
-/** The URL, which says now what its server can do. That of a directory is as it was. */
+/**
+ * Returns the URL with the S3 server's detected features added as parameters. A directory's URL is returned unchanged.
+ */
 export async function withAbilities(url: string, { retry = DEFAULT_RETRY }: OpenOptions = {}): Promise<string> {
   if (!/^s3:/i.test(url)) return url;
   const options = parseS3Url(url);

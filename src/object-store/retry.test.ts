@@ -20,7 +20,7 @@ const POLICY: RetryPolicy = {
   totalTimeoutMs: 60_000,
 };
 
-/** A clock that only sleeping moves. */
+/** A fake clock that advances when `sleep` is called. */
 class FakeEnvironment implements RetryEnvironment {
   nowMs = 0;
   readonly delays: number[] = [];

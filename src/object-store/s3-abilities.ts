@@ -1,6 +1,6 @@
 /**
- * What an S3 server can do beyond what all can, found by trying it with a small object, `trial`. Servers differ, in what they know and in whether they refuse or ignore the
- * rest; and their documentation ages.
+ * Detects an S3 server's optional features by trying them on a small object named `trial`. Servers differ in what they
+ * support and in whether they reject or ignore the rest, and their documentation is often out of date.
  */
 import { crc32 } from 'node:zlib';
 import { isObjectError, ObjectStoreError } from './object-store.ts';
@@ -17,7 +17,10 @@ export interface S3Abilities {
 const NAME = 'trial';
 const BYTES = Buffer.from('Strata uses this object to detect the features of the server. It can be deleted.\n');
 
-/** What the options say already is not tried. Throws what would hinder any use: a missing bucket, missing rights, no answer. */
+/**
+ * Detects the features that the options do not already specify. Throws if the store is unusable, for example because
+ * the bucket is missing, access is denied or the server does not respond.
+ */
 export async function findAbilities(options: S3StoreOptions): Promise<S3Abilities> {
   const plain = new S3Store(options);
   const able = new S3Store({ ...options, checksums: 'crc32', supportsIfAbsent: true });
@@ -27,7 +30,8 @@ export async function findAbilities(options: S3StoreOptions): Promise<S3Abilitie
     const store = checksums === 'crc32' ? able : new S3Store({ ...options, checksums, supportsIfAbsent: true });
     const supportsIfAbsent = options.supportsIfAbsent ?? (await canDo(() => refusesSecond(store)));
     if (store !== able) store.close();
-    await plain.delete(NAME).catch(() => {}); // Who may not delete keeps it; the next trial replaces it.
+    // Without delete permission the object remains, and the next detection overwrites it.
+    await plain.delete(NAME).catch(() => {});
     return { checksums, supportsIfAbsent };
   } finally {
     plain.close();
@@ -35,7 +39,10 @@ export async function findAbilities(options: S3StoreOptions): Promise<S3Abilitie
   }
 }
 
-/** Also of an object that was uploaded in parts: some know only checksums of the parts' checksums. */
+/**
+ * Returns whether the server stores a full-object CRC32, even for multipart uploads. Some servers store only a checksum
+ * of the parts' checksums.
+ */
 async function keepsChecksums(store: S3Store): Promise<boolean> {
   const source: Source = {
     read: async (bytes, offset, length, position) => ({
@@ -51,14 +58,14 @@ async function keepsChecksums(store: S3Store): Promise<boolean> {
 async function refusesSecond(store: S3Store): Promise<boolean> {
   try {
     await store.put(NAME, BYTES, { ifAbsent: true });
-    return false; // It ignores the condition.
+    return false; // The server ignores the condition.
   } catch (error) {
     if (isObjectError(error, 'exists')) return true;
     throw error;
   }
 }
 
-/** A server that does not know a header refuses the request, with one error or another. */
+/** Treats any store error as an unsupported feature, because servers reject unknown headers with various errors. */
 async function canDo(attempt: () => Promise<boolean>): Promise<boolean> {
   try {
     return await attempt();

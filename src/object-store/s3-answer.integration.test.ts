@@ -52,7 +52,7 @@ function open(more: Partial<S3StoreOptions> = {}): S3Store {
   return store;
 }
 
-/** The first request for which `isMeant` gets this answer, later ones the server's. */
+/** Sends `answer` in response to the first request that matches `isMeant`. Other requests are served normally. */
 function answerOnce(isMeant: (request: S3Request) => boolean, answer: S3Answer): void {
   let isDone = false;
   server.answer = (request) => {
@@ -100,7 +100,7 @@ describe('an answer that is none of S3', () => {
         await rejectsWith(store.put('new', Buffer.from('x')), 'transient');
         await rejectsWith(store.delete('there'), 'transient');
       }
-      // It passes, as most of these do.
+      // If the bad response occurs only once, the retry succeeds.
       for (const call of [
         () => store.list(''),
         () => store.get('there'),
