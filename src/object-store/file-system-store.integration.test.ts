@@ -38,7 +38,7 @@ describe('file system store', () => {
   });
   afterEach(() => rmSync(directory, { recursive: true }));
 
-  test('a crash at any step of a put leaves the old object or the new one, and no other trace in lists', async () => {
+  test('a crash at any step of a put leaves the old or new object, and no stray listing', async () => {
     const steps: PutStep[] = ['created', 'written', 'synced', 'named', 'folder-synced'];
     for (const ifAbsent of [false, true]) {
       for (const crashAt of steps) {
@@ -62,7 +62,7 @@ describe('file system store', () => {
     }
   });
 
-  test('what a crash left unfinished is removed when it is old, not sooner: it may be another process’ work', async () => {
+  test('leftovers of crashed puts are removed only once they are old enough', async () => {
     const store = await FileSystemStore.open(directory);
     const [copied, shared] = [join(directory, '.partial', 'copied'), join(directory, '.partial', 'shared')];
     writeFileSync(copied, 'x');
@@ -77,7 +77,7 @@ describe('file system store', () => {
     assert.deepEqual([existsSync(copied), existsSync(shared), existsSync(file)], [false, false, true]);
   });
 
-  test('a failed put leaves nothing behind', async () => {
+  test('a failed put leaves no temporary file or object behind', async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('a', Buffer.from('x'));
     await rejectsWith(store.put('a/b', Buffer.from('x')), 'rejected'); // `a` is an object, so it cannot be a directory
@@ -94,7 +94,7 @@ describe('file system store', () => {
     assert.deepEqual(await namesOf(store, ''), ['a', 'folder/b']);
   });
 
-  test('folders that become empty go away, also while others write into them', async () => {
+  test('empty directories are removed without breaking concurrent puts into them', async () => {
     const [one, two] = [await FileSystemStore.open(directory), await FileSystemStore.open(directory)];
     const work = async (store: FileSystemStore, own: string): Promise<void> => {
       for (let round = 0; round < 30; round++) {
@@ -107,14 +107,14 @@ describe('file system store', () => {
     assert.deepEqual(readdirSync(directory), ['.partial']);
   });
 
-  test('what is stored are the bytes themselves, in a file by the object’s name', async () => {
+  test("an object is stored as a plain file whose path is the object's name", async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('tenants/t/index-00000001', Buffer.from('plain'));
     assert.equal(readFileSync(join(directory, 'tenants/t/index-00000001'), 'latin1'), 'plain');
   });
 
   test(
-    'an error of the file system has its kind',
+    'file system errors map to error kinds',
     { skip: process.getuid?.() === 0 && 'root may do all' },
     async () => {
       const store = await FileSystemStore.open(directory);
@@ -128,7 +128,7 @@ describe('file system store', () => {
     },
   );
 
-  test('a directory that is not mounted is no empty store', async () => {
+  test('an unmounted directory fails with no-store instead of appearing empty', async () => {
     const place = join(directory, 'place');
     const elsewhere = join(directory, 'elsewhere');
     const store = await FileSystemStore.open(place);

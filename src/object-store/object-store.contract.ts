@@ -32,7 +32,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       rmSync(directory, { recursive: true });
     });
 
-    test('an object is read as it was put, replaced whole, and gone when it was deleted', async () => {
+    test('an object can be written, read, replaced and deleted', async () => {
       const name = 'whole/object';
       await store.put(name, Buffer.from('first'));
       assert.equal(String(await store.get(name)), 'first');
@@ -47,7 +47,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await store.delete(name); // repeated, as after a lost response
     });
 
-    test('an empty object is an object', async () => {
+    test('an empty object can be written and read', async () => {
       await store.put('empty/object', Buffer.alloc(0));
       assert.equal((await store.get('empty/object')).length, 0);
       assert.equal((await store.head('empty/object')).sizeBytes, 0);
@@ -56,7 +56,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       assert.equal(readFileSync(path).length, 0);
     });
 
-    test('what is not there is not found, whatever is asked of it', async () => {
+    test('every read of a missing object fails with not-found', async () => {
       const path = join(directory, 'absent');
       await rejectsWith(store.get('absent/object'), 'not-found');
       await rejectsWith(store.head('absent/object'), 'not-found');
@@ -71,7 +71,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       assert.equal(String(await store.get('folder/object')), 'x');
     });
 
-    test('a range is exact, and one that the object does not have is damage', async () => {
+    test('a range read is exact, and a range past the end is reported as corruption', async () => {
       const bytes = Buffer.from(Array.from({ length: 1000 }, (_, index) => index & 255));
       await store.put('range/object', bytes);
       const ranges: [number, number][] = [[0, 1], [0, 1000], [1, 2], [999, 1000], [100, 900], [5, 5], [1000, 1000]]; // prettier-ignore
@@ -85,7 +85,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await rejectsWith(store.getRange('range/object', -1, 4), 'rejected');
     });
 
-    test('a file goes in and comes out, small and large, and replaces what was there', async () => {
+    test('small and large files round-trip, and a download replaces the target file', async () => {
       for (const sizeBytes of [0, 1, 4096, subject.largeSizeBytes, subject.largeSizeBytes + 1]) {
         const bytes = patternOf(sizeBytes);
         const [from, to] = [join(directory, 'from'), join(directory, 'to')];
@@ -107,7 +107,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await rejectsWith(store.getToFile('file/object', join(directory, 'no-such-folder', 'file')), 'rejected');
     });
 
-    test('a file that is shared with the store is the object, whatever becomes of either name', async () => {
+    test('a shared file and its object are unaffected when the other is replaced or deleted', async () => {
       const bytes = patternOf(100_000);
       const [from, to] = [join(directory, 'from'), join(directory, 'to')];
       rmSync(from, { force: true });
@@ -128,7 +128,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await rejectsWith(store.putFile('shared/other', join(directory, 'no-such-file'), { share: true }), 'rejected');
     });
 
-    test('of several puts that want to be the first, one is', async (context) => {
+    test('exactly one of several concurrent conditional puts succeeds', async (context) => {
       if (!store.supportsIfAbsent) {
         await rejectsWith(store.put('first/object', Buffer.from('0'), { ifAbsent: true }), 'unsupported');
         await rejectsWith(store.head('first/object'), 'not-found');
@@ -152,7 +152,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       assert.equal((await store.head('first/object')).sizeBytes, subject.largeSizeBytes);
     });
 
-    test('no name leads out of the store, and none is accepted that some store could not keep', async () => {
+    test('names that escape the store or are not portable between stores are rejected', async () => {
       const bad = ['', '/', 'a/', '/a', 'a//b', '.', '..', '../a', 'a/../b', 'a/./b', '.partial/a', 'a\\b', 'a\0b', 'ä', 'a b', '-a', 'x'.repeat(901), `a/${'x'.repeat(256)}`]; // prettier-ignore
       for (const name of bad) {
         await rejectsWith(store.put(name, Buffer.from('x')), 'rejected');
@@ -211,7 +211,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await rejectsWith(store.head('aborted/object'), 'not-found');
     });
 
-    test('many are deleted at once, among them some that are not there', async () => {
+    test('deleteMany deletes many objects and ignores missing ones', async () => {
       const names = Array.from({ length: 60 }, (_, index) => `many/${String(index).padStart(4, '0')}`);
       await Promise.all(names.map((name) => store.put(name, Buffer.from(name))));
       const absent = Array.from({ length: 1000 }, (_, index) => `many/absent-${index}`);
@@ -222,7 +222,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       assert.deepEqual(await namesOf(store, 'many/'), []);
     });
 
-    test('random histories: what is read and listed is what a map would hold', async () => {
+    test('after random operations, reads and listings match an in-memory model', async () => {
       // Directory names end in d and file names in f, so no object name is the directory of another.
       const alphabet = ['a', 'b', 'a-', 'a.b', 'A', '0', '_', 'a-b', 'ab'];
       const folder = fc.constantFrom(...alphabet).map((segment) => `${segment}d`);

@@ -20,7 +20,7 @@ describe('opening an object store by its URL', () => {
     rmSync(directory, { recursive: true });
   });
 
-  test('a path and a file URL are the same directory', async () => {
+  test('a path and its file URL open the same store', async () => {
     await rejectsWith((await openObjectStore(join(directory, 'store'))).list(''), 'no-store');
     const byPath = await openObjectStore(join(directory, 'store'), { mayCreate: true });
     await byPath.put('a/b', Buffer.from('x'));
@@ -29,7 +29,7 @@ describe('opening an object store by its URL', () => {
   });
 
   test(
-    'a bucket behind an endpoint, with credentials from the environment, and from a profile',
+    'an S3 URL accepts credentials from the environment or a profile',
     { skip: noMinio },
     async (context) => {
       const server = await startMinio();
@@ -57,7 +57,7 @@ describe('opening an object store by its URL', () => {
     },
   );
 
-  test('what is not understood is refused, and no secret is repeated', async () => {
+  test('an invalid URL is rejected without revealing secrets in the error', async () => {
     const base = 's3://bucket';
     for (const url of [
       'ftp://host/x',

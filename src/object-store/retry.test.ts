@@ -55,7 +55,7 @@ function transient(): ObjectStoreError {
 }
 
 describe('retry', () => {
-  test('delays double up to a limit, with a random half, and a seed repeats them', async () => {
+  test('delays double up to a limit, have jitter, and are reproducible from a seed', async () => {
     const delaysOf = async (seed: number): Promise<number[]> => {
       const environment = new FakeEnvironment(seed);
       await assert.rejects(
@@ -83,7 +83,7 @@ describe('retry', () => {
     );
   });
 
-  test('it ends with the first success', async () => {
+  test('retrying stops at the first success', async () => {
     const environment = new FakeEnvironment(3);
     let count = 0;
     const result = await retry('x', POLICY, environment, {}, async () => {
@@ -95,7 +95,7 @@ describe('retry', () => {
     assert.deepEqual(environment.failures.map((failure) => failure.attempt), [1, 2, 3]); // prettier-ignore
   });
 
-  test('damage is tried once more, what cannot heal not at all', async () => {
+  test('corruption is retried once, and permanent errors are not retried', async () => {
     const counts: Record<string, number> = {};
     for (const kind of ['damaged', 'not-found', 'denied', 'exists', 'unsupported', 'rejected'] as const) {
       const failing = retry('x', POLICY, new FakeEnvironment(4), {}, async () => {
@@ -114,7 +114,7 @@ describe('retry', () => {
     assert.equal(bugs, 1);
   });
 
-  test('no attempt is made after the deadline, and its error tells the last failure', async () => {
+  test('retrying stops at the deadline, and the timeout error names the last failure', async () => {
     const environment = new FakeEnvironment(5);
     const timeouts: number[] = [];
     const policy = { ...POLICY, attempts: Infinity };
@@ -128,7 +128,7 @@ describe('retry', () => {
     assert.ok(timeouts.every((timeoutMs, index) => timeoutMs <= 3000 - 400 * index));
   });
 
-  test('an abort ends it while it waits', async () => {
+  test('an abort interrupts the wait between attempts', async () => {
     const controller = new AbortController();
     const environment = new FakeEnvironment(6);
     environment.sleep = async (_ms, signal) => {
@@ -140,7 +140,7 @@ describe('retry', () => {
   });
 });
 
-describe('a store that is tried again', () => {
+describe('RetryingStore', () => {
   let directory: string;
   let files: FileSystemStore;
   beforeEach(async () => {
@@ -149,7 +149,7 @@ describe('a store that is tried again', () => {
   });
   afterEach(() => rmSync(directory, { recursive: true }));
 
-  test('random faults: every call succeeds and the store is what it would be without them', async () => {
+  test('with random faults, every call succeeds and the store ends up with the right content', async () => {
     const seed = Math.floor(Math.random() * 2 ** 31);
     const random = new Random(seed);
     const rates = { error: 0.25, lostReply: 0.2, slow: 0.05, slowMs: 1 };
@@ -182,14 +182,14 @@ describe('a store that is tried again', () => {
     }
   });
 
-  test('after a lost reply a conditional put finds what it wrote itself', async () => {
+  test('a conditional put that is retried after a lost response finds its own object', async () => {
     const faulty = new FaultyStore(files, ({ index }) => (index === 0 ? { kind: 'lost-reply' } : undefined));
     const store = new RetryingStore(faulty, POLICY, new FakeEnvironment(7));
     await rejectsWith(store.put('first', Buffer.from('mine'), { ifAbsent: true }), 'exists');
     assert.equal(String(await store.get('first')), 'mine');
   });
 
-  test('a crash is nobody’s to handle, and lasts until the restart', async () => {
+  test('a simulated crash is not retried, and all calls fail until the restart', async () => {
     const faulty = new FaultyStore(files, ({ name }) => (name === 'x' ? { kind: 'crash', when: 'after' } : undefined));
     const store = new RetryingStore(faulty, POLICY, new FakeEnvironment(8));
     await assert.rejects(store.put('x', Buffer.from('x')), StoreCrash);
@@ -199,7 +199,7 @@ describe('a store that is tried again', () => {
     assert.deepEqual(await namesOf(store, ''), ['x']);
   });
 
-  test('a slow call ends at its attempt’s deadline', async () => {
+  test('a slow attempt times out and is retried', async () => {
     await files.put('slow', Buffer.from('x'));
     const faulty = new FaultyStore(files, ({ index }) => (index < 2 ? { kind: 'slow', delayMs: 10_000 } : undefined));
     const store = new RetryingStore(faulty, { ...POLICY, attemptTimeoutMs: 20 }, new FakeEnvironment(9));

@@ -30,13 +30,13 @@ function refuse(request: S3Request): S3Answer | undefined {
   return request.headers['if-none-match'] === undefined ? undefined : s3Error(501, 'NotImplemented');
 }
 
-describe('what an S3 server can do is found out', () => {
-  test('when it ignores checksums', async () => {
+describe('S3 feature detection', () => {
+  test('a server that ignores checksums falls back to MD5', async () => {
     assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
     assert.equal(server.objects.size, 0, 'nothing is left');
   });
 
-  test('when it ignores conditions', async () => {
+  test('a server that ignores If-None-Match is detected as lacking conditional puts', async () => {
     server.answer = ({ headers }) => {
       delete headers['if-none-match'];
       return undefined;
@@ -44,12 +44,12 @@ describe('what an S3 server can do is found out', () => {
     assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
-  test('when it refuses what it does not know', async () => {
+  test('a server that rejects unknown headers is detected as lacking both features', async () => {
     server.answer = refuse;
     assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
-  test('when it keeps checksums, but not those of a whole that came in parts', async () => {
+  test('a server without full-object checksums for multipart uploads falls back to MD5', async () => {
     let checksum: string | undefined;
     server.answer = ({ method, headers, query }) => {
       if (method === 'POST' && query.has('uploads')) return s3Error(400, 'InvalidRequest');
@@ -60,7 +60,7 @@ describe('what an S3 server can do is found out', () => {
     assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
   });
 
-  test('but not what is said already, and not when nothing can be put', async () => {
+  test('explicit options are not overridden, and detection fails if puts are denied', async () => {
     server.answer = refuse;
     const said = { checksums: 'none', supportsIfAbsent: true } as const;
     assert.deepEqual(await findAbilities(optionsOf(said)), said);
@@ -68,7 +68,7 @@ describe('what an S3 server can do is found out', () => {
     await assert.rejects(findAbilities(optionsOf()), { kind: 'denied' });
   });
 
-  test('of a server that runs here', { skip: noMinio }, async (context) => {
+  test('a real local server supports both features', { skip: noMinio }, async (context) => {
     const real = await startMinio();
     context.after(() => real.stop());
     const { endpoint, bucket, credentials } = real;
@@ -77,7 +77,7 @@ describe('what an S3 server can do is found out', () => {
   });
 });
 
-describe('with a server that refuses what not all know', () => {
+describe('an S3 server that rejects optional features', () => {
   beforeEach(() => (server.answer = refuse));
 
   testObjectStore('without options', {

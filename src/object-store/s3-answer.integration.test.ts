@@ -62,7 +62,7 @@ function answerOnce(isMeant: (request: S3Request) => boolean, answer: S3Answer):
   };
 }
 
-describe('an answer that is none of S3', () => {
+describe('responses that do not come from S3', () => {
   const cases: Record<string, S3Answer> = {
     'HTML of a portal': PORTAL,
     'HTML without its type': { status: 200, body: HTML },
@@ -82,7 +82,7 @@ describe('an answer that is none of S3', () => {
     },
   };
   for (const [title, answer] of Object.entries(cases)) {
-    test(`${title}: no object, no empty list, and nothing stored or deleted`, async () => {
+    test(`${title}: the call fails as transient instead of appearing to succeed`, async () => {
       const store = open();
       const file = join(directory, 'file');
       const large = join(directory, 'large');
@@ -114,7 +114,7 @@ describe('an answer that is none of S3', () => {
     });
   }
 
-  test('what is known of an object is only believed of S3', async () => {
+  test('a HEAD response is trusted only if it looks like an S3 response', async () => {
     const store = open();
     for (const status of [200, 404]) {
       server.answer = () => ({ ...PORTAL, status });
@@ -124,14 +124,14 @@ describe('an answer that is none of S3', () => {
     await rejectsWith(store.head('there'), 'not-found');
   });
 
-  test('the error tells what came, and what to look for', async () => {
+  test('the error quotes the response and suggests checking for a proxy', async () => {
     server.answer = () => PORTAL;
     await assert.rejects(open().list(''), {
       message: /^list .*\(s3:\/\/strata\/p\): .*HTTP 200.*text\/html.*<!DOCTYPE html>.*proxy/,
     });
   });
 
-  test('an end of an upload that says "error" under HTTP 200 is tried again', async () => {
+  test('completing a multipart upload is retried after an error body with HTTP 200', async () => {
     const store = open();
     const file = join(directory, 'large');
     const bytes = patternOf(PART_BYTES + 1);
@@ -143,13 +143,13 @@ describe('an answer that is none of S3', () => {
     assert.equal(server.requests.filter(isEnd).length, 2);
   });
 
-  test('each object that could not be deleted is told', async () => {
+  test('deleteMany fails if the response reports an error for one object', async () => {
     const errors = '<Error><Key>p/b</Key><Code>AccessDenied</Code><Message>no</Message></Error>';
     server.answer = () => xml(`<DeleteResult><Deleted><Key>p/a</Key></Deleted>${errors}</DeleteResult>`);
     await rejectsWith(open().deleteMany(['a', 'b']), 'denied');
   });
 
-  test('a part of an object that does not say which it is, is none', async () => {
+  test('a partial response with a missing or wrong Content-Range is retried', async () => {
     const store = open();
     await store.put('object', Buffer.from('0123456789'));
     const headers = { etag: '"1"' };
@@ -164,10 +164,10 @@ describe('an answer that is none of S3', () => {
   });
 });
 
-describe('a list', () => {
+describe('S3 listings', () => {
   const about = { bucket: 'strata', prefix: 'p/', isTruncated: false };
 
-  test('of another bucket or prefix, or that lacks names, is none of ours', async () => {
+  test('a listing with the wrong bucket, prefix, key count or order is rejected', async () => {
     const store = open();
     for (const [more, kind] of [
       [{ bucket: 'other', keys: [] }, 'transient'],
@@ -182,7 +182,7 @@ describe('a list', () => {
     }
   });
 
-  test('may have pages without names, and does not go round in circles', async () => {
+  test('empty pages are skipped, and a repeated or missing continuation token fails', async () => {
     const store = open();
     server.answer = ({ query }) => {
       const token = query.get('continuation-token');
@@ -197,7 +197,7 @@ describe('a list', () => {
     }
   });
 
-  test('ends where it says so, though it tells how to go on, as Ceph does', async () => {
+  test('a final page ends the listing even if it has a continuation token, as on Ceph', async () => {
     const store = open();
     for (const token of ['', 'p/b']) {
       server.requests.length = 0;
@@ -209,7 +209,7 @@ describe('a list', () => {
     }
   });
 
-  test('may have its names encoded', async () => {
+  test('URL-encoded names are decoded', async () => {
     server.answer = () => {
       const body = listAnswer({ ...about, prefix: 'p%2F', keys: ['p%2Fa%2Fb'] });
       return xml(body.replace('<Prefix>', '<EncodingType>url</EncodingType><Prefix>'));
@@ -217,7 +217,7 @@ describe('a list', () => {
     assert.deepEqual(await namesOf(open(), ''), ['a/b']);
   });
 
-  test('of a server that does not begin after a name is gone through from its beginning', async () => {
+  test('pagination works on a server that ignores start-after', async () => {
     const store = open();
     const names = Array.from({ length: 7 }, (_, index) => `n${index}`);
     for (const name of names) await store.put(name, Buffer.from('x'));
@@ -231,7 +231,7 @@ describe('a list', () => {
   });
 });
 
-test('a list of uploads is gone through once, and only ours are ended', async () => {
+test("removeUnfinished does not loop, and aborts only uploads under the store's prefix", async () => {
   const upload = (key: string): string =>
     `<Upload><Key>${key}</Key><UploadId>1</UploadId><Initiated>2020-01-01T00:00:00Z</Initiated></Upload>`;
   const uploads = upload('p/a') + upload('q/a');
@@ -254,7 +254,7 @@ describe('a bucket in another region', () => {
     'by what the signature should have': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),
   };
   for (const [title, answer] of Object.entries(told)) {
-    test(`is found when the server tells it: ${title}`, async () => {
+    test(`the store switches to the region that the server reports ${title}`, async () => {
       server.answer = ({ headers }) => (/\/eu-west-1\/s3\//.test(headers.authorization ?? '') ? undefined : answer);
       const store = open();
       await Promise.all([store.put('a', Buffer.from('x')), store.put('b', Buffer.from('x'))]);
@@ -264,7 +264,7 @@ describe('a bucket in another region', () => {
     });
   }
 
-  test('is refused at once when nobody tells which', async () => {
+  test('the call fails without retries if the server reports no other region', async () => {
     server.answer = () => s3Error(301, 'PermanentRedirect', '<Endpoint>other.example</Endpoint>');
     await rejectsWith(open().list(''), 'rejected');
     assert.equal(server.requests.length, 1);
@@ -274,7 +274,7 @@ describe('a bucket in another region', () => {
   });
 });
 
-test('a clock that is wrong is corrected by the server’s', async () => {
+test("a skewed local clock is corrected from the server's Date header", async () => {
   const aheadMs = 3 * 60 * 60_000;
   server.answer = ({ headers }) => {
     const date = new Date(Date.now() + aheadMs);
