@@ -19,7 +19,7 @@ export class LogWriter {
   #pendingBytes = 0;
   #isWriting = false;
   #droppedCount = 0;
-  /** A failed write left an incomplete line. */
+  /** True if a failed write left an incomplete line. */
   #isInsideLine = false;
 
   /** `describeLoss` returns the line that reports dropped lines. */
@@ -28,7 +28,7 @@ export class LogWriter {
     this.#describeLoss = describeLoss;
   }
 
-  /** `line` ends with a newline. */
+  /** `line` must end with a newline. */
   write(line: string): void {
     if (this.#pendingBytes > MAX_PENDING_BYTES) {
       this.#droppedCount++;
@@ -45,7 +45,7 @@ export class LogWriter {
     try {
       writeSync(this.#file, this.#takePending());
     } catch {
-      // The process is exiting, and has nowhere to report this.
+      // The process is exiting, and has nowhere to report a failed write.
     }
   }
 

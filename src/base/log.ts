@@ -1,6 +1,7 @@
 /**
- * Logging: JSON lines by pino, to standard error or to a file (the platform keeps one file per process in the data directory).
- * Each line has the id of the request that it is about, if there is one (request-id.ts). Values of keys that hold secrets are replaced before they are written.
+ * Logging: pino writes JSON lines to standard error or to a file. The platform keeps one file per process in the data
+ * directory. Each line has the ID of the current request, if any (request-id.ts). The values of keys that hold secrets
+ * are redacted.
  */
 import { type Logger, pino } from 'pino';
 import { openLogFile } from './log-file.ts';
@@ -11,7 +12,7 @@ export type { Logger };
 
 export interface LogOptions {
   readonly name: string;
-  /** Absent: standard error. */
+  /** The log file. Defaults to standard error. */
   readonly file?: string;
   readonly copiesToStderr?: boolean;
   readonly level?: string;

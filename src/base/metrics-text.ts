@@ -1,9 +1,12 @@
-/** Metrics as Prometheus reads them: https://prometheus.io/docs/instrumenting/exposition_formats/#text-based-format */
+/**
+ * Formats metrics in Prometheus' text format:
+ * https://prometheus.io/docs/instrumenting/exposition_formats/#text-based-format
+ */
 import type { Metric, Sample } from './metrics.ts';
 
 export const METRICS_CONTENT_TYPE = 'text/plain; version=0.0.4; charset=utf-8';
 
-/** Metrics of one name, which several processes have, stand together. */
+/** Metrics with the same name, such as those from several processes, are grouped together. */
 export function formatMetrics(metrics: readonly Metric[]): string {
   const byName = new Map<string, Metric[]>();
   for (const metric of metrics) {

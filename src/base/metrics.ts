@@ -1,13 +1,15 @@
 /**
- * What a process counts, for `GET /metrics`. To count is to add to a number; text is made of it only when somebody asks (metrics-text.ts).
+ * A process's metrics, for `GET /metrics`. Recording a value only adds to a number. Text is produced only on request
+ * (metrics-text.ts).
  *
- * Names are Prometheus': the unit last, `_total` for what only grows. Label values come from the code, never from clients, so their number is bounded.
+ * Names follow Prometheus' conventions: the unit comes last, and counters end in `_total`. Label values come from the
+ * code, never from clients, so their cardinality is bounded.
  */
 
 export type Labels = Readonly<Record<string, string>>;
 
 export interface Sample {
-  /** Behind the metric's name: `_bucket`, `_sum`, `_count` of a histogram. */
+  /** Appended to the metric's name: `_bucket`, `_sum` or `_count` for a histogram. */
   readonly suffix?: string;
   readonly labels: Labels;
   readonly value: number;
@@ -20,19 +22,19 @@ export interface Metric {
   readonly samples: readonly Sample[];
 }
 
-/** A number is one sample without labels. */
+/** A numeric `value` becomes one sample without labels. */
 export function gauge(name: string, help: string, value: number | readonly Sample[]): Metric {
   return { name, help, type: 'gauge', samples: typeof value === 'number' ? [{ labels: {}, value }] : value };
 }
 
-/** From a tenth of a millisecond to half a minute, in seconds. */
+/** The default histogram buckets, in seconds, from 0.1 ms to 30 s. */
 export const DURATION_BOUNDS: readonly number[] = [
   0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.05, 0.1, 0.2, 0.3, 0.5, 1, 3, 10, 30,
 ];
 
 const families: { read(): Metric }[] = [];
 
-/** All that this process has counted since its start, and what it takes of the machine. */
+/** Returns all metrics that this process has recorded since its start, and its CPU and memory use. */
 export function readCounted(): Metric[] {
   const { user, system } = process.cpuUsage();
   const one = (value: number): readonly Sample[] => [{ labels: {}, value }];
@@ -59,12 +61,15 @@ export function readCounted(): Metric[] {
   ];
 }
 
-/** Once for each name, when a module is loaded. `of()` gives the number for these values of the labels. */
+/**
+ * Registers a family of counters. Call once per name, when a module loads. `of()` returns the counter for given label
+ * values.
+ */
 export function counters(name: string, help: string, labelNames: readonly string[] = []): Family<Counter> {
   return new Family(name, help, 'counter', labelNames, () => new Counter());
 }
 
-/** The same for histograms. `bounds`: the upper ends of the buckets, ascending. */
+/** Like `counters`, for histograms. `bounds` are the buckets' upper bounds, in ascending order. */
 export function histograms(
   name: string,
   help: string,
@@ -120,7 +125,7 @@ export class Counter {
 
 export class Histogram {
   readonly #bounds: readonly number[];
-  /** One more than bounds. */
+  /** One count per bound, plus one for +Inf. */
   readonly #counts: Float64Array;
   #sum = 0;
 

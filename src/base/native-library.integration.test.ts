@@ -23,7 +23,7 @@ writeFileSync(
 );
 writeFileSync(join(sources.directory, 'number.h'), '#define NUMBER 7\n');
 const build = (directory: string): Promise<string> => buildNativeLibrary(sources, directory);
-delete process.env['NODE_COMPILE_CACHE']; // where what was compiled before may be
+delete process.env['NODE_COMPILE_CACHE']; // this cache may contain earlier builds
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test('a library is compiled once, under a name that goes with its sources and its bytes', async () => {

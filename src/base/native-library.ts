@@ -1,9 +1,10 @@
 /**
- * Native libraries of the project, compiled with whatever C compiler the machine has: by npm in a clone (tools/compile.ts), else at the first start.
+ * Builds the project's native libraries with the machine's C compiler. In a clone, npm builds them (tools/compile.ts).
+ * Otherwise, they are built at the first start.
  *
- * A library's name carries a hash of its sources, of how it was compiled and of the machine's libc, and one of its own bytes. So a changed source is
- * another file; a file that is there and whole is never compiled again nor overwritten under a process that has it loaded; what is damaged is not
- * taken for it.
+ * A library's name contains two hashes: one of its sources, compiler flags and the machine's libc, and one of its own
+ * bytes. A changed source therefore yields a different file. An intact file is never recompiled, or overwritten while a
+ * process has it loaded. A corrupt file is never used.
  */
 import { execFile } from 'node:child_process';
 import { createHash, type Hash, randomUUID } from 'node:crypto';
@@ -20,27 +21,28 @@ const COMPILERS = ['cc', 'gcc', 'clang'];
 /** Warnings differ between compilers and must not stop an installation. The tests treat them as errors. */
 const FLAGS = ['-std=gnu11', '-O2', '-fPIC', '-shared', '-fvisibility=hidden', '-Werror=implicit-function-declaration'];
 const COMPILE_STALL_MS = 120_000;
-/** For addons; they come with every Node. */
+/** The headers for addons, which every Node installation includes. */
 export const NODE_HEADERS = join(dirname(dirname(process.execPath)), 'include/node');
 
 export interface NativeSources {
-  /** For messages, for example `the page shim`. */
+  /** The library's name in messages, for example `the page shim`. */
   readonly title: string;
-  /** What the library's file name begins with. */
+  /** The prefix of the library's file name. */
   readonly prefix: string;
-  /** All .c and .h files in it. */
+  /** The source directory. All its .c and .h files belong to the library. */
   readonly directory: string;
   /** Subdirectories of `directory` whose .c and .h files also belong to the library. */
   readonly subdirectories?: readonly string[];
-  /** Added to those that every library is compiled with. */
+  /** Compiler flags in addition to the common ones. */
   readonly flags?: readonly string[];
-  /** Where headers lie that are not the system's. */
+  /** An additional include directory. */
   readonly headers?: string;
 }
 
 /**
- * The path of the library in `directory`, compiled first when it is not there whole. The one that CC names is tried before `cc`, `gcc` and `clang`. Throws `bad-request` when
- * the machine has no C compiler, and `internal` with the compiler's words when it fails.
+ * Returns the path of the library in `directory`, and compiles it first unless an intact copy exists. Tries the
+ * compiler named by CC before `cc`, `gcc` and `clang`. Throws `bad-request` if the machine has no C compiler, and
+ * `internal` with the compiler's output if compilation fails.
  */
 export async function buildNativeLibrary(sources: NativeSources, directory: string): Promise<string> {
   const names = sourceFilesOf(sources);
@@ -51,7 +53,7 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
 
   const present = findWhole(directory, prefix);
   if (present !== undefined) return present;
-  const shared = process.env['NODE_COMPILE_CACHE']; // of all data directories (bin/node)
+  const shared = process.env['NODE_COMPILE_CACHE']; // a cache shared by all data directories (bin/node)
   const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
     .map((each) => (each === undefined ? undefined : findWhole(each, prefix)))
     .find((path) => path !== undefined);
@@ -62,12 +64,12 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   const path = await add(directory, prefix, (output) =>
     compile([...flags, ...headers, '-o', output, ...inputs, '-ldl'], sources.title),
   );
-  // It may belong to somebody else.
+  // Errors are ignored, because the shared cache may belong to another user.
   if (shared !== undefined) await add(shared, prefix, (output) => copyFileSync(path, output)).catch(() => {});
   return path;
 }
 
-/** Relative to the library's directory. */
+/** Lists the library's source files, relative to its directory. */
 export function sourceFilesOf({ directory, subdirectories = [] }: NativeSources): string[] {
   return ['.', ...subdirectories]
     .flatMap((subdirectory) => readdirSync(join(directory, subdirectory)).map((name) => join(subdirectory, name)))
@@ -75,7 +77,10 @@ export function sourceFilesOf({ directory, subdirectories = [] }: NativeSources)
     .sort();
 }
 
-/** What a Node-API addon exports, from the first of the directories from which it can be loaded: a file system may be mounted noexec. Throws when there is none. */
+/**
+ * Builds and loads a Node-API addon, and returns its exports. Tries each directory in turn, because a file system may
+ * be mounted noexec. Throws if none works.
+ */
 export async function loadAddon<Exports>(sources: NativeSources, directories: readonly string[]): Promise<Exports> {
   let refusal: unknown;
   for (const directory of directories) {
@@ -92,14 +97,14 @@ export async function loadAddon<Exports>(sources: NativeSources, directories: re
   throw refusal ?? new TypeError('no directory was given');
 }
 
-/** The path of the library in `directory` whose bytes are those that its name tells. */
+/** Returns the path of a library in `directory` whose bytes match the hash in its name. */
 function findWhole(directory: string, prefix: string): string | undefined {
   if (!existsSync(directory)) return undefined;
   const names = readdirSync(directory).filter((name) => name.startsWith(prefix));
   return names.map((name) => join(directory, name)).find((path) => basename(path) === nameOf(prefix, path));
 }
 
-/** Has `make` write a library, which appears in `directory` when it is whole. */
+/** Calls `make` to write a library, and moves it into `directory` atomically. */
 async function add(directory: string, prefix: string, make: (output: string) => Promise<void> | void): Promise<string> {
   mkdirSync(directory, { recursive: true });
   const output = join(directory, `${prefix}.${randomUUID()}.partial`);
@@ -118,7 +123,7 @@ function nameOf(prefix: string, path: string): string {
   return `${prefix}-${shortened(createHash('sha256').update(readFileSync(path)))}.so`;
 }
 
-/** Removes what other versions have left there, and builds that were cut short. No other process uses the directory. */
+/** Removes the builds of other versions, and interrupted builds. No other process may be using the directory. */
 export function removeOtherBuilds(sources: NativeSources, path: string): void {
   const directory = dirname(path);
   for (const name of readdirSync(directory)) {
@@ -130,9 +135,12 @@ function shortened(hash: Hash): string {
   return hash.digest('hex').slice(0, 16);
 }
 
-/** What is compiled for one may not load with an older one, and data directories move between machines. */
+/**
+ * The libc version is part of a library's hash, because a build may not load with an older libc, and data directories
+ * move between machines.
+ */
 function libcVersion(): string {
-  Object.assign(process.report, { excludeNetwork: true }); // it would look up names
+  Object.assign(process.report, { excludeNetwork: true }); // otherwise the report would do DNS lookups
   const { header } = process.report.getReport() as { header: { glibcVersionRuntime?: string } };
   return header.glibcVersionRuntime ?? 'another libc';
 }

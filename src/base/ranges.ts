@@ -1,7 +1,10 @@
-/** Numbers `[start, end)`. */
+/** A half-open range of numbers, `[start, end)`. */
 export type Range = readonly [start: number, end: number];
 
-/** The same numbers as rising ranges, at most `most`: where there are more, near ones become one with what lies between them. Those no further apart than `gap` always do. */
+/**
+ * Sorts the ranges, and merges those that are at most `gap` apart. If more than `most` remain, also merges the closest
+ * ones, including the numbers between them.
+ */
 export function joinRanges(ranges: readonly Range[], most = Infinity, gap = 0): Range[] {
   let joined = joinNear(
     ranges.toSorted(([a], [b]) => a - b),

@@ -4,7 +4,8 @@ import { setImmediate as laterTurn } from 'node:timers/promises';
 import { SingleRun } from './single-run.ts';
 
 test('one run at a time does all that comes, also between its last look and its end', async () => {
-  // The second comes so many turns of the microtask queue after the first: before, in and after that moment.
+  // The second item arrives this many microtask turns after the first, which covers the moments before, during and
+  // after the run's end.
   for (let turns = 0; turns < 12; turns++) {
     const waiting: string[] = [];
     const done: string[] = [];

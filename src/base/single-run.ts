@@ -1,24 +1,26 @@
 /**
- * Work that comes at any time, and is done by one run at a time: a run goes on as long as it finds some, and the next begins when more has come after the
- * last look of the one before.
+ * Runs background work one run at a time. A run continues while it finds work. If more work arrives after its last
+ * check, another run starts when it ends.
  */
 export class SingleRun {
   readonly #run: () => Promise<void>;
   readonly #isWanted: () => boolean;
   #current: Promise<void> | undefined;
 
-  /** `run` never rejects. `isWanted`: whether there is work that another run should take up at once. */
+  /**
+   * `run` must never reject. `isWanted` returns whether there is work for which another run should start immediately.
+   */
   constructor(run: () => Promise<void>, isWanted: () => boolean) {
     this.#run = run;
     this.#isWanted = isWanted;
   }
 
-  /** Resolves when the run that is under way has ended; undefined when none is. */
+  /** Resolves when the current run has ended. Undefined if no run is in progress. */
   get current(): Promise<void> | undefined {
     return this.#current;
   }
 
-  /** To be called when there is work; it will be looked at. */
+  /** Call when there is work. Starts a run unless one is in progress. */
   start(): void {
     this.#current ??= this.#run().finally(() => {
       this.#current = undefined;
@@ -26,7 +28,7 @@ export class SingleRun {
     });
   }
 
-  /** Resolves when no run is under way or wanted. */
+  /** Resolves when no run is in progress or wanted. */
   async settled(): Promise<void> {
     while (this.#current !== undefined) await this.#current;
   }

@@ -1,18 +1,20 @@
 /**
- * Time zones: those of the tz database by name (Node has it), fixed offsets, and the abbreviations that people write. A time on a zone's clocks is a
- * number here, the microseconds since 1970 that a clock in UTC would have when it shows the same.
+ * Time zones: names from Node's tz database, fixed offsets, and common abbreviations. A local time is represented as
+ * the microseconds since 1970 at which a UTC clock would show the same time.
  */
 export interface TimeZone {
-  /** As it is shown; empty for an offset that has no name. */
+  /** The zone's display name. Empty for an unnamed offset. */
   readonly name: string;
-  /** East of UTC; absent when the tz database says it for each moment. */
+  /** The fixed offset east of UTC. Absent if the tz database defines the offset for each moment. */
   readonly offsetUs?: number;
 }
 
 const HOUR_US = 3_600_000_000;
 const DAY_US = 24 * HOUR_US;
 
-/** Hours east of UTC, as Postgres has them; by place where the same letters mean several zones. */
+/**
+ * Each abbreviation's offset in hours east of UTC, as in Postgres. An ambiguous abbreviation has one offset per region.
+ */
 const ABBREVIATIONS: Readonly<Record<string, number | Readonly<Record<string, number>>>> = {
   ...{ z: 0, ut: 0, utc: 0, gmt: 0, wet: 0, west: 1, cet: 1, cest: 2, eet: 2, eest: 3, msk: 3, sast: 2 },
   ...{ est: -5, edt: -4, cdt: -5, mst: -7, mdt: -6, pst: -8, pdt: -7, akst: -9, akdt: -8, hst: -10 },
@@ -23,19 +25,23 @@ const ABBREVIATIONS: Readonly<Record<string, number | Readonly<Record<string, nu
   ist: { India: 5.5, Israel: 2, Ireland: 1 },
 };
 
-/** The one that this machine's clocks show, or `TZ`. */
+/** Returns the machine's time zone, or the one that `TZ` sets. */
 export function machineTimeZone(): TimeZone {
   return { name: new Intl.DateTimeFormat().resolvedOptions().timeZone };
 }
 
-/** Every zone that a name (`Europe/Berlin`) or an abbreviation (`CET`) may mean, in any case; none when nobody knows it. */
+/**
+ * Returns every zone that a name (`Europe/Berlin`) or an abbreviation (`CET`) may mean, ignoring case. Returns none for
+ * an unknown name.
+ */
 export function timeZonesNamed(text: string): readonly TimeZone[] {
   const known = Object.hasOwn(ABBREVIATIONS, text.toLowerCase()) ? ABBREVIATIONS[text.toLowerCase()] : undefined;
   if (typeof known === 'number') {
     return [{ name: known === 0 ? 'UTC' : text.toUpperCase(), offsetUs: known * HOUR_US }];
   }
   if (known !== undefined) return Object.entries(known).map(([name, hours]) => ({ name, offsetUs: hours * HOUR_US }));
-  if (!text.includes('/')) return []; // Node would take IST for India's.
+  // Do not pass abbreviations to Node, which would guess, for example India for IST.
+  if (!text.includes('/')) return [];
   try {
     return [{ name: formatOf(text).resolvedOptions().timeZone }];
   } catch {
@@ -43,7 +49,7 @@ export function timeZonesNamed(text: string): readonly TimeZone[] {
   }
 }
 
-/** What a zone's clocks are ahead of UTC. */
+/** Returns the zone's offset from UTC at the given time. */
 export function offsetUsAt(zone: TimeZone, timeUs: number): number {
   if (zone.offsetUs !== undefined) return zone.offsetUs;
   const text = formatOf(zone.name).format(Math.floor(timeUs / 1000));
@@ -53,8 +59,8 @@ export function offsetUsAt(zone: TimeZone, timeUs: number): number {
 }
 
 /**
- * The moments at which a zone's clocks show a time: one; two, when they were set back over it. When they were set forward over it there is none: then
- * what it would be by the clocks before and by those after.
+ * Returns the instants at which a zone's clocks show a local time. There are two if the clocks were set back across
+ * that time. If the clocks skipped it, returns its interpretations under the offsets before and after the change.
  */
 export function momentsOf(zone: TimeZone, clockUs: number): readonly number[] {
   const offsets = [...new Set([clockUs - DAY_US, clockUs + DAY_US].map((timeUs) => offsetUsAt(zone, timeUs)))];

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { formatWithOffset, formatWrittenTime, type Reader, readTime } from './written-time.ts';
 
 const BERLIN = { name: 'Europe/Berlin' };
-/** A Friday afternoon in Berlin. */
+/** The tests' current time: a Friday afternoon in Berlin. */
 const reader = at('2026-12-18T15:30:20.5Z');
 
 function at(now: string, zone = BERLIN): Reader {
@@ -112,11 +112,11 @@ test('a time that may be two is refused with both', () => {
   refuses('2026-12-18 14:00 IST', ['+05:30 (India)', '+02:00 (Israel)']);
   refuses('2026-12-18 14:00 CST', ['-06:00 (North America)', '+08:00 (China)']);
   refuses('2026-12-18 14:00 UTC+1', ['14:00:00+01:00', '14:00:00-01:00']);
-  // The clocks are set back, and forward.
+  // Daylight saving changes: the clocks are set back, and then forward.
   refuses('2026-10-25 02:30', ['2026-10-25 02:30:00+02:00', '2026-10-25 02:30:00+01:00']);
   reads({ '2026-10-25 02:30 CEST': '2026-10-25 02:30:00+02:00 (CEST)' });
   refuses('2026-03-29 02:30', ['2026-03-29 01:30:00+01:00', '2026-03-29 03:30:00+02:00']);
-  // It is Saturday in Berlin already.
+  // In Berlin, it is already Saturday.
   const late = at('2026-12-18T23:30:00Z');
   refuses('yesterday 14:00 UTC', ['2026-12-17 14:00:00+00:00', '2026-12-18 14:00:00+00:00'], late);
 });

@@ -1,46 +1,48 @@
 /**
- * Times as people write them, and as programs print them: one reading for the command line and the API.
+ * Parses times as people write them and as programs print them, in the same way for the command line and the API.
  *
- * A text is read whole, word by word: a date, a time of day, a zone, a weekday, or how long ago, each at most once and in any order. What is left over, and
- * what could be another moment too, is refused: a time that is misread is data that is lost. So no library is used that looks for dates in prose, as
- * those guess. Postgres reads the same moment where it reads a text (but digits beyond microseconds are cut off, as no commit is later than them by less).
+ * The whole text is parsed, token by token: a date, a time of day, a zone, a weekday, or a relative time, each at most
+ * once and in any order. Leftover text and ambiguous times are rejected, because restoring to a misread time loses
+ * data. Libraries that search prose for dates guess, so none is used. Any text that Postgres accepts too means the same
+ * instant there. The exception is that digits beyond microseconds are truncated, because commit times have microsecond
+ * precision.
  *
- * What is left out of a time is what it was last: `friday 14:00`, `14:00` and `Dec 18 14:00` are the latest that have been.
+ * An incomplete time means its most recent occurrence, as for `friday 14:00`, `14:00` and `Dec 18 14:00`.
  */
 import assert from 'node:assert/strict';
 import { StrataError } from './errors.ts';
 import { machineTimeZone, momentsOf, offsetUsAt, type TimeZone, timeZonesNamed } from './time-zone.ts';
 
-/** The forms in a line, for help and errors. */
+/** Examples of the accepted formats, for help texts and errors. */
 export const TIME_FORMS = "'2026-12-18 14:00', 'yesterday 14:00', '10m ago', 2026-12-18T13:00:00.5Z, now";
 
-/** Where and when a text is read. */
+/** The context in which a time is parsed: the current time and the default zone. */
 export interface Reader {
-  /** In microseconds since 1970. */
+  /** The current time, in microseconds since 1970. */
   readonly nowUs: number;
-  /** Of times that name none. */
+  /** The zone for times that do not name one. */
   readonly zone: TimeZone;
 }
 
 export interface WrittenTime {
-  /** In microseconds since 1970, which are exact in numbers until the year 2255. */
+  /** Microseconds since 1970. A JavaScript number represents these exactly until the year 2255. */
   readonly timeUs: number;
-  /** The one it was written in. */
+  /** The zone in which the time was written. */
   readonly zone: TimeZone;
 }
 
-/** The words of a text. */
+/** The components parsed from a time text. */
 interface Parts {
-  /** Days since 1970 that a date may mean; none when there is no such day. */
+  /** The days since 1970 that the date may mean. Empty if the date does not exist. */
   readonly days?: readonly number[];
   readonly monthDay?: readonly [month: string, day: string];
   readonly year?: string;
   readonly daysAgo?: number;
-  /** Besides the days. */
+  /** The part of a relative time that is less than whole days. */
   readonly agoUs?: number;
-  /** 0 is Sunday. */
+  /** The day of the week, where 0 is Sunday. */
   readonly weekday?: number;
-  /** Times of day, in microseconds. */
+  /** The possible times of day, in microseconds. */
   readonly clocksUs?: readonly number[];
   readonly zones?: readonly TimeZone[];
 }
@@ -49,7 +51,7 @@ const SECOND_US = 1_000_000;
 const HOUR_US = 3600 * SECOND_US;
 const DAY_US = 24 * HOUR_US;
 const LENGTH_MAX = 100;
-/** RFC 3339 has no form for later times. */
+/** RFC 3339 cannot represent times from the year 10000 on. */
 const YEAR_10000_US = Date.UTC(10_000, 0) * 1000;
 
 const MONTHS = ['jan', 'feb', 'mar', 'apr', 'may', 'jun', 'jul', 'aug', 'sep', 'oct', 'nov', 'dec'];
@@ -70,7 +72,10 @@ const AMOUNT = `${COUNT} ?${UNIT}`;
 
 type Groups = readonly (string | undefined)[];
 
-/** The first that matches counts, if no letter or digit goes on after it. A meaning is undefined when there is no such time of day. */
+/**
+ * The token patterns. The first match applies, unless it ends inside a word or number. A meaning of undefined marks an
+ * invalid time of day.
+ */
 const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => Parts | undefined])[] = [
   ['now', () => ({ agoUs: 0 })],
   [`(?:${AMOUNT}(?: and |,? ?))+ago`, ([text]) => ago(text!)],
@@ -78,7 +83,7 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
   ['yesterday', () => ({ daysAgo: 1 })],
   ['tomorrow', () => ({ daysAgo: -1 })],
   ['(\\d{4})([-/.])(\\d\\d?)\\2(\\d\\d?)', ([, year, , month, day]) => ({ days: dayOf(year!, month!, day!) })],
-  // Americans begin with the month, others with the day.
+  // Americans write the month first and others the day, so both readings are kept.
   [
     '(\\d\\d?)([-/.])(\\d\\d?)\\2(\\d{4})',
     ([, one, , other, year]) => ({ days: [...dayOf(year!, one!, other!), ...dayOf(year!, other!, one!)] }),
@@ -88,7 +93,7 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
     ([, year, month, day, ...time]) => withDay(dayOf(year!, month!, day!), clock(time)),
   ],
   ['(\\d{4})(\\d\\d)(\\d\\d)', ([, year, month, day]) => ({ days: dayOf(year!, month!, day!) })],
-  // The colon is that of web servers' logs.
+  // The colon after the year appears in web server logs.
   [`${DAY}[ /-]?${MONTH}(?:[ /-]?(\\d{4}):?)?`, ([, day, month, year]) => namedDay(month!, day!, year)],
   [`${MONTH}[ -]?${DAY}(?![\\d:])(?:,? (\\d{4})(?![\\d:]))?`, ([, month, day, year]) => namedDay(month!, day!, year)],
   [`(\\d\\d?):(\\d\\d)(?::${SECONDS})?(?!:)(?:${HALF_DAY})?`, ([, ...time]) => clock(time)],
@@ -97,7 +102,8 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
   ['midnight', () => ({ clocksUs: [0, DAY_US] })],
   ['(\\d{4})(?!:)', ([, year]) => ({ year: year! })],
   [WEEKDAY, ([name]) => ({ weekday: WEEKDAYS.indexOf(name!.slice(0, 3)) })],
-  // With four digits as browsers print it. Otherwise people count to the east, and Postgres, as POSIX, to the west.
+  // GMT+hhmm is what browsers print. Other UTC offsets are ambiguous: people count east, but Postgres and POSIX count
+  // west.
   ['gmt([+-])(\\d\\d)(\\d\\d)', ([, ...offset]) => ({ zones: offsetZone(offset) })],
   [
     '(?:utc|gmt)[+-](\\d\\d?)(?::?(\\d\\d))?',
@@ -108,19 +114,19 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
 ];
 const PATTERNS = WORDS.map(([pattern, meaning]) => [new RegExp(pattern, 'y'), meaning] as const);
 const BETWEEN = /(?:[ ,]|t(?=\d)|at(?= ))*/y;
-/** An offset's zone once more, as browsers, Java and we ourselves print it. */
+/** A zone name that repeats an offset, as browsers, Java and Strata itself print it. */
 const ZONE_REPEATED = /(?<=[+-][\d:]+|\dz) ?(?:\([^()]*\)|\[[^[\]]*\])$/;
-/** Since 1970, in seconds, and in milli-, micro- and nanoseconds. */
+/** A Unix timestamp in seconds, milliseconds, microseconds or nanoseconds. */
 const UNIX_TIME = /^@?(\d{10})(?:\.(\d{1,9})|(\d{3}|\d{6}|\d{9}))?$/;
 
-/** The reader who types on this machine. */
+/** Returns the parsing context of a user on this machine. */
 export function readerHere(nowMs: number): Reader {
   return { nowUs: nowMs * 1000, zone: machineTimeZone() };
 }
 
 /**
- * The moment that a text means. Without a reader, only what everybody reads as the same moment, anywhere and at any time, is taken. Throws
- * `bad-request` with the text and what is taken instead, or with all the moments that it may mean.
+ * Parses a time. Without `reader`, accepts only texts that mean the same instant in every zone and at any time. Throws
+ * `bad-request` with the text and either the accepted formats or all its possible meanings.
  */
 export function readTime(text: string, reader?: Reader): WrittenTime {
   const plain = text.length > LENGTH_MAX ? '' : plainText(text);
@@ -151,7 +157,7 @@ export function readTime(text: string, reader?: Reader): WrittenTime {
   throw new StrataError('bad-request', `${given} is ambiguous: specify ${all}`);
 }
 
-/** RFC 3339 with a space, which the API takes too: `2026-12-18 14:00:00.5+01:00`. */
+/** Formats a time as RFC 3339 with a space, which the API also accepts: `2026-12-18 14:00:00.5+01:00`. */
 export function formatWithOffset({ timeUs, zone }: WrittenTime): string {
   const offsetUs = offsetUsAt(zone, timeUs);
   const clockUs = timeUs + offsetUs;
@@ -162,19 +168,19 @@ export function formatWithOffset({ timeUs, zone }: WrittenTime): string {
   return `${shown}${`.${fraction}`.replace(/\.?0+$/, '')}${offsetUs < 0 ? '-' : '+'}${size}`;
 }
 
-/** For people, with the zone's name: `2026-12-18 14:00:00.5+01:00 (Europe/Berlin)`. */
+/** Formats a time for display, with the zone's name: `2026-12-18 14:00:00.5+01:00 (Europe/Berlin)`. */
 export function formatWrittenTime(time: WrittenTime): string {
   return `${formatWithOffset(time)}${time.zone.name === '' ? '' : ` (${time.zone.name})`}`;
 }
 
-/** In lower case, with plain spaces and hyphens, without quotes and invisible characters: what is pasted has them. */
+/** Normalizes pasted text: lower case, plain spaces and hyphens, and no quotes or invisible characters. */
 function plainText(text: string): string {
   const plain = text.normalize('NFKC').replace(/[\u200b-\u200f\u202a-\u202e\u2060\ufeff]/g, '');
   const hyphened = plain.replace(/[\u2010-\u2015\u2212]/g, '-').replace(/^[\s"'`“”‘’]+|[\s"'`“”‘’]+$/g, '');
   return hyphened.replace(/\s+/g, ' ').toLowerCase();
 }
 
-/** Undefined when a word is not known, or says again what another has said. */
+/** Parses the text into components. Returns undefined if a token is unknown, or repeats a component. */
 function partsOf(plain: string): Parts | undefined {
   const text = plain.replace(ZONE_REPEATED, '');
   let parts: Parts = {};
@@ -205,12 +211,16 @@ function isOneTime({ days, monthDay, year, daysAgo, agoUs, clocksUs, weekday, zo
   const dates = [days, monthDay, daysAgo ?? agoUs].filter((date) => date !== undefined).length;
   if (agoUs !== undefined && weekday !== undefined) return false;
   if (dates > 1 || (dates === 0 && clocksUs === undefined && weekday === undefined)) return false;
-  if (year !== undefined) return false; // It belongs to a date that has one, or to none.
-  if (clocksUs === undefined) return zones?.some(({ name }) => name === '') !== true; // 2026-12-18-05 is no offset
+  if (year !== undefined) return false; // A leftover year either duplicates the date's year or has no date.
+  // the -05 in 2026-12-18-05 is not an offset
+  if (clocksUs === undefined) return zones?.some(({ name }) => name === '') !== true;
   return agoUs === undefined || (agoUs === 0 && daysAgo !== undefined);
 }
 
-/** In the order of time, but for dates that may be two. */
+/**
+ * Returns the instants that the components may mean in this zone. They are in chronological order, except for an
+ * ambiguous date.
+ */
 function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): readonly number[] {
   const { days, monthDay, daysAgo, agoUs = 0, weekday } = parts;
   const isThatDay = (day: number): boolean =>
@@ -226,9 +236,9 @@ function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): re
   const nowClockUs = nowIn(zone) - today * DAY_US;
   if (daysAgo === undefined && parts.agoUs !== undefined) return [nowUs - agoUs];
   if (daysAgo !== undefined) {
-    // Yesterday is another day where the zone that is named has another date.
+    // "Yesterday" is ambiguous if the named zone has a different date than the user's zone.
     const todays = new Set([today, Math.floor(nowIn(reader.zone) / DAY_US)]);
-    // Yesterday alone is midnight to Postgres, and this time of the day to date and git.
+    // A bare "yesterday" means midnight to Postgres, but the current time of day to date(1) and git.
     const clocksUs = parts.clocksUs ?? (parts.agoUs === undefined ? [0, nowClockUs] : [nowClockUs]);
     const then = [...todays].map((each) => each - daysAgo).filter(isThatDay);
     return then.flatMap((day) => on(day, clocksUs)).map((timeUs) => timeUs - agoUs);
@@ -246,11 +256,11 @@ function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): re
   return found.find((moments) => moments.length > 0) ?? [];
 }
 
-/** The day since 1970, or none when the calendar has no such day. */
+/** Returns the date as days since 1970, or an empty list if the date does not exist. */
 function dayOf(year: string, month: string, day: string): readonly number[] {
   const text = `${year}-${month.padStart(2, '0')}-${day.padStart(2, '0')}`;
   const timeMs = Date.parse(`${text}T00:00:00Z`);
-  // Date.parse takes the 30th of February for the 2nd of March.
+  // Date.parse accepts February 30 as March 2, so check the round trip.
   return !Number.isNaN(timeMs) && new Date(timeMs).toISOString().startsWith(text) ? [(timeMs * 1000) / DAY_US] : [];
 }
 
@@ -263,7 +273,10 @@ function withDay(days: readonly number[], time: Parts | undefined): Parts | unde
   return time === undefined ? undefined : { ...time, days };
 }
 
-/** Hour, minute, second, its fraction, and a or p. 24:00 and a 60th second are the beginning of what follows, as in Postgres. */
+/**
+ * Parses the hour, minute, second, fraction, and "a" or "p". As in Postgres, 24:00 and a 60th second roll over to the
+ * next day or minute.
+ */
 function clock([hour, minute, second = '0', fraction, half]: Groups): Parts | undefined {
   const [hours, minutes, seconds] = [Number(hour), Number(minute), Number(second)];
   if (minutes > 59 || seconds > 60 || hours > 24 || (hours === 24 && minutes + seconds > 0)) return undefined;
@@ -276,14 +289,14 @@ function microseconds(fraction = ''): number {
   return Number(fraction.slice(0, 6).padEnd(6, '0'));
 }
 
-/** Sign, hours, minutes, seconds; none when it is no offset. */
+/** Builds a zone from a sign, hours, minutes and seconds. Returns an empty list for an invalid offset. */
 function offsetZone([sign, hours, minutes = '0', seconds = '0']: Groups): readonly TimeZone[] {
   if (Number(hours) > 23 || Number(minutes) > 59 || Number(seconds) > 59) return [];
   const sizeUs = ((Number(hours) * 60 + Number(minutes)) * 60 + Number(seconds)) * SECOND_US;
   return [{ name: '', offsetUs: sign === '-' ? -sizeUs : sizeUs }];
 }
 
-/** Days are those of the calendar, whose hours are not always 24; what is less is exact. */
+/** Parses a relative time. Days are calendar days, which do not always have 24 hours. Smaller units are exact. */
 function ago(text: string): Parts {
   let [days, restUs] = [0, 0];
   for (const [, count, unit] of text.matchAll(new RegExp(AMOUNT, 'g'))) {

@@ -28,7 +28,7 @@ test('frames are those of any zstd, both ways, also after frames that are damage
           assert(decompress(frame, 0, piece.length).equals(piece));
           assert(decompress(zstdCompressSync(piece), 0, piece.length).equals(piece));
         } else if (how === 'shorter') {
-          // The caller compares lengths.
+          // A shorter result is not an error, because the caller compares lengths.
           assert(decompress(frame, 0, piece.length + 10).equals(piece));
         } else {
           const wrong = Buffer.from(frame);

@@ -1,13 +1,13 @@
 /**
  * zstd for many small pieces, one frame each.
  *
- * Node's zstdCompressSync and zstdDecompressSync make a stream and a zstd context for each call, which for pieces of 8 to 64 KiB costs as much
- * as the work itself. Here one context of each kind is kept and called as Node's own synchronous functions call it: `writeSync` of the
- * stream's handle, which then says in `_writeState` how much of output and input is left. A context that has ended a frame begins the next one
- * by itself.
+ * Node's zstdCompressSync and zstdDecompressSync create a stream and a zstd context for each call. For pieces of 8 to
+ * 64 KiB, that costs as much as the work itself. This module reuses one context of each kind, and calls it as Node's
+ * synchronous functions do: through `writeSync` on the stream's handle, which reports the remaining output and input in
+ * `_writeState`. A context that has finished a frame starts the next one automatically.
  *
- * Those two are not part of Node's documented interface. So they are tried once at the start, and whatever is not as expected, then or
- * later, means that the documented functions do the work; an error is always theirs.
+ * `writeSync` and `_writeState` are undocumented, so they are tested once at startup. On any unexpected behaviour, then
+ * or later, the documented functions do the work. Errors always come from the documented functions.
  */
 
 import assert from 'node:assert/strict';
@@ -15,8 +15,8 @@ import { constants, createZstdCompress, createZstdDecompress, zstdCompressSync, 
 
 const ZSTD_E_END = constants.ZSTD_e_end;
 /**
- * What Postgres stores begins at multiples of four and eight bytes: shorter matches, which zstd would look for in pieces of up to 16 KiB, are mostly chance,
- * save nothing and take time on both sides.
+ * Postgres aligns its data to four and eight bytes. zstd would search for shorter matches in pieces of up to 16 KiB,
+ * but those are mostly coincidental, save nothing, and slow down both directions.
  */
 const OPTIONS = { params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_minMatch]: 6 } };
 
@@ -34,7 +34,7 @@ interface Handle {
 
 interface Context {
   readonly handle: Handle;
-  /** Bytes left of the output, and of the input. */
+  /** The remaining bytes of the output and of the input. */
   readonly left: Uint32Array;
   readonly hasFailed: () => boolean;
 }
@@ -42,12 +42,15 @@ interface Context {
 let compressor: Context | undefined;
 let decompressor: Context | undefined;
 
-/** More room than zstd ever needs for this much (ZSTD_COMPRESSBOUND). */
+/** Returns an upper bound on the compressed size of `length` bytes (at least ZSTD_COMPRESSBOUND). */
 export function compressedLengthMax(length: number): number {
   return length + (length >>> 8) + 1024;
 }
 
-/** Writes one frame to `out` from `at` on, where there has to be room for compressedLengthMax. Its length. */
+/**
+ * Writes one frame to `out` at offset `at`, and returns its length. `out` must have `compressedLengthMax` bytes of
+ * space there.
+ */
 export function compressTo(raw: Buffer, out: Buffer, at: number): number {
   assert(out.length - at >= compressedLengthMax(raw.length), 'there is room for the frame');
   if (compressor !== undefined) {
@@ -58,13 +61,16 @@ export function compressTo(raw: Buffer, out: Buffer, at: number): number {
   return zstdCompressSync(raw, OPTIONS).copy(out, at);
 }
 
-/** What a block of a frame has at most, and takes at least: so a frame has no more than so many times its own length. */
+/** The maximum ratio of a frame's content to its size: a block holds at most 128 KiB and takes at least 4 bytes. */
 const EXPANSION_MAX = (128 * 1024) / 4;
-/** Of the fields of a frame's header, by what its descriptor says (RFC 8878, 3.1.1.1). */
+/** The sizes of the frame header's fields, indexed by the descriptor's flags (RFC 8878, 3.1.1.1). */
 const CONTENT_SIZE_BYTES = [0, 2, 4, 8] as const;
 const DICTIONARY_ID_BYTES = [0, 1, 2, 4] as const;
 
-/** Whether the frame that is `stored` from `at` on may have `rawLength` bytes of content, by its length and what its header says: to be asked before memory is taken for it. */
+/**
+ * Returns whether the frame at offset `at` can contain `rawLength` bytes, judging by its size and header. Call this
+ * before allocating memory for the content.
+ */
 export function mayHave(stored: Buffer, at: number, rawLength: number): boolean {
   const length = stored.length - at;
   if (length < 6 || rawLength > length * EXPANSION_MAX) return false;
@@ -77,12 +83,12 @@ export function mayHave(stored: Buffer, at: number, rawLength: number): boolean 
   return size === rawLength;
 }
 
-/** With one byte to spare, a frame that has more than it should shows. */
+/** One extra byte of output space reveals a frame that has more content than expected. */
 export const SPARE_BYTES = 1;
 
 /**
- * The content of the frame that is `stored` from `at` on, which has `rawLength` bytes, at the start of `memory`, which has SPARE_BYTES more. Throws when
- * it is none, or has more; what is returned may be shorter.
+ * Decompresses the frame at offset `at` into the start of `memory`, which must have `rawLength` + SPARE_BYTES bytes.
+ * Throws if the frame is invalid or has more than `rawLength` bytes. The result may be shorter.
  */
 export function decompress(
   stored: Buffer,
@@ -92,7 +98,7 @@ export function decompress(
 ): Buffer {
   if (decompressor !== undefined) {
     if (run(decompressor, stored, at, memory, 0) === rawLength) return memory.subarray(0, rawLength);
-    // It may be in the middle of a frame.
+    // Replace the context, which may have stopped in the middle of a frame.
     decompressor = makeContext(createZstdDecompress());
   }
   const raw = zstdDecompressSync(stored.subarray(at), {
@@ -103,7 +109,7 @@ export function decompress(
   return memory.subarray(0, raw.copy(memory));
 }
 
-/** How much was written; undefined when that is not all that there was. */
+/** Returns the number of bytes written, or undefined if the input was not processed completely. */
 function run(
   { handle, left, hasFailed }: Context,
   input: Uint8Array,
@@ -121,7 +127,7 @@ function makeContext(stream: object): Context | undefined {
   if (!('_handle' in stream) || !('_writeState' in stream) || !('on' in stream) || !('destroyed' in stream)) return;
   const { _handle: handle, _writeState: left } = stream;
   if (!isHandle(handle) || !(left instanceof Uint32Array) || left.length !== 2) return undefined;
-  // What goes wrong is told to the stream, which would otherwise end the process.
+  // Errors are emitted on the stream, and would crash the process without a listener.
   if (typeof stream.on === 'function') stream.on('error', () => {});
   return { handle, left, hasFailed: () => stream.destroyed !== false };
 }
@@ -132,7 +138,7 @@ function isHandle(handle: unknown): handle is Handle {
   );
 }
 
-/** Both contexts, if they do as the documented functions do. */
+/** Creates both contexts, and keeps them only if they behave like the documented functions. */
 function start(): void {
   compressor = makeContext(createZstdCompress(OPTIONS));
   decompressor = makeContext(createZstdDecompress());

@@ -1,18 +1,21 @@
-/** What IP addresses stand for. */
+/** Helpers that classify IP addresses. */
 
 export const LOOPBACK = '127.0.0.1';
 
-/** As people write it: without the prefix that IPv4 has on a socket for both, and without the device of a link-local one. Empty for a socket that is gone. */
+/**
+ * Strips the IPv4-mapped prefix of a dual-stack socket, and the zone of a link-local address. Returns an empty string
+ * for a closed socket.
+ */
 export function plainAddress(address: string | undefined): string {
   return (address ?? '').replace(/^::ffff:(?=\d+\.)/, '').replace(/%.*$/, '');
 }
 
-/** This machine alone, IPv4 on a socket for both too. */
+/** Returns true for loopback addresses, including IPv4-mapped ones. */
 export function isLoopback(address: string): boolean {
   return address === '::1' || /^(::ffff:)?127\./.test(address);
 }
 
-/** All addresses of the machine, where it listens. */
+/** Returns true for the wildcard addresses, which listen on all interfaces. */
 export function isAnyAddress(address: string): boolean {
   return address === '0.0.0.0' || address === '::';
 }

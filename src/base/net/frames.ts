@@ -1,9 +1,9 @@
 /**
- * Frames: how messages are cut out of a TCP stream between the parts of the platform.
+ * Frames delimit the messages in a TCP stream between the platform's components.
  *
  *   offset  size  field
  *        0     4  payload length, little-endian, not counting these 5 bytes
- *        4     1  type, meaning given by the service
+ *        4     1  type, whose meaning the service defines
  *        5     n  payload
  */
 import { StrataError } from '../errors.ts';
@@ -16,7 +16,7 @@ export interface Frame {
   readonly payload: Buffer;
 }
 
-/** The frame's bytes; payload parts are copied once. */
+/** Encodes a frame. The payload parts are copied once. */
 export function encodeFrame(type: number, ...parts: readonly Uint8Array[]): Buffer {
   let length = 0;
   for (const part of parts) length += part.length;
@@ -31,9 +31,11 @@ export function encodeFrame(type: number, ...parts: readonly Uint8Array[]): Buff
   return frame;
 }
 
-/** Cuts frames out of chunks as they arrive. Payloads may share memory with a pushed chunk. */
+/** Extracts frames from chunks as they arrive. Payloads may share memory with a pushed chunk. */
 export class FrameReader {
-  /** A longer frame is refused as soon as its header is there. May be raised when the sender is known. */
+  /**
+   * A longer frame is rejected as soon as its header arrives. The limit may be raised once the sender is authenticated.
+   */
   maxPayloadBytes: number;
   #chunks: Buffer[] = [];
   #bufferedBytes = 0;
@@ -48,12 +50,12 @@ export class FrameReader {
     this.#bufferedBytes += chunk.length;
   }
 
-  /** Copies what is here of a frame that is not whole: who pushed it uses that memory again. */
+  /** Copies the bytes of an incomplete frame, so that the caller can reuse the memory that it pushed. */
   keepRest(): void {
     if (this.#bufferedBytes > 0) this.#chunks = [Buffer.concat(this.#chunks)];
   }
 
-  /** The next whole frame, or undefined until more bytes come. Throws on a length beyond the limit. */
+  /** Returns the next complete frame, or undefined if more bytes are needed. Throws if a frame exceeds the limit. */
   next(): Frame | undefined {
     if (this.#bufferedBytes < FRAME_HEADER_BYTES) return undefined;
     const header = this.#first(FRAME_HEADER_BYTES);
@@ -75,8 +77,9 @@ export class FrameReader {
   }
 
   /**
-   * Takes what is here of a frame that is not whole yet, when it has this type and at least `leastBytes` of its payload are here: large frames then need not be
-   * joined. The rest of the payload must be taken with `rest` before the next frame.
+   * Returns the available part of an incomplete frame, if it has this type and at least `leastBytes` of its payload
+   * have arrived. Large frames then need not be concatenated. The caller must read the rest of the payload with `rest`
+   * before the next frame.
    */
   nextPartial(type: number, leastBytes: number): { readonly payload: Buffer; readonly leftBytes: number } | undefined {
     if (this.#bufferedBytes < FRAME_HEADER_BYTES + leastBytes) return undefined;
@@ -91,7 +94,10 @@ export class FrameReader {
     return { payload, leftBytes: length - payload.length };
   }
 
-  /** Bytes of a payload that `nextPartial` began, at most `maxBytes` and as they came; undefined until there are more. */
+  /**
+   * Returns up to `maxBytes` more of a payload that `nextPartial` began, without copying. Returns undefined if none
+   * have arrived.
+   */
   rest(maxBytes: number): Buffer | undefined {
     const first = this.#chunks[0];
     if (first === undefined) return undefined;

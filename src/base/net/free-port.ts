@@ -1,6 +1,7 @@
 /**
- * Ports for services that keep theirs over restarts. They lie below those that Linux gives to outgoing connections (net.ipv4.ip_local_port_range, from
- * 32768 on by default): one out of that range may be some connection's when the service comes back to it.
+ * Ports for services that keep their port across restarts. They are below Linux's ephemeral range
+ * (net.ipv4.ip_local_port_range, from 32768 by default), because an outgoing connection could take an ephemeral port
+ * while the service is down.
  */
 import { randomInt } from 'node:crypto';
 import { createServer, type Server } from 'node:net';
@@ -9,17 +10,17 @@ import { listen } from './rpc.ts';
 export const FREE_PORTS = { first: 10_000, end: 32_768 } as const;
 const ATTEMPTS_MAX = 100;
 
-/** Has the server listen on a port that nobody else has, and that is none of `reserved`; resolves to it. */
+/** Makes the server listen on a free port that is not in `reserved`, and resolves to that port. */
 export async function listenOnFreePort(
   server: Server,
   host: string,
   reserved: readonly number[] = [],
 ): Promise<number> {
-  // Test files that run at the same time each have a part of the range.
+  // Test files that run concurrently each get their own part of the port range.
   const [first = FREE_PORTS.first, end = FREE_PORTS.end] =
     process.env['STRATA_TEST_PORTS']?.split('-').map(Number) ?? [];
   for (let attempt = 1; ; attempt++) {
-    // Where all are taken, the system's choice is better than none.
+    // If every attempt fails, let the system choose a port.
     const port = attempt < ATTEMPTS_MAX ? randomInt(first, end) : 0;
     if (reserved.includes(port)) continue;
     try {
@@ -32,7 +33,7 @@ export async function listenOnFreePort(
   }
 }
 
-/** One that was free a moment ago. */
+/** Returns a port that was free a moment ago. */
 export async function freePort(host = '127.0.0.1'): Promise<number> {
   const server = createServer();
   const port = await listenOnFreePort(server, host);

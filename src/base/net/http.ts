@@ -1,5 +1,5 @@
 /**
- * Node's HTTP. An `import` of it reads all that it exports, and with that loads what `fetch` is made of: 5 MB in each process, and longer than most commands take for
- * all else.
+ * Node's HTTP module, loaded without `import`. An import evaluates all its exports, which loads the implementation of
+ * `fetch`. That costs 5 MB in each process, and takes longer than most commands do otherwise.
  */
 export const { Agent, createServer, request, STATUS_CODES } = process.getBuiltinModule('node:http');

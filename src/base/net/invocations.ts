@@ -1,5 +1,5 @@
 /**
- * Lets control call the methods of a node's services as if they were local. Arguments and results may contain
+ * Lets the control plane call the methods of a node's services as if they were local. Arguments and results may contain
  * `undefined`, maps and sets. Arguments may also contain abort signals, and asynchronous functions, which the node
  * calls back while the invocation lasts. A process calls its workers in the same way (process/worker-pool.ts).
  *
@@ -7,7 +7,7 @@
  *   control → node   abort {id, index}                    the signal with that index has aborted
  *   node → control   callback {id, index, args} → result
  *
- * What JSON lacks is encoded as `{"$": [kind, content]}`.
+ * Values that JSON cannot represent are encoded as `{"$": [kind, content]}`.
  */
 import { StrataError } from '../errors.ts';
 import type { RpcConnection, RpcReply } from './rpc-connection.ts';
@@ -36,14 +36,14 @@ type InvocationHandler = (
 
 interface Invocation {
   readonly handles: Handle[];
-  /** The caller gets its own error back, not a copy. */
+  /** The error that a callback threw, so that the caller gets the original object back instead of a copy. */
   thrown?: { readonly error: unknown };
 }
 
-/** A merge may take hours. A node that hangs is noticed by its heartbeats. */
+/** Invocations have practically no timeout, because a merge may take hours. Heartbeats detect a node that hangs. */
 const UNHURRIED = { timeoutMs: 7 * 24 * 3600 * 1000 };
 
-/** Control's side, for one node. */
+/** The control plane's side of the invocations on one node. */
 export class Invocations {
   readonly #connect: () => Promise<Peer>;
   readonly #open = new Map<number, Invocation>();
@@ -86,7 +86,7 @@ export class Invocations {
       handle.throwIfAborted();
       const abort = (): void => {
         invocation.thrown ??= { error: handle.reason };
-        peer.call('abort', { id, index }).catch(() => {}); // The loss of the connection aborts it too.
+        peer.call('abort', { id, index }).catch(() => {}); // Losing the connection also aborts the invocation.
       };
       handle.addEventListener('abort', abort, { signal: ended.signal });
     }
@@ -102,11 +102,11 @@ export class Invocations {
   }
 }
 
-/** The node's side. `services` is read at each call. */
+/** The node's side of invocations. `services` is read at each call. */
 export function invocationHandlers(
   services: Readonly<Record<string, object>>,
 ): Record<'invoke' | 'abort', InvocationHandler> {
-  /** By connection, and by id and index. */
+  /** The abort controllers of running invocations, by connection, and then by invocation ID and index. */
   const aborters = new WeakMap<object, Map<string, AbortController>>();
   type Request = { id: number; service: string; method: string; args: unknown };
   return {
@@ -161,7 +161,7 @@ export function encodeValue(value: unknown, indexOf?: (handle: Handle) => number
     throw new TypeError(`an instance of ${value.constructor.name} cannot be sent over the link`);
   }
   const entries = Object.entries(value).map(([key, each]) => [key, encode(each)] as const);
-  // A user's column may be named "$".
+  // Escape objects with the key "$", because a user's column may have that name.
   return Object.hasOwn(value, '$') ? { $: ['object', entries] } : Object.fromEntries(entries);
 }
 

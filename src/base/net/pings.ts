@@ -1,5 +1,5 @@
 /**
- * Notices a peer that has gone silent. Any byte from the peer counts as an answer.
+ * Detects an unresponsive peer. Any byte from the peer counts as a response.
  *
  * Missed pings are counted, not timed. A timer fires only once after a pause of this process or machine, so a pause
  * costs the peer at most one miss, and an overloaded process counts more slowly.
@@ -11,7 +11,10 @@ export interface PingOptions {
   readonly missesMax: number;
 }
 
-/** Longer than the supervisor takes to replace a stuck service, and long enough for one that is only busy. */
+/**
+ * The default timeout is longer than the supervisor takes to replace a stuck service, and long enough for a service
+ * that is only busy.
+ */
 export const DEFAULT_PINGS: PingOptions = { intervalMs: 5_000, missesMax: 8 };
 
 /** Writes `ping` after each silent interval, until the socket closes. `onSilent` must close it. */
@@ -24,7 +27,7 @@ export function keepPinging(
   let bytesRead = socket.bytesRead;
   let misses = 0;
   const timer = setInterval(() => {
-    // An answer cannot arrive while we do not read.
+    // No response can arrive while the socket is paused, so that is not a miss.
     misses = socket.bytesRead !== bytesRead || socket.isPaused() ? 0 : misses + 1;
     bytesRead = socket.bytesRead;
     if (misses > missesMax) onSilent(`did not answer ${missesMax} pings in a row`);

@@ -1,9 +1,10 @@
-/** Reads a fixed number of bytes from a stream, and leaves the rest in it. */
+/** Reads a fixed number of bytes from a stream, and leaves the rest unread. */
 import type { Duplex } from 'node:stream';
 
 /**
- * Exactly `count` bytes, or undefined when the other side goes first. The listener stays for the whole wait: a new one is called at once while
- * anything is buffered, and adding one again and again for the rest of a message would keep the event loop from ever reading that rest.
+ * Resolves to exactly `count` bytes, or to undefined if the stream ends first. One listener stays attached for the
+ * whole wait. A new 'readable' listener fires immediately while any data is buffered, so re-adding it would starve the
+ * event loop and the rest would never be read.
  */
 export function readBytes(socket: Duplex, count: number): Promise<Buffer | undefined> {
   if (count === 0) return Promise.resolve(Buffer.alloc(0));

@@ -1,6 +1,7 @@
 /**
- * Resolves the host names of other roles. A known name is answered from memory and refreshed in the background, so a slow
- * or lost DNS server delays no wake and no failover. After a change, the first connection may use the old address.
+ * Resolves the host names of other roles. A known name is served from a cache and refreshed in the background, so a
+ * slow or unreachable DNS server delays no wake and no failover. After a change, the first connection may use the old
+ * address.
  */
 import type { LookupAddress } from 'node:dns';
 import { lookup } from 'node:dns/promises';
@@ -9,7 +10,7 @@ import { callbackify } from 'node:util';
 
 interface Entry {
   addresses: Promise<LookupAddress[]>;
-  /** Infinite during a lookup. */
+  /** The time of the next refresh. Infinite during a lookup. */
   dueAtMs: number;
 }
 
@@ -30,7 +31,7 @@ export function resolveHost(host: string): Promise<LookupAddress[]> {
   return entry.addresses;
 }
 
-/** For the option `lookup` of a socket. */
+/** The cached resolver, for a socket's `lookup` option. */
 export const lookUpHost: LookupFunction = (host, { all }, done) =>
   callbackify(resolveHost)(host, (error, found) => {
     if (error !== null) done(error, []);

@@ -1,4 +1,4 @@
-/** TLS, pings, versions and calls in both directions, over real sockets. */
+/** Tests RPC connections over real sockets: TLS, pings, versions and calls in both directions. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';

@@ -36,7 +36,7 @@ const PONG = encodeFrame(FRAME.pong);
 const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
-/** For a peer whose scope is not a role that this server has methods for. */
+/** The frame limit for a peer whose scope is not a role that this server has methods for. */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
 
@@ -47,10 +47,10 @@ export interface RpcReply {
 
 export interface RpcContext {
   readonly claims: Claims;
-  /** Aborted when the caller's connection is gone. */
+  /** Aborted when the caller's connection closes. */
   readonly signal: AbortSignal;
   readonly attachment: Buffer;
-  /** For calls back to the caller. */
+  /** The connection on which the call arrived, for calling back. */
   readonly connection: RpcConnection;
 }
 
@@ -65,7 +65,10 @@ export interface RpcMethod {
 export interface CallOptions {
   readonly attachment?: Uint8Array;
   readonly timeoutMs?: number;
-  /** The method has its own time limit, so `timeoutMs` limits only connecting. Pings notice a callee that hangs. */
+  /**
+   * True if the method has its own time limit, so that `timeoutMs` limits only connecting. Pings detect a callee that
+   * hangs.
+   */
   readonly hasOwnLimit?: boolean;
   readonly signal?: AbortSignal;
   /** Authorizes this call in place of the connection's token. Only for calls from the client to the server. */
@@ -80,15 +83,15 @@ interface AnswerOptions {
 
 export interface AcceptOptions extends AnswerOptions {
   readonly identity: Identity;
-  /** Absent: the server only answers pings. */
+  /** If absent, the server only responds to pings and sends none. */
   readonly pings?: PingOptions;
 }
 
 export interface OpenOptions extends RoleAddress, AnswerOptions {
   readonly token: Token;
-  /** The server's. Its calls to `methods` have this scope. */
+  /** The server's role. Its calls to `methods` have this scope. */
   readonly role: Role;
-  /** The server's name in messages; its role by default. */
+  /** The server's name in error messages. Defaults to its role. */
   readonly service?: string;
   readonly pings?: PingOptions;
 }
@@ -115,7 +118,7 @@ export class RpcConnection {
   readonly #greeted = Promise.withResolvers<void>();
   readonly #pending = new Map<number, (outcome: RpcReply | StrataError) => void>();
   #peer: string;
-  /** The peer's; undefined until the hello is accepted. */
+  /** The peer's verified claims. Undefined until the hello is accepted. */
   #claims: Claims | undefined;
   #role: Role | undefined;
   #version = 0;
@@ -127,7 +130,7 @@ export class RpcConnection {
     this.#socket = socket;
     this.#peer = peer;
     this.#options = options;
-    this.#greeted.promise.catch(() => {}); // Calls fail with the same error.
+    this.#greeted.promise.catch(() => {}); // Pending calls fail with the same error.
     socket.on('error', (error) => this.#onError(error));
     socket.on('close', () => this.#end(this.#lost()));
     socket.on('data', (chunk: Buffer) => {
@@ -136,7 +139,7 @@ export class RpcConnection {
     });
   }
 
-  /** The server's end. */
+  /** Creates the server's end of a connection. */
   static accept(socket: Socket, options: AcceptOptions): RpcConnection {
     const connection = new RpcConnection(socket.setNoDelay(true), 'the client', options);
     connection.#hasReachedPeer = true;
@@ -144,7 +147,7 @@ export class RpcConnection {
     return connection;
   }
 
-  /** The client's end. Calls may be made at once. */
+  /** Opens the client's end of a connection. Calls may be made immediately. */
   static open(options: OpenOptions): RpcConnection {
     const { role, service = role, token, pings = DEFAULT_PINGS } = options;
     const socket = dial(options, role, token);
@@ -161,7 +164,7 @@ export class RpcConnection {
     return connection;
   }
 
-  /** Resolves when the server has accepted the hello; rejects with the reason why the connection ended before. */
+  /** Resolves when the server has accepted the hello. Rejects with the reason if the connection ends first. */
   get greeted(): Promise<void> {
     return this.#greeted.promise;
   }
@@ -181,12 +184,18 @@ export class RpcConnection {
     return this.#version;
   }
 
-  /** False while no peer has answered at the address. No request has been sent then, so all can be repeated. */
+  /**
+   * False until a peer has been reached at the address. Until then, no request has been sent, so every call can be
+   * retried.
+   */
   get hasReachedPeer(): boolean {
     return this.#hasReachedPeer;
   }
 
-  /** Rejects with the callee's coded error, `timeout`, or `unavailable`. `deadlineMs` is on `performance.now()`. */
+  /**
+   * Rejects with the callee's coded error, `timeout`, or `unavailable`. `deadlineMs` uses the clock of
+   * `performance.now()`.
+   */
   async call(method: string, params: unknown, options: CallOptions = {}, deadlineMs?: number): Promise<RpcReply> {
     const { timeoutMs = DEFAULT_TIMEOUT_MS, signal, attachment } = options;
     signal?.throwIfAborted();
@@ -215,7 +224,7 @@ export class RpcConnection {
     });
   }
 
-  /** Calls in flight fail as `unavailable`. */
+  /** Closes the connection. Calls in flight fail as `unavailable`. */
   close(): void {
     this.#end(this.#lost());
   }

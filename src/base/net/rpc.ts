@@ -1,7 +1,7 @@
 /**
  * Remote calls between roles: the server, and two kinds of client. The protocol is in rpc-connection.ts.
  *
- * A lost connection fails the calls in flight as `unavailable`, so methods are made to be repeatable.
+ * A lost connection fails the calls in flight as `unavailable`, so methods must be idempotent.
  */
 import type { Server } from 'node:net';
 import { StrataError } from '../errors.ts';
@@ -41,7 +41,7 @@ export function allow(scopes: Scopes, handle: RpcHandler): RpcMethod {
 export async function serveRpc(options: RpcServerOptions): Promise<RpcServer> {
   const connections = new Set<RpcConnection>();
   const server = createRoleServer(options.identity, (socket) => {
-    if (!server.listening) return void socket.destroy(); // Its handshake ended after `close`.
+    if (!server.listening) return void socket.destroy(); // The TLS handshake finished after the server was closed.
     const connection = RpcConnection.accept(socket, options);
     connections.add(connection);
     void connection.closed.then(() => connections.delete(connection));
@@ -68,7 +68,9 @@ export async function listen(server: Server, host: string, port: number): Promis
   });
 }
 
-/** Makes one attempt. Resolves when the server has accepted the token; rejects with the reason otherwise. */
+/**
+ * Makes one connection attempt. Resolves when the server has accepted the token, and otherwise rejects with the reason.
+ */
 export async function connectRpc(options: OpenOptions): Promise<RpcConnection> {
   const connection = RpcConnection.open(options);
   await connection.greeted;
@@ -77,7 +79,7 @@ export async function connectRpc(options: OpenOptions): Promise<RpcConnection> {
 
 export type RpcClientOptions = OpenOptions;
 
-/** Connects when a call needs it, and keeps trying until that call's deadline. */
+/** An RPC client that connects on demand, and retries until the call's deadline. */
 export class RpcClient {
   readonly #options: RpcClientOptions;
   #connection: RpcConnection | undefined;

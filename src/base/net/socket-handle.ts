@@ -2,13 +2,13 @@
 import { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 
-/** libuv's handle, by which Node has the descriptor. */
+/** The libuv handle through which Node holds the descriptor. */
 interface SocketHandle {
   readonly fd: number;
   readStop(): number;
 }
 
-/** True for a connection as it came in: no tunnel, and no TLS that ends here. */
+/** Returns true for a plain socket: not a tunnel, and not TLS that this process terminates. */
 export function canBeHandedOver(client: Duplex): client is Socket {
   return Object.getPrototypeOf(client) === Socket.prototype && (handleOf(client as Socket)?.fd ?? -1) >= 0;
 }
@@ -17,7 +17,7 @@ export function handleOf(socket: Socket): SocketHandle | null {
   return (socket as unknown as { _handle: SocketHandle | null })._handle;
 }
 
-/** Whatever Node has read already; from here on it reads no more. */
+/** Returns the bytes that Node has already read, and stops Node from reading more. */
 export function readWhatCame(stream: Socket): Buffer {
   const parts: Buffer[] = [];
   for (let part = stream.read() as Buffer | null; part !== null; part = stream.read() as Buffer | null)

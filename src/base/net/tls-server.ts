@@ -1,16 +1,19 @@
-/** TLS for servers that clients reach by many names: each client is shown a certificate for the address, and the server name, that it came by. */
+/**
+ * TLS for servers that clients reach by many names. Each client gets a certificate for the address and the server name
+ * that it used.
+ */
 import type { Duplex } from 'node:stream';
 import { createSecureContext, type SecureContext, TLSSocket } from 'node:tls';
 import { callbackify } from 'node:util';
 import type { Certificate } from '../trust/certificate.ts';
 import { StrataError } from '../errors.ts';
 
-/** How long a certificate is shown without asking whether it has been renewed. */
+/** How long a certificate is served before checking whether it has been renewed. */
 const FRESH_MS = 1000;
 const HANDSHAKE_TIMEOUT_MS = 60_000;
 const KEPT_MAX = 1000;
 
-/** `names`: names and addresses that the certificate is to have. */
+/** Returns a certificate that covers the given names and addresses. */
 export type CertificateFor = (names: readonly string[]) => Promise<Certificate>;
 
 interface Shown {
@@ -25,14 +28,17 @@ export interface Accepted {
 
 export class TlsServer {
   readonly #certificateFor: CertificateFor;
-  /** By names; the one that was asked for last is the last. */
+  /** Cached certificates by their names, with the most recently requested one last. */
   readonly #shown = new Map<string, { readonly shown: Promise<Shown>; readonly askedAtMs: number }>();
 
   constructor(certificateFor: CertificateFor) {
     this.#certificateFor = certificateFor;
   }
 
-  /** Resolves after the handshake with a client that came to `address`, to the name too that it has sent. Throws `bad-request` when there is none. */
+  /**
+   * Performs the handshake with a client that connected to `address`. Resolves to the TLS socket and the client's
+   * server name. Throws `bad-request` if the handshake fails.
+   */
   async accept(plain: Duplex, address: string, applicationProtocols?: string[]): Promise<Accepted> {
     const secureContext = await this.#contextFor([address]);
     if (plain.destroyed) throw new StrataError('bad-request', 'the client disconnected');
@@ -52,7 +58,7 @@ export class TlsServer {
     } finally {
       clearTimeout(timer);
     }
-    // Types know it only of a client's socket.
+    // Node's types declare `servername` only for a client's socket.
     const { servername } = socket as TLSSocket & { servername?: string | false };
     return { socket, serverName: typeof servername === 'string' ? servername : undefined };
   }
@@ -70,7 +76,7 @@ export class TlsServer {
     return (await known.shown).context;
   }
 
-  /** While there is no answer, the certificate before stays. */
+  /** Requests a certificate, and falls back to the previous one if that fails. */
   async #ask(names: readonly string[], before: Promise<Shown> | undefined): Promise<Shown> {
     const last = await before?.catch(() => undefined);
     try {

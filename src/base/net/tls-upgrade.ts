@@ -11,7 +11,7 @@ const MIN_VERSION = 'TLSv1.3';
 let server: { readonly cert: string; readonly context: SecureContext } | undefined;
 let client: { readonly roots: string; readonly context: SecureContext } | undefined;
 
-/** The caller must handle 'error'. */
+/** Starts the server's side of TLS. The caller must handle 'error'. */
 export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket {
   if (certificate === undefined) throw new StrataError('internal', 'this role has no certificate');
   if (server?.cert !== certificate.cert) {
@@ -20,7 +20,10 @@ export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket 
   return new TLSSocket(socket, { isServer: true, secureContext: server.context });
 }
 
-/** The peer must prove that it is that node. The caller may write at once, and must handle 'error'. */
+/**
+ * Starts the client's side of TLS, and requires the peer's certificate to name this role and node. The caller may write
+ * at once, and must handle 'error'.
+ */
 export function startTls(socket: Socket, role: Role, node: string, { roots }: Identity): TLSSocket {
   if (roots === undefined) throw new StrataError('internal', 'this role has no certificate authority');
   if (client?.roots !== roots) client = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };

@@ -15,7 +15,7 @@ import { lookUpHost } from './resolver.ts';
 
 const MIN_VERSION = 'TLSv1.3';
 const HANDSHAKE_TIMEOUT_MS = 10_000;
-/** The kernel then probes an idle peer, which finds a dead host but not a paused process. */
+/** The idle time after which the kernel probes the peer. That detects a dead host, but not a paused process. */
 const KEEPALIVE_MS = 20_000;
 
 export interface RoleAddress {
@@ -27,7 +27,7 @@ export interface RoleAddress {
 
 let clientContext: { readonly roots: string; readonly context: SecureContext } | undefined;
 
-/** Accepts only TLS if the identity has a certificate. Each handshake uses the current one. */
+/** If the identity has a certificate, the server accepts only TLS. Each handshake uses the current certificate. */
 export function createRoleServer(identity: Identity, onSocket: (socket: Socket) => void): Server {
   const first = identity.certificate;
   if (first === undefined) return createServer(onSocket);
@@ -54,7 +54,10 @@ export function createRoleServer(identity: Identity, onSocket: (socket: Socket) 
   return server;
 }
 
-/** Uses TLS if the token has roots. The caller may write at once, and must handle 'error'. */
+/**
+ * Connects to a role, with TLS if the token has root certificates. The caller may write at once, and must handle
+ * 'error'.
+ */
 export function dial(
   { host, port, node }: RoleAddress,
   role: Role,
@@ -67,7 +70,7 @@ export function dial(
     clientContext = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };
   }
   const options = { host, port, onread, servername: certifiedName(role, node), secureContext: clientContext.context };
-  // Explicit, because NODE_TLS_REJECT_UNAUTHORIZED changes the default.
+  // `rejectUnauthorized` is explicit, because NODE_TLS_REJECT_UNAUTHORIZED changes the default.
   const socket = connectTls({ ...options, lookup: lookUpHost, rejectUnauthorized: true });
   return socket.setNoDelay(true).setKeepAlive(true, KEEPALIVE_MS);
 }
@@ -77,7 +80,7 @@ export function onceEstablished(socket: Socket, callback: () => void): void {
   socket.once('encrypted' in socket ? 'secureConnect' : 'connect', callback);
 }
 
-/** Why `dial` rejected the peer's certificate; undefined for any other error of the socket. */
+/** Returns why `dial` rejected the peer's certificate, or undefined for any other socket error. */
 export function certificateProblem(socket: Socket, error: Error): string | undefined {
   if (!(socket as Partial<TLSSocket>).authorizationError) return undefined;
   const { code, cert } = error as Error & { code?: string; cert?: { subjectaltname?: string } };

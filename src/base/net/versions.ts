@@ -9,7 +9,7 @@
  */
 import { StrataError } from '../errors.ts';
 
-/** Both ends are included. */
+/** An inclusive range of protocol versions. */
 export interface VersionRange {
   readonly oldest: number;
   readonly newest: number;

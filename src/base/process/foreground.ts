@@ -1,4 +1,4 @@
-/** How a process that runs in the foreground learns that it is to stop, and makes sure that it does. */
+/** Detects when a foreground process is asked to stop, and ensures that it exits. */
 
 const PARENT_POLL_MS = 250;
 const LINGER_MS = 30_000;
@@ -21,7 +21,10 @@ export function exitIfLingering(): void {
   }, LINGER_MS).unref();
 }
 
-/** npm does not pass a SIGTERM on to what it runs: it just ends. Whoever stops `npm start` or `npx strata start` means us. */
+/**
+ * Calls back when the parent process exits. On SIGTERM, npm exits without forwarding the signal, but stopping `npm
+ * start` or `npx strata start` should stop Strata.
+ */
 function onceParentIsGone(callback: () => void): void {
   const parent = process.ppid;
   const timer = setInterval(() => {
@@ -29,5 +32,5 @@ function onceParentIsGone(callback: () => void): void {
     clearInterval(timer);
     callback();
   }, PARENT_POLL_MS);
-  timer.unref(); // it alone keeps no process, so that one that has stopped, or could not start, ends
+  timer.unref(); // The timer must not keep a process alive that has stopped or failed to start.
 }

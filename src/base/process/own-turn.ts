@@ -1,9 +1,11 @@
-/** Keeps long synchronous steps of concurrent jobs apart, so that a client waits for one of them instead of their sum. */
+/**
+ * Separates the long synchronous steps of concurrent jobs, so that a client waits for one of them instead of their sum.
+ */
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 
 let last: Promise<void> = Promise.resolve();
 
-/** Resolves after the event loop has polled for I/O, in an iteration in which no other caller continues. */
+/** Resolves after the event loop has polled for I/O, in an iteration in which no other caller resumes. */
 export function ownTurn(): Promise<void> {
   // The first immediate can still belong to the current iteration.
   last = last.then(() => yieldToOthers()).then(() => yieldToOthers());

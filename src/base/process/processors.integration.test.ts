@@ -27,7 +27,7 @@ test('a process is kept to processors, and one that is gone does no harm', async
   const processors = findProcessors() ?? { all: '0', shared: '0' };
   for (const list of [processors.shared, processors.all]) {
     await keepTo(list, pid, log);
-    if (processors.all === '0') continue; // Whether it may use that one is not known.
+    if (processors.all === '0') continue; // The test may not be allowed to use CPU 0.
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }
   await keepTo('0', 2 ** 30, log);

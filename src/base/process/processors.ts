@@ -1,10 +1,11 @@
 /**
- * Where processors are few, those processes between which a commit goes to and fro keep to one of them: the supervisor, with the proposers, the safekeepers, and
- * the process of each Postgres that sends it WAL.
+ * On machines with few CPUs, pins the processes on the commit path to one CPU: the supervisor with its proposers, the
+ * safekeepers, and the walsender of each Postgres.
  *
- * Each works for some tens of microseconds and sleeps. Waking a process on another processor costs a multiple of waking it on the same, in a virtual machine
- * above all, and the scheduler prefers an idle processor to a near one. What clients and pages need stays free: the rest of Postgres, the pageserver, the proxy. Where
- * processors are many, one of them would be too few for bulk writes. See docs/internals/decisions/commit-path.md.
+ * Each of these processes works for tens of microseconds and then sleeps. Waking a process on another CPU costs several
+ * times as much as on the same CPU, especially in a virtual machine, and the scheduler prefers an idle CPU to a near
+ * one. The rest of Postgres, the pageserver and the proxy are not pinned. On a machine with many CPUs, a single one
+ * would be too little for bulk writes. See docs/internals/decisions/commit-path.md.
  */
 import { type ChildProcess, execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
@@ -13,15 +14,18 @@ import type { Logger } from '../log.ts';
 
 const MOST_PROCESSORS = 4;
 
-/** Processors as lists, in the kernel's form: `0-1,4`. */
+/** CPU lists in the kernel's format, such as `0-1,4`. */
 export interface Processors {
-  /** All that this process was started with. */
+  /** All CPUs that this process was allowed at its start. */
   readonly all: string;
-  /** The one to share. */
+  /** The CPU that the commit path shares. */
   readonly shared: string;
 }
 
-/** What commits share, while there is a Postgres whose commits wait for safekeepers. All else is slower from there: to start a Postgres takes half as long again. */
+/**
+ * Pins the commit path to the shared CPU, but only while some Postgres has commits that wait for safekeepers. Pinning
+ * slows down other work: starting a Postgres takes 50% longer.
+ */
 export class SharedProcessor implements Processors {
   readonly all: string;
   readonly shared: string;
@@ -36,7 +40,10 @@ export class SharedProcessor implements Processors {
     this.#log = log;
   }
 
-  /** A child of this process has its processors at first: from now on it has all, or, if it is on the way of commits, goes with this one. */
+  /**
+   * Sets the affinity of a new child, which has inherited this process's. A child on the commit path (`isSharing`)
+   * follows this process from now on, and any other gets all CPUs.
+   */
   place(child: ChildProcess, isSharing: boolean): void {
     const pid = child.pid!;
     if (isSharing) {
@@ -46,7 +53,10 @@ export class SharedProcessor implements Processors {
     this.#move(isSharing && this.#senderCount > 0 ? this.shared : this.all, [pid]);
   }
 
-  /** Keeps a process that sends WAL to it, and those that share it until the function that is returned is called for each. */
+  /**
+   * Pins a walsender to the shared CPU, and returns a release function. The other commit-path processes stay pinned
+   * until every walsender has been released.
+   */
   keepSender(pid: number): () => void {
     void keepTo(this.shared, pid, this.#log);
     if (this.#senderCount++ === 0) this.#move(this.shared);
@@ -57,7 +67,7 @@ export class SharedProcessor implements Processors {
     };
   }
 
-  /** One move after the other: the last one counts. */
+  /** Affinity changes are serialized, so that the last one wins. */
   #move(processors: string, pids: Iterable<number> = this.#sharing): void {
     this.#moved = this.#moved.then(async () => {
       for (const pid of pids) await keepTo(processors, pid, this.#log);
@@ -65,7 +75,10 @@ export class SharedProcessor implements Processors {
   }
 }
 
-/** Undefined when the scheduler is to decide. Must be asked before this process itself is kept to one. */
+/**
+ * Returns the CPUs to use, or undefined to leave placement to the scheduler. Must be called before this process is
+ * pinned.
+ */
 export function findProcessors(): Processors | undefined {
   try {
     const status = readFileSync('/proc/self/status', 'latin1');
@@ -75,14 +88,17 @@ export function findProcessors(): Processors | undefined {
   }
 }
 
-/** The last is shared: interrupts and what else is bound to a processor go to the first, as a rule. */
+/** Chooses the last CPU to share, because interrupts and other CPU-bound work usually go to the first. */
 export function shareOf(all: string): Processors | undefined {
   const ranges = all.split(',').map((range) => range.split('-').map(Number));
   const count = ranges.reduce((sum, [first = Number.NaN, last = first]) => sum + last - first + 1, 0);
   return count >= 2 && count <= MOST_PROCESSORS ? { all, shared: String(ranges.at(-1)!.at(-1)) } : undefined;
 }
 
-/** Keeps all threads of a process, and what it starts from then on, to a list of processors. Where that cannot be (no `taskset`, for example), it is only slower. */
+/**
+ * Pins all threads of a process, and its future children, to a list of CPUs. A failure, for example without `taskset`,
+ * only costs performance.
+ */
 export async function keepTo(processors: string, pid: number, log?: Logger): Promise<void> {
   try {
     await promisify(execFile)('taskset', ['-a', '-c', '-p', processors, String(pid)]);

@@ -1,24 +1,24 @@
 /**
- * A process that has grown by its work gives the memory back when the work is over. V8 collects garbage only while more is made, and caches are emptied only by what takes their place: an idle
- * platform would stay as large as it was at its busiest.
+ * Returns memory to the system when a process becomes idle. V8 collects garbage only while more is allocated, and
+ * caches evict only to make room. Without this, an idle platform would stay at its peak size.
  */
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
 const LOOK_MS = 10_000;
-/** Of one processor, between two looks. */
+/** A process is idle if it uses less than this fraction of one CPU between two checks. */
 const IDLE_SHARE = 0.02;
-/** Less is not worth caches that have to be filled again. */
+/** Less growth than this is not worth the cost of refilling caches. */
 const GROWN_BYTES = 16 * 1024 * 1024;
 
-/** What a process does besides having its garbage collected. Neither rejects. */
+/** Hooks that run around the garbage collection of an idle process. Neither may reject. */
 export interface Resting {
-  /** Drops what can be had again. */
+  /** Drops caches that can be rebuilt. */
   letGo(): Promise<void>;
   collected?(): Promise<void>;
 }
 
-/** For as long as the process lives. */
+/** Frees memory whenever the process is idle and has grown, for as long as it runs. */
 export function restWhenIdle(resting?: Resting, lookMs = LOOK_MS): void {
   let restedBytes = 0;
   let usage = process.cpuUsage();
@@ -30,7 +30,8 @@ export function restWhenIdle(resting?: Resting, lookMs = LOOK_MS): void {
       await resting?.collected?.();
       restedBytes = process.memoryUsage.rss();
     }
-    restedBytes = Math.min(restedBytes, process.memoryUsage.rss()); // What was collected goes back a little later.
+    // Collected memory is returned to the system slightly later.
+    restedBytes = Math.min(restedBytes, process.memoryUsage.rss());
     usage = process.cpuUsage();
     timer.refresh();
   };
@@ -39,7 +40,7 @@ export function restWhenIdle(resting?: Resting, lookMs = LOOK_MS): void {
 
 let collect: ((options: { type: 'major'; flavor: 'last-resort' }) => void) | undefined;
 
-/** The kind after which V8 gives up the room for young objects too. */
+/** Runs a last-resort collection, after which V8 also shrinks its young generation. */
 function collectGarbage(): void {
   if (collect === undefined) setFlagsFromString('--expose-gc');
   collect ??= runInNewContext('gc') as NonNullable<typeof collect>;

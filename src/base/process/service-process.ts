@@ -1,14 +1,16 @@
 /**
- * The contract between the supervisor and a service that runs as a child process (pageserver, safekeeper):
- *   - the configuration is one line of JSON on standard input (not in the arguments, as it holds secrets);
- *   - when the service is ready it writes one line of JSON to standard output;
- *   - standard input stays open for the service's life: its end asks for a clean stop, and comes too when the supervisor is gone;
- *   - each line PING that follows is answered by a line ALIVE, which shows that the service is not stuck;
- *   - a line METRICS is answered by a line that begins with METRICS, and then has what the service counts (metrics.ts) as JSON;
- *   - a line that begins with CREDENTIALS has, as JSON, credentials that replace those of the configuration;
- *   - SIGTERM is only passed on, as a line ASKED: one that reaches the whole process group must not stop the services before the Postgres that
- *     need them, and the supervisor knows which of the two it is. SIGINT (Ctrl-C) and SIGHUP (a terminal that closes) reach the group too and are the
- *     supervisor's alone.
+ * The protocol between the supervisor and a service that runs as its child process (pageserver, safekeeper):
+ * - The configuration is one line of JSON on standard input. It is not in the arguments, because it contains secrets.
+ * - When the service is ready, it writes one line of JSON to standard output.
+ * - Standard input stays open while the service runs. Closing it requests a clean stop, and also happens if the
+ *   supervisor dies.
+ * - The service responds to each PING line with an ALIVE line, which shows that it is not stuck.
+ * - The service responds to a METRICS line with METRICS followed by its metrics (metrics.ts) as JSON.
+ * - A line that begins with CREDENTIALS carries JSON credentials that replace those of the configuration.
+ * - The service only reports a SIGTERM, as an ASKED line. A SIGTERM to the whole process group must not stop the
+ *   services before the Postgres servers that need them, and only the supervisor knows whether the group or one service
+ *   was signalled. SIGINT (Ctrl-C) and SIGHUP (a closed terminal) also reach the group, and only the supervisor handles
+ *   them.
  */
 import { flushCompileCache } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -25,13 +27,16 @@ export const METRICS = 'metrics';
 export const CREDENTIALS = 'credentials';
 
 export interface ServiceHandle {
-  /** What is only looked at when somebody asks. */
+  /** Returns metrics that are computed only on request. */
   metrics?(): readonly Metric[];
   readonly resting?: Resting;
   close(): Promise<void>;
 }
 
-/** Runs the service until asked to stop or the supervisor is gone. `ready` is what the service tells the supervisor. */
+/**
+ * Runs the service until it is asked to stop or the supervisor exits. `ready` is sent to the supervisor once the
+ * service has started.
+ */
 export async function runServiceProcess<Config extends { readonly credentials: Credentials }>(
   start: (
     config: Config,
@@ -39,7 +44,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   ) => Promise<{ service: ServiceHandle; ready: Readonly<Record<string, unknown>> }>,
 ): Promise<void> {
   const say = (line: string): void => void process.stdout.write(`${line}\n`);
-  ignoreOutputErrors(); // If the supervisor is gone, the end of the input says so too.
+  ignoreOutputErrors(); // If the supervisor has exited, the end of standard input signals that too.
   let isReady = false;
   let isAsked = false;
   process.on('SIGTERM', () => {
@@ -51,7 +56,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   const lines = createInterface({ input: process.stdin });
   const ended = new Promise<void>((resolve) => lines.once('close', resolve));
   let identity: Identity | undefined;
-  // Registered first, because such a line may arrive in the same chunk as the configuration.
+  // This listener is registered first, because a CREDENTIALS line may arrive in the same chunk as the configuration.
   lines.on('line', (line) => {
     if (!line.startsWith(`${CREDENTIALS} {`)) return;
     const credentials = JSON.parse(line.slice(CREDENTIALS.length)) as Credentials;
@@ -87,7 +92,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   process.exit(0);
 }
 
-/** Whoever started this is no supervisor, but a person as a rule. */
+/** Exits with a hint, because the service was started by a user rather than by the supervisor. */
 function refuse(): never {
   const [name = 'this'] = process.argv.slice(2);
   process.stderr.write(

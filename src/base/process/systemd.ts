@@ -1,12 +1,12 @@
-/** What systemd is told by a service of `Type=notify`: that it is ready. Elsewhere nobody asks, and nothing happens. */
+/** Notifies systemd that a `Type=notify` service is ready. Does nothing outside systemd. */
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 
-/** The platform serves all the same when systemd cannot be told, as in a container without its tools. */
+/** A failure is only logged. For example, a container may lack systemd's tools. */
 export async function notifyReady(): Promise<void> {
   if (!process.env['NOTIFY_SOCKET']) return;
   try {
-    // Node has no datagram sockets of Unix.
+    // Node does not support Unix datagram sockets.
     await promisify(execFile)('systemd-notify', ['--ready']);
   } catch (error) {
     const why = error instanceof Error ? error.message.trim() : String(error);

@@ -2,8 +2,8 @@
  * Child processes for work that would block the event loop, or that may run out of memory. The parent calls a worker's
  * service through net/invocations.ts, over Node's IPC channel.
  *
- * Each job gets a worker of its own, so a crash fails only that job. Jobs share workers only when `workersMax` are busy,
- * and never wait for one another. An idle worker exits after a while, which returns all of its memory.
+ * Each job gets its own worker, so a crash fails only that job. Jobs share workers only when `workersMax` are busy, and
+ * never wait for one another. An idle worker exits after a while, which frees all of its memory.
  */
 import { type ChildProcess, fork } from 'node:child_process';
 import type { EventEmitter } from 'node:events';
@@ -15,7 +15,7 @@ import { type CallbackRequest, invocationHandlers, Invocations, type Peer, type 
 import type { RpcReply } from '../net/rpc-connection.ts';
 
 export interface WorkerPoolOptions {
-  /** For messages, for example `merge worker`. */
+  /** The worker's name in messages, for example `merge worker`. */
   readonly name: string;
   /** The path of a script that calls `serveParent`. */
   readonly script: string;
@@ -27,7 +27,7 @@ export interface WorkerPoolOptions {
   readonly log: Logger;
 }
 
-/** The worker ended before it responded. */
+/** The worker exited before it responded. */
 export class WorkerLost extends StrataError {}
 
 interface Worker<Service> {
@@ -71,7 +71,7 @@ export class WorkerPool<Service> {
     for (const worker of this.#workers) this.#end(worker);
   }
 
-  /** Of several idle workers the oldest is chosen, so that the others can exit. */
+  /** Chooses a worker. Among idle workers, it prefers the oldest, so that the others can exit. */
   #choose(): Worker<Service> {
     const [least] = [...this.#workers].sort((a, b) => a.jobCount - b.jobCount);
     return least?.jobCount === 0 || this.#workers.size >= this.#options.workersMax ? least! : this.#start();
@@ -102,7 +102,7 @@ export class WorkerPool<Service> {
   }
 }
 
-/** The worker's side. The process ends with its parent. */
+/** Serves the parent's calls in a worker process. The worker exits with its parent. */
 export function serveParent(service: object): void {
   process.on('disconnect', () => process.exit());
   // A terminal and systemd signal all processes. The parent decides when its workers stop.
@@ -112,7 +112,7 @@ export function serveParent(service: object): void {
   const { signal } = new AbortController();
   const connection: Channel = new Channel(process, async (method, params) => {
     const reply = await handlers[method as keyof typeof handlers](params as never, { connection, signal });
-    // Node writes this cache at exit, but a worker is killed.
+    // Node writes its compile cache at exit, but a worker is killed instead.
     setImmediate(flushCompileCache);
     return reply;
   });
@@ -124,13 +124,13 @@ function offerToOomKiller(): void {
   try {
     writeFileSync(file, String(Math.min(1000, Number(readFileSync(file, 'utf8')) + 500)));
   } catch {
-    // The worker is usually the largest process anyway.
+    // A failure is harmless, because the worker is usually the largest process anyway.
   }
 }
 
 type Port = EventEmitter & { send?(message: Message, callback: () => void): unknown };
 
-/** Calls in both directions. */
+/** An RPC peer over Node's IPC channel, with calls in both directions. */
 class Channel implements Peer {
   readonly #port: Port;
   readonly #calls = new Map<number, PromiseWithResolvers<RpcReply>>();
@@ -173,7 +173,7 @@ class Channel implements Peer {
     call?.reject(Object.assign(new StrataError(code, message), { stack }));
   }
 
-  /** If the other process is gone, its exit fails the calls. */
+  /** Send errors are ignored, because the other process's exit fails the calls. */
   #send(message: Message): void {
     this.#port.send?.(message, () => {});
   }

@@ -18,9 +18,9 @@ import type { Certificate } from './certificate.ts';
 const DAY_MS = 24 * 3600 * 1000;
 const ROOT_LIFE_MS = 20 * 365 * DAY_MS;
 const LIFE_MS = 365 * DAY_MS;
-/** Another one takes its place when less is left. */
+/** A certificate is renewed when less than this much of its lifetime remains. */
 const RENEWAL_MS = 120 * DAY_MS;
-/** For clocks that are behind. */
+/** Certificates are backdated, for clients whose clocks are behind. */
 const BACKDATED_MS = DAY_MS;
 const KEPT_MAX = 1000;
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
@@ -30,7 +30,7 @@ export class CertificateAuthority {
   readonly cert: string;
   readonly #root: X509Certificate;
   readonly #key: webcrypto.CryptoKey;
-  /** By names; the one that was asked for last is the last. */
+  /** Issued certificates by their names, with the most recently requested one last. */
   readonly #issued = new Map<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>();
 
   private constructor(cert: string, key: webcrypto.CryptoKey) {
@@ -39,7 +39,7 @@ export class CertificateAuthority {
     this.#key = key;
   }
 
-  /** `root` is from `makeRoot`. */
+  /** `root` must come from `makeRoot`. */
   static async of(root: Certificate): Promise<CertificateAuthority> {
     const { cert, key } = root;
     const der = createPrivateKey(key).export({ type: 'pkcs8', format: 'der' });
@@ -47,7 +47,10 @@ export class CertificateAuthority {
     return new CertificateAuthority(cert, signingKey);
   }
 
-  /** For a server with these names and addresses, the best known first. The same again until it nears its end. */
+  /**
+   * Returns a server certificate for these names and addresses, with the primary name first. The same certificate is
+   * returned until it nears expiry.
+   */
   issue(names: readonly string[]): Promise<Certificate> {
     const id = names.join(' ');
     let found = this.#issued.get(id);
@@ -89,7 +92,7 @@ export class CertificateAuthority {
 export async function makeRoot(name: string): Promise<Certificate> {
   const keys = await newKeys();
   const root = await X509CertificateGenerator.createSelfSigned({
-    // A name of its own: clients may have the roots of several platforms.
+    // The name is unique, because clients may trust the roots of several platforms.
     name: [{ CN: [`${name} ${webcrypto.randomUUID().slice(0, 8)}`] }],
     ...lifeOf(ROOT_LIFE_MS),
     signingAlgorithm: ALGORITHM,

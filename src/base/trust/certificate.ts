@@ -1,4 +1,4 @@
-/** A server's certificate, with those between it and its authority if there are any, and its key, both as PEM. */
+/** A server's certificate, including any intermediate certificates, and its key, both as PEM. */
 export interface Certificate {
   readonly cert: string;
   readonly key: string;

@@ -16,23 +16,23 @@ export const CLOCK_SKEW_MS_MAX = 5 * 60_000;
 
 /** What a role needs to recognize the other roles of its installation. None of it is secret. */
 export interface Trust {
-  /** 16 hexadecimal digits. */
+  /** The installation's ID: 16 hexadecimal digits. */
   readonly installation: string;
   /** Ed25519 public keys in base64url, by key id. */
   readonly keys: Readonly<Record<string, string>>;
-  /** The root certificates of the internal authority, as PEM. Absent: the roles do not use TLS. */
+  /** The root certificates of the internal authority, as PEM. If absent, the roles do not use TLS. */
   readonly roots?: string;
 }
 
 export interface Credentials {
   readonly trust: Trust;
-  /** Has the scope of the role. */
+  /** A token with the role's scope. */
   readonly token: string;
-  /** Present when the roles use TLS. */
+  /** The role's certificate. Present when the roles use TLS. */
   readonly certificate?: Certificate;
 }
 
-/** Postgres gets only `read`. The proposer, which runs in the agent, gets `write`. */
+/** The tokens of a timeline. Postgres gets only `read`. The proposer, which runs in the agent, gets `write`. */
 export interface TimelineTokens {
   readonly read: string;
   readonly write: string;
@@ -45,7 +45,7 @@ export interface TokenHolder {
   readonly roots?: string | undefined;
 }
 
-/** What a client presents. A string is sent without TLS. */
+/** The token that a client presents. A plain string is sent without TLS. */
 export type Token = string | TokenHolder;
 
 export function currentToken(token: Token): string {

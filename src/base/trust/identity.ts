@@ -25,7 +25,10 @@ export class Identity implements TokenHolder {
     return this.#credentials.certificate;
   }
 
-  /** Open connections are not affected. A server that is listening cannot switch between TLS and plain TCP. */
+  /**
+   * Replaces the credentials. Open connections are not affected. A server that is listening cannot switch between TLS
+   * and plain TCP.
+   */
   update(credentials: Credentials): void {
     const hasNewTrust = JSON.stringify(credentials.trust) !== JSON.stringify(this.#credentials.trust);
     if (hasNewTrust) this.#verifier = new Verifier(credentials.trust);

@@ -12,11 +12,11 @@ import { isDue, type Lifetime, lifetimeOf } from './renewal.ts';
 import type { Claims, Role } from './scopes.ts';
 
 export interface IssuerOptions {
-  /** At least 32 random bytes. */
+  /** The installation's secret: at least 32 random bytes. */
   readonly secret: Uint8Array;
-  /** The internal authority, never the one that clients trust. With it, the roles use TLS. */
+  /** The internal certificate authority, never the one that clients trust. If present, the roles use TLS. */
   readonly authority?: CertificateAuthority | undefined;
-  /** Of tokens; 7 days by default. */
+  /** The lifetime of tokens. Defaults to 7 days. */
   readonly lifetimeMs?: number | undefined;
 }
 
@@ -31,7 +31,7 @@ export class Issuer {
   readonly #options: IssuerOptions;
   readonly #key: KeyObject;
   readonly #keyId: string;
-  /** A wake that gets the same tokens again needs no signature, and the servers have already verified them. */
+  /** Cached timeline tokens. A wake that reuses them needs no signing, and the servers have already verified them. */
   readonly #timelines = new Map<string, { readonly tokens: TimelineTokens; readonly lifetime: Lifetime }>();
 
   constructor(options: IssuerOptions) {
@@ -55,7 +55,7 @@ export class Issuer {
     return this.#sign(claims, { issuedAtMs: nowMs, expiresAtMs: nowMs + lifetimeMs });
   }
 
-  /** For a user's WAL reader, which cannot renew it. It is the same at every call. */
+  /** Returns the password for a user's WAL reader. The reader cannot renew it, so every call returns the same one. */
   walPassword(timelineId: string): Promise<string> {
     return this.#sign({ scope: 'timeline-read', timelineId }, WAL_PASSWORD_LIFETIME);
   }
@@ -69,7 +69,10 @@ export class Issuer {
       .sign(this.#key);
   }
 
-  /** Call it again to renew them. Without `node`, all processes of the role share one certificate key. */
+  /**
+   * Issues a role's credentials; call it again to renew them. Without `node`, all processes of the role share one
+   * certificate key.
+   */
   async credentials(role: Role, node?: string): Promise<Credentials> {
     const names = [certifiedName(role), ...(node === undefined ? [] : [certifiedName(role, node)])];
     const [token, certificate] = await Promise.all([

@@ -10,10 +10,10 @@ import { CLOCK_SKEW_MS_MAX } from './credentials.ts';
 
 const CHECK_MS = 1_000;
 const DUE_FRACTION = 1 / 7;
-/** After a failure, the number of checks to skip doubles up to this. */
+/** After each failure, the number of checks to skip doubles, up to this limit. */
 const SKIPPED_CHECKS_MAX = 32;
 
-/** Milliseconds since 1970. */
+/** A token's validity period, in milliseconds since 1970. */
 export interface Lifetime {
   readonly issuedAtMs: number;
   readonly expiresAtMs: number;
@@ -32,7 +32,8 @@ export function keepFresh(token: string, renew: () => Promise<string>, log: Logg
     skippedChecks = Infinity;
     try {
       lifetime = lifetimeOf(await renew());
-      // A new token is already due when the issuer's clock differs from ours. Asking again at once would not help.
+      // A new token is already due if the issuer's clock differs from this machine's. Back off, because an immediate
+      // retry would not help.
       failures = isDue(lifetime) ? failures + 1 : 0;
     } catch (error) {
       const expiresAt = new Date(lifetime.expiresAtMs).toISOString();
@@ -59,7 +60,7 @@ export function isDue({ issuedAtMs, expiresAtMs }: Lifetime): boolean {
   return ageMs >= (expiresAtMs - issuedAtMs) * DUE_FRACTION || ageMs < -CLOCK_SKEW_MS_MAX / 2;
 }
 
-/** Does not verify the token. */
+/** Reads a token's lifetime without verifying the token. */
 export function lifetimeOf(token: string): Lifetime {
   const { iat = 0, exp = 0 } = decodeJwt(token);
   return { issuedAtMs: iat * 1000, expiresAtMs: exp * 1000 };

@@ -5,11 +5,14 @@ export const ROLES = ['control', 'proxy', 'agent', 'pageserver', 'safekeeper'] a
 export type Role = (typeof ROLES)[number];
 
 export type Claims =
-  /** A process of that role. `node` tells it from the others. */
+  /** A process with this role. `node` distinguishes it from the others. */
   | { readonly scope: Role; readonly node?: string }
-  /** May ask the control plane for the credentials of that role. Only Kubernetes' tokens name a pod. */
+  /** May ask the control plane for the credentials of `role`. Only Kubernetes' tokens name a pod. */
   | { readonly scope: 'join'; readonly role: Role; readonly pod?: { readonly name: string; readonly uid: string } }
-  /** What a proxy shows to one agent. Its own token would let that agent pose as a proxy. The agent checks `node`. */
+  /**
+   * The token that a proxy presents to one agent's gateway. The proxy's own token would let that agent pose as a proxy.
+   * The agent checks `node`.
+   */
   | { readonly scope: 'door'; readonly node: string }
   | { readonly scope: 'timeline-read' | 'timeline-write'; readonly timelineId: string }
   | { readonly scope: 'project-admin'; readonly projectId: string };
@@ -20,7 +23,7 @@ export type Scopes = readonly [Scope, ...Scope[]];
 /** The scopes that may read a timeline's pages and committed WAL. */
 export const TIMELINE_READERS = ['control', 'timeline-read', 'timeline-write'] as const;
 
-/** What an operation acts on, as the caller sent it. */
+/** The timeline or project that an operation acts on, as the caller sent it. */
 export interface Target {
   readonly timelineId?: unknown;
   readonly projectId?: unknown;

@@ -68,7 +68,7 @@ test('of the tokens of earlier releases, only those for one timeline are accepte
   }
 });
 
-/** A holder of a timeline's tokens whose clock and timer the test moves. */
+/** Holds a timeline's tokens under a fake clock and timer. */
 async function hold(context: TestContext) {
   context.mock.timers.enable({ apis: ['Date', 'setInterval'], now: START_MS });
   const own = new Issuer({ secret: SECRET });

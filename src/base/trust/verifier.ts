@@ -6,7 +6,7 @@ import { CLOCK_SKEW_MS_MAX, TOKEN_ALGORITHM, type Trust } from './credentials.ts
 import { type Lifetime, lifetimeOf } from './renewal.ts';
 import { type Claims, claimsOf } from './scopes.ts';
 
-/** About 3 MB. */
+/** The cache of verified tokens takes about 3 MB at this size. */
 const CACHED_TOKENS_MAX = 5_000;
 const NOT_OURS = 'the token is not signed by this installation';
 
@@ -17,7 +17,7 @@ interface Verified extends Lifetime {
 export class Verifier {
   readonly #installation: string;
   readonly #keys: ReadonlyMap<string, KeyObject>;
-  /** Holds promises, so that calls with the same token proceed in the order in which they arrived. */
+  /** The cache holds promises, so that calls with the same token proceed in the order in which they arrived. */
   readonly #cache = new Map<string, Promise<Verified>>();
 
   constructor({ installation, keys }: Trust) {
@@ -26,7 +26,7 @@ export class Verifier {
     this.#keys = new Map(Object.entries(keys).map(([id, key]) => [id, toKey(key)]));
   }
 
-  /** Throws `unauthorized`, with the reason. */
+  /** Returns the token's claims. Throws `unauthorized` with the reason if the token is invalid. */
   async verify(token: string): Promise<Claims> {
     const verified = await (this.#cache.get(token) ?? this.#add(token));
     assertCurrent(verified);
