@@ -5,7 +5,7 @@ import { formatMetrics } from './metrics-text.ts';
 
 const read = (name: string): Metric => readCounted().find((metric) => metric.name === name)!;
 
-test('a histogram counts each value in its bucket and in all above', () => {
+test('a histogram counts each value in its bucket and in all larger buckets', () => {
   const times = histograms('times_seconds', 'Times', [], [0.1, 1]).of();
   for (const value of [0.05, 0.1, 0.5, 7]) times.observe(value);
   assert.equal(
@@ -21,7 +21,7 @@ times_seconds_count 4
   );
 });
 
-test('what several processes count stands together, and label values may be any text', () => {
+test('metrics with the same name are grouped, and label values are escaped', () => {
   const seen = counters('seen_total', 'What was\nseen', ['what']);
   seen.of('a "\\\n').value += 2;
   const other: Metric = { name: 'other', help: 'Other', type: 'gauge', samples: [{ labels: {}, value: 1 }] };

@@ -26,7 +26,7 @@ const build = (directory: string): Promise<string> => buildNativeLibrary(sources
 delete process.env['NODE_COMPILE_CACHE']; // this cache may contain earlier builds
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test('a library is compiled once, under a name that goes with its sources and its bytes', async () => {
+test('a library is compiled once, and named after the hashes of its sources and bytes', async () => {
   const path = await build(join(root, 'lib'));
   assert.match(path, /number-[0-9a-f]{16}-[0-9a-f]{16}\.so$/);
   assert.equal(statSync(path).mode & 0o777, 0o755);
@@ -36,19 +36,19 @@ test('a library is compiled once, under a name that goes with its sources and it
   assert.deepEqual(readdirSync(join(root, 'lib')).length, 1);
 });
 
-test('one that was cut short is compiled anew', async () => {
+test('a truncated library is compiled again', async () => {
   const path = await build(join(root, 'lib'));
   const bytes = readFileSync(path);
   truncateSync(path, 5000);
   assert.deepEqual(readFileSync(await build(join(root, 'lib'))), bytes);
 });
 
-test('two builds at once do not harm each other', async () => {
+test('two concurrent builds of a library do not interfere', async () => {
   const [first, second] = await Promise.all([build(join(root, 'both')), build(join(root, 'both'))]);
   assert.equal(first, second);
 });
 
-test('what was compiled for one directory is there for others, if it is whole', async () => {
+test('an intact library in the shared cache is reused for other directories', async () => {
   const shared = join(root, 'shared');
   const { PATH } = process.env;
   process.env['NODE_COMPILE_CACHE'] = shared;
@@ -67,7 +67,7 @@ test('what was compiled for one directory is there for others, if it is whole', 
   }
 });
 
-test('the systemd units need no compiler for what npm has compiled', async () => {
+test('the systemd units need no compiler for libraries that npm has compiled', async () => {
   const { PATH } = process.env;
   const compiled = await build(join(root, 'opt/strata/node_modules/.cache/strata'));
   try {

@@ -6,7 +6,7 @@ import { hasChanged, timeLimitSignal, withTimeLimit } from './time-limit.ts';
 const LIMIT = { step: 'counting', limitMs: 20, outcome: 'it was cancelled' };
 const forever = (signal: AbortSignal): Promise<void> => sleep(2 ** 30, undefined, { signal });
 
-test('an expired limit names its step, its duration and the outcome', async () => {
+test('a timeout error names the step, its duration and the outcome', async () => {
   const expected = { code: 'timeout', message: 'counting timed out after 0.02 s: it was cancelled' };
   await assert.rejects(withTimeLimit(LIMIT, forever), expected);
   const signal = timeLimitSignal(LIMIT);
@@ -18,7 +18,7 @@ for (const [kind, answer] of [
   ['at once', (value: boolean) => value],
   ['later', (value: boolean) => Promise.resolve(value)],
 ] as const) {
-  test(`a step goes on until its progress stops, if progress is reported ${kind}`, async () => {
+  test(`a step times out only when its progress stops, if reported ${kind}`, async () => {
     let checkCount = 0;
     const isProgressing = () => answer(++checkCount <= 20);
     const message = 'counting made no progress for 0.02 s: it was cancelled';
@@ -27,7 +27,7 @@ for (const [kind, answer] of [
   });
 }
 
-test('a question about progress that hangs or fails is no progress', async () => {
+test('a progress check that hangs or fails does not count as progress', async () => {
   for (const isProgressing of [() => new Promise<boolean>(() => {}), () => Promise.reject(new Error('refused'))]) {
     await assert.rejects(withTimeLimit({ ...LIMIT, isProgressing }, forever), { code: 'timeout' });
   }
@@ -41,12 +41,12 @@ test('a pause of the waiting process does not use up the limit', async () => {
   });
 });
 
-test('an error of the work itself is kept', async () => {
+test('an error thrown by the work itself is passed on unchanged', async () => {
   const work = () => Promise.reject(new Error('its own'));
   await assert.rejects(withTimeLimit(LIMIT, work), { message: 'its own' });
 });
 
-test('hasChanged compares with the previous call', () => {
+test('hasChanged compares a value with that of the previous call', () => {
   const values = [1, 1, 2, 2];
   const isProgressing = hasChanged(() => values.shift());
   assert.deepEqual([isProgressing(), isProgressing(), isProgressing()], [false, true, false]);

@@ -29,7 +29,7 @@ function refuses(text: string, words: readonly string[], by = reader): void {
   );
 }
 
-test('times are read as they are typed, in the reader’s zone when they name none', () => {
+test("readTime parses common formats, in the user's zone if the text names none", () => {
   reads({
     now: '2026-12-18 16:30:20.5+01:00 (Europe/Berlin)',
     'yesterday 14:00': '2026-12-17 14:00:00+01:00 (Europe/Berlin)',
@@ -49,7 +49,7 @@ test('times are read as they are typed, in the reader’s zone when they name no
   });
 });
 
-test('how long ago is exact to the hour, and by the calendar in days', () => {
+test('relative times count hours exactly, and days by the calendar', () => {
   reads({
     '10m ago': '2026-12-18 16:20:20.5+01:00 (Europe/Berlin)',
     'half an hour ago': '2026-12-18 16:00:20.5+01:00 (Europe/Berlin)',
@@ -66,7 +66,7 @@ test('how long ago is exact to the hour, and by the calendar in days', () => {
   reads({ '24 hours ago': '2026-03-28 13:00:00+01:00 (Europe/Berlin)' }, afterChange);
 });
 
-test('what is left out of a time is what it was last', () => {
+test('a time without a full date means its most recent occurrence', () => {
   reads({
     '14:00': '2026-12-18 14:00:00+01:00 (Europe/Berlin)',
     '23:50': '2026-12-17 23:50:00+01:00 (Europe/Berlin)',
@@ -77,7 +77,7 @@ test('what is left out of a time is what it was last', () => {
   });
 });
 
-test('what programs print means the same to everybody, to the microsecond', () => {
+test('machine-printed times parse the same in any zone, to the microsecond', () => {
   const printed = {
     '2026-12-18T00:10:33.123456789Z': '2026-12-18 00:10:33.123456+00:00 (UTC)',
     '2026-12-18 00:10:33.123456+00': '2026-12-18 00:10:33.123456+00:00',
@@ -102,7 +102,7 @@ test('what programs print means the same to everybody, to the microsecond', () =
   assert.equal(formatWithOffset({ timeUs: -1, zone: BERLIN }), '1970-01-01 00:59:59.999999+01:00');
 });
 
-test('a time that may be two is refused with both', () => {
+test('an ambiguous time is rejected, and the error lists both meanings', () => {
   refuses('01/02/2026', ['2026-01-02 00:00:00+01:00', '2026-02-01 00:00:00+01:00']);
   reads({ '03/03/2026': '2026-03-03 00:00:00+01:00 (Europe/Berlin)' });
   reads({ 'Sun 01/02/2026': '2026-02-01 00:00:00+01:00 (Europe/Berlin)' });
@@ -121,7 +121,7 @@ test('a time that may be two is refused with both', () => {
   refuses('yesterday 14:00 UTC', ['2026-12-17 14:00:00+00:00', '2026-12-18 14:00:00+00:00'], late);
 });
 
-test('what is no time, or says more than a time, is refused with what is taken', () => {
+test('an invalid time, or one with extra words, is rejected with example formats', () => {
   for (const text of [
     ...['', 'soon', '10m', '1 month ago', '-10m', '123456', '2026', '2026-12', '12/18', '13pm', '14:60'],
     ...[
@@ -147,7 +147,7 @@ test('what is no time, or says more than a time, is refused with what is taken',
   assert.throws(() => readTime(`${'1s'.repeat(100_000)} ago`, reader), { code: 'bad-request' });
 });
 
-test('without a reader, what depends on one is refused', () => {
+test('without a current time and zone, relative and zoneless times are rejected', () => {
   for (const text of ['now', '10m ago', 'yesterday 14:00', '14:00 UTC', 'Dec 18 14:00 UTC', '2026-12-18T12:00:00']) {
     assert.throws(() => readTime(text), /" is not a time with a zone such as 2026-01-31T12:00:00.123456Z/, text);
   }

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { freePort, listenOnFreePort } from './free-port.ts';
 import { listen } from './rpc.ts';
 
-test('a free port is not one of those that outgoing connections get, and is taken once', async () => {
+test('free ports are distinct and below the ephemeral port range', async () => {
   const servers = Array.from({ length: 50 }, () => createServer());
   const ports = await Promise.all(servers.map((server) => listenOnFreePort(server, '127.0.0.1')));
   assert.equal(new Set(ports).size, servers.length);
@@ -14,7 +14,7 @@ test('a free port is not one of those that outgoing connections get, and is take
   for (const each of [server, ...servers]) each.close();
 });
 
-test('a port that is reserved is not taken', async () => {
+test('listenOnFreePort never chooses a reserved port', async () => {
   const reserved = Array.from({ length: 22_768 }, (_, index) => 10_000 + index);
   const server = createServer();
   const port = await listenOnFreePort(server, '127.0.0.1', reserved);

@@ -73,7 +73,7 @@ test('a client sends nothing to a peer of another role, node or authority', asyn
   }
 });
 
-test('a server with a certificate takes no plain connection, and shows a new certificate at once', async (context) => {
+test('a TLS server rejects plain connections, and uses a new certificate immediately', async (context) => {
   const identity = new Identity(await issuer.credentials('control', 'first'));
   const server = await serve(context, { identity });
   await assert.rejects(connectRpc({ ...server, token: agent.token }), { code: 'unavailable' });
@@ -86,7 +86,7 @@ test('a server with a certificate takes no plain connection, and shows a new cer
   assert.deepEqual((await open.call('whoAmI', {})).result, { scope: 'agent', node: 'agent-1' });
 });
 
-test('an open connection outlives its token, and a new one is told that it has expired', async (context) => {
+test('an open connection outlives its token, but a new one is rejected as expired', async (context) => {
   const server = await serve(context);
   const open = await connectRpc(server);
   const laterMs = Date.now() + 8 * 24 * 3600_000;
@@ -127,7 +127,7 @@ test('a call fails when its peer goes silent, but not while the peer is only slo
   await assert.rejects(call, { code: 'unavailable', message: /did not answer 200 pings/ });
 });
 
-test('missed pings are counted only in a row, and not while we do not read', (context) => {
+test('only consecutive missed pings count, and none while the socket is paused', (context) => {
   context.mock.timers.enable({ apis: ['setInterval'] });
   const socket = { bytesRead: 0, writable: true, isPaused: () => isPaused, write: () => {}, once: () => {} };
   let isPaused = false;
@@ -145,7 +145,7 @@ test('missed pings are counted only in a row, and not while we do not read', (co
   assert.equal(isSilent, true);
 });
 
-test('a pause of this process does not condemn the peer', async (context) => {
+test('a pause of this process does not make the peer count as dead', async (context) => {
   const link = await connectRpc({ ...(await serve(context)), pings: { intervalMs: 2, missesMax: 100 } });
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500);
   await link.call('whoAmI', {});

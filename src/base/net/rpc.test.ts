@@ -45,7 +45,7 @@ async function raw(port: number, ...writes: readonly Buffer[]): Promise<Socket> 
   return socket;
 }
 
-test('calls and their attachments come back, large ones too and many at once', async (context) => {
+test('RPC calls return their results and attachments, even large and concurrent ones', async (context) => {
   const rpc = await client(context, await serve(context));
   const attachment = Buffer.alloc(3 << 20, 5);
   const replies = await Promise.all([1, 2, 3].map((n) => rpc.call('echo', { n }, { attachment })));
@@ -56,7 +56,7 @@ test('calls and their attachments come back, large ones too and many at once', a
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test('a client without a token or with a forged one is disconnected, and a token of a compute calls nothing', async (context) => {
+test("a missing or forged token is disconnected, and a compute's token may call nothing", async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
@@ -67,14 +67,14 @@ test('a client without a token or with a forged one is disconnected, and a token
   await assert.rejects(large, { code: 'unavailable' });
 });
 
-test('a frame that is long before a token was shown is refused by its header', async (context) => {
+test('a large frame before authentication is rejected by its header', async (context) => {
   const header = Buffer.alloc(5);
   header.writeUInt32LE(1 << 20, 0);
   header[4] = HELLO;
   await once(await raw(await serve(context), header), 'close');
 });
 
-test('a request that cannot be read ends its connection and nothing else', async (context) => {
+test('a malformed request closes only its own connection', async (context) => {
   const port = await serve(context);
   const token = await signToken(SECRET, { scope: 'control' });
   const hello = encodeFrame(HELLO, VERSIONS, Buffer.from(token));
@@ -84,7 +84,7 @@ test('a request that cannot be read ends its connection and nothing else', async
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
 });
 
-test('a call that times out says so, unless its method has its own limit', async (context) => {
+test('a call fails with a timeout error, unless its method has its own limit', async (context) => {
   const caller = await client(context, await serve(context));
   await caller.call('echo', {});
   assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');

@@ -8,7 +8,7 @@ import { findProcessors, keepTo, shareOf, SharedProcessor } from './processors.t
 
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('the last of few processors is shared, and none where there is one only, or many, or nothing is known', () => {
+test('the last CPU is shared on machines with two to four CPUs, and none otherwise', () => {
   for (const [all, shared] of [
     ['0-1', '1'],
     ['0,2', '2'],
@@ -19,7 +19,7 @@ test('the last of few processors is shared, and none where there is one only, or
   for (const all of ['0', '3', '0-7', '0-2,4-5', '']) assert.equal(shareOf(all), undefined, all);
 });
 
-test('a process is kept to processors, and one that is gone does no harm', async (context) => {
+test("keepTo sets a process's CPU affinity, and ignores a process that has exited", async (context) => {
   const child = spawn('sleep', ['60']);
   context.after(() => child.kill());
   const { pid } = child;
@@ -33,7 +33,7 @@ test('a process is kept to processors, and one that is gone does no harm', async
   await keepTo('0', 2 ** 30, log);
 });
 
-test('this process, and children on the way of commits, share the processor from the first sender on until the last is gone', async (context) => {
+test('commit-path processes share one CPU for as long as any walsender is pinned', async (context) => {
   const found = findProcessors();
   if (found === undefined) return context.skip('there are not few processors');
   const processor = new SharedProcessor(found, log);

@@ -10,7 +10,7 @@ import { restWhenIdle } from './resting.ts';
 const CACHE_BYTES = 256 * 1024 * 1024;
 const LOOK_MS = 100;
 
-test('what a process lets go of at rest goes back to the system, and it rests again only when it has grown again', async () => {
+test('an idle process returns freed memory, and does so again only after it has grown', async () => {
   let cache: Buffer | undefined;
   let restCount = 0;
   const letGo = async (): Promise<void> => {
@@ -29,7 +29,7 @@ test('what a process lets go of at rest goes back to the system, and it rests ag
   }
 });
 
-test('memory that is free between what is in use goes back too', async (context) => {
+test('trimHeap returns free memory even from a fragmented heap', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-trim-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const pieceBytes = 64 * 1024;

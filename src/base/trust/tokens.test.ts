@@ -14,14 +14,14 @@ const START_MS = Date.UTC(2030, 0, 1);
 const issuer = new Issuer({ secret: SECRET });
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('the key and the installation that a secret derives never change', () => {
+test('the signing key and installation ID derived from a secret never change', () => {
   assert.deepEqual(issuer.trust, {
     installation: '34ac67204df319f2',
     keys: { '11035b0b': 'di5bLSBIdUf3Cg46iy8a8NRVusFhRh3Dk3Akm7GWWrM' },
   });
 });
 
-test('errors tell apart another installation, expiry and clock skew, also for a cached token', async (context) => {
+test('errors distinguish a foreign token, expiry and clock skew, even for a cached token', async (context) => {
   context.mock.timers.enable({ apis: ['Date'], now: START_MS });
   const verifier = new Verifier(issuer.trust);
   const other = new Issuer({ secret: Buffer.alloc(32, 8) });
@@ -40,7 +40,7 @@ test('errors tell apart another installation, expiry and clock skew, also for a 
   await assert.rejects(verifier.verify(token), { code: 'unauthorized', message: /not valid yet.*clock skew.* 3600 s/ });
 });
 
-test('a token that is changed, unsigned or of a retired key is rejected', async () => {
+test('a token that is altered, unsigned or signed with a retired key is rejected', async () => {
   const identity = new Identity(await issuer.credentials('safekeeper'));
   const token = await issuer.token({ scope: 'timeline-read', timelineId: 'a' });
   const [header, , signature] = token.split('.');
@@ -58,7 +58,7 @@ test('a token that is changed, unsigned or of a retired key is rejected', async 
   await assert.rejects(identity.verify(token), /key is unknown or retired/);
 });
 
-test('of the tokens of earlier releases, only those for one timeline are accepted', async () => {
+test('a token of an earlier release is accepted only if it is for one timeline', async () => {
   const legacy = (claims: Record<string, string>, secret = SECRET): Promise<string> =>
     new SignJWT(claims).setProtectedHeader({ alg: 'HS256' }).setIssuer('strata').sign(secret);
   const claims = { scope: 'timeline', timelineId: 'a' };
@@ -109,7 +109,7 @@ test('a token is renewed after a day, and within a second of a suspend or a cloc
   }
 });
 
-test('a renewal that fails is retried less and less often, until it succeeds', async (context) => {
+test('a failed renewal is retried with backoff until it succeeds', async (context) => {
   const { state, passSeconds } = await hold(context);
   const first = state.token;
   state.isDown = true;
