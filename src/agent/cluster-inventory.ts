@@ -12,7 +12,9 @@ interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
   readonly views: readonly UncomparedRows[];
 }
 
-/** The platform's own roles have NO_PASSWORD. Default attributes are omitted, because a merge creates roles with them. */
+/**
+ * The platform's own roles have NO_PASSWORD. Default attributes are omitted, because a merge creates roles with them.
+ */
 const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DISTINCT FROM '${NO_PASSWORD}'),
   databases AS (
     SELECT *, datallowconn AND datconnlimit NOT IN (0, -2) AND pg_encoding_to_char(encoding) <> 'SQL_ASCII' AS is_compared

@@ -24,7 +24,7 @@ export interface LocalComputeFilesOptions {
   readonly bases: Bases;
   readonly budget: DiskBudget;
   readonly disk: DiskMonitor;
-  /** Whether the endpoint's compute is starting, running or stopping. */
+  /** Returns whether the endpoint's compute is starting, running or stopping. */
   readonly isInUse: (endpointId: string) => boolean;
   readonly log: Logger;
 }
@@ -88,7 +88,7 @@ export class LocalComputeFiles implements ComputeFiles {
     const unused = names.filter((name) => name.startsWith('instance-') && !(isKept && name === mark?.instance));
     if (isKept && unused.length === 0) return;
     if (ownWal.isAheadIn(cacheDir)) {
-      // An instance holds commits that no safekeeper has. A later pass removes it, when they have arrived.
+      // The instance holds commits that no safekeeper has. A later pass removes it once they have been sent.
       if (disk.level !== 'ok') await ownWal.removePagesIn(cacheDir).finally(() => budget.sizes.noteChange(endpointId));
       if (disk.level === 'exhausted' || isInUse(endpointId)) return;
       ownWal.bringFrom(cacheDir).catch((error: unknown) => {

@@ -1,4 +1,7 @@
-/** The schema of a database as SQL, by the pg_dump that Strata brings: on every machine the same, so that two schemas can be compared line by line. */
+/**
+ * Dumps a database's schema as SQL with Strata's bundled pg_dump. The output is the same on every machine, so two
+ * schemas can be compared line by line.
+ */
 import assert from 'node:assert/strict';
 import { Readable } from 'node:stream';
 import type { Client } from 'pg';
@@ -8,11 +11,14 @@ import { readScript } from '../pg-tools/restore/sql-script.ts';
 import type { Compute } from '../compute/compute.ts';
 import { withoutSecrets } from '../merge/diff/dumped-secrets.ts';
 
-/** With these pg_dump has psql refuse its own commands in between. They are no SQL, and the word would be another one each time. */
+/**
+ * pg_dump emits these lines so that psql rejects meta-commands between them. They are not SQL, and their key would be
+ * random unless it is specified.
+ */
 const RESTRICT = '\\restrict schema\n\n';
 const UNRESTRICT = '\\unrestrict schema\n\n';
 
-/** In the database's encoding, with the passwords in options, and without subscriptions. */
+/** Dumps the schema in the database's encoding, including passwords in options, and without subscriptions. */
 export function dumpSchema(compute: Compute, database: string, signal?: AbortSignal): AsyncGenerator<Buffer> {
   return runPgDump({
     program: OWN,
@@ -22,7 +28,7 @@ export function dumpSchema(compute: Compute, database: string, signal?: AbortSig
   });
 }
 
-/** Everything in the database. Subscriptions are disabled, and amounts of money are in the C locale. */
+/** Dumps the schema and the data. Subscriptions are disabled, and money values use the C locale. */
 export function dumpDatabase(compute: Compute, database: string): AsyncGenerator<Buffer> {
   const open = async (): Promise<Client> => {
     const client = await compute.openSession(database);
@@ -32,7 +38,7 @@ export function dumpDatabase(compute: Compute, database: string): AsyncGenerator
   return runPgDump({ program: OWN, options: ['--restrict-key=schema'], session: { database, open, environment: {} } });
 }
 
-/** To be shown: a key that only reads gets it too, so it has no passwords. */
+/** Returns the schema for display. Passwords are redacted, because read-only API keys can fetch it too. */
 export async function readSchema(compute: Compute, database: string, signal?: AbortSignal): Promise<string> {
   const chunks: Buffer[] = [];
   for await (const chunk of dumpSchema(compute, database, signal)) chunks.push(chunk);
@@ -40,7 +46,7 @@ export async function readSchema(compute: Compute, database: string, signal?: Ab
   return text.endsWith(UNRESTRICT) ? text.slice(0, -UNRESTRICT.length) : text;
 }
 
-/** Statement by statement: the body of a function may look like anything, and stays. */
+/** Redacts each statement separately, so that function bodies, which may contain anything, stay unchanged. */
 async function redact(chunks: readonly Buffer[]): Promise<Buffer> {
   const parts: Buffer[] = [];
   let rest = Buffer.concat(chunks);

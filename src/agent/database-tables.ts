@@ -1,8 +1,11 @@
-/** The tables of a database as Neon's API describes them: columns, keys and foreign keys. What belongs to extensions is left out, as pg_dump does. */
+/**
+ * Describes a database's tables in the format of Neon's API: columns, keys and foreign keys. Like pg_dump, it omits
+ * members of extensions.
+ */
 import type { DescribedTable } from '../api/control.ts';
 import type { Compute } from '../compute/compute.ts';
 
-/** Of a table's columns with these numbers, in the order of the numbers. */
+/** Returns SQL for the names of a table's columns with the given numbers, in that order. */
 const namesOf = (table: string, numbers: string): string => `(
   SELECT json_agg(attname ORDER BY place) FROM unnest(${numbers}) WITH ORDINALITY AS key (number, place)
   JOIN pg_attribute ON attrelid = ${table} AND attnum = number)`;

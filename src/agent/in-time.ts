@@ -1,9 +1,9 @@
-/** For answers that are worth a short wait: a compute's catalogs may be locked by its users. */
+/** A short timeout for optional queries, because users may have locked a compute's catalogs. */
 import { within } from '../base/time-limit.ts';
 
 const TIMEOUT_MS = 2_000;
 
-/** Undefined when it fails, as what has just stopped does, or takes too long. */
+/** Resolves to undefined if `work` times out or fails, as it does on a compute that has just stopped. */
 export function inTime<T>(work: Promise<T>): Promise<T | undefined> {
   return within(TIMEOUT_MS, work).catch(() => undefined);
 }

@@ -1,7 +1,10 @@
-/** How far a replica is behind, in bytes of WAL, from what it and its primary say. */
+/** Computes a replica's lag in bytes of WAL, from its own and its primary's statistics. */
 import type { PostgresStatistics } from '../compute/admin/statistics.ts';
 
-/** `primary`: undefined when none runs, or it does not answer; then what the log has is all there is. Undefined when the replica shows nothing yet, or is none. */
+/**
+ * `primary` is undefined if no primary runs or responds. The lag is then measured against the safekeepers' WAL. Returns
+ * undefined if the compute has replayed nothing yet, or is not a replica.
+ */
 export function replicaLagBytes(
   replica: Pick<PostgresStatistics, 'replayLsn' | 'receivableLsn'> | undefined,
   primary: Pick<PostgresStatistics, 'flushLsn'> | undefined,

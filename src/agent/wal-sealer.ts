@@ -22,9 +22,9 @@ export class WalSealer {
   readonly #seal: (timelineId: string, signal: AbortSignal) => Promise<void>;
   readonly #closing: AbortSignal;
   readonly #log: Logger;
-  /** The timelines that have computes, with the number of each role. */
+  /** The timelines that have computes, with their numbers of primaries and replicas. */
   readonly #timelines = new Map<string, Timeline>();
-  /** A cache, which saves an election at each start of a replica. */
+  /** Timelines that are known to be sealed. This saves an election at each replica start. */
   readonly #sealed = new Set<string>();
 
   constructor(seal: (timelineId: string, signal: AbortSignal) => Promise<void>, closing: AbortSignal, log: Logger) {
@@ -33,7 +33,10 @@ export class WalSealer {
     this.#log = log;
   }
 
-  /** Resolves when the compute may start, unless it runs already. Call `leave` when it has exited or failed to start. */
+  /**
+   * Registers a compute, and resolves when it may start. With `isRunning`, does not wait. Call `leave` when it has
+   * exited or failed to start.
+   */
   async enter(timelineId: string, role: ComputeRole, isRunning = false): Promise<void> {
     const timeline = this.#timelines.get(timelineId) ?? { primary: 0, replica: 0 };
     this.#timelines.set(timelineId, timeline);
@@ -53,7 +56,7 @@ export class WalSealer {
     this.#update(timelineId, timeline);
   }
 
-  /** The end of the timeline's WAL has changed. */
+  /** Call when the end of the timeline's WAL has changed. */
   unseal(timelineId: string): void {
     this.#sealed.delete(timelineId);
   }

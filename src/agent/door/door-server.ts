@@ -1,6 +1,6 @@
 /**
- * Accepts the connections of proxies, and checks their tickets (api/door/door-protocol.ts). A peer without a ticket gets
- * no TLS handshake, and is disconnected after 33 bytes or a few seconds.
+ * The gateway's listener. It accepts connections from proxies, and checks their tickets (api/door/door-protocol.ts). A
+ * peer without a ticket gets no TLS handshake, and is disconnected after 33 bytes or a few seconds.
  */
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { CONNECTION_KIND, DOOR_KEEP_ALIVE_MS, TICKET_BYTES } from '../../api/door/door-protocol.ts';
@@ -27,7 +27,7 @@ export class DoorServer {
   readonly #options: DoorServerOptions;
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
-  /** By address, oldest first: connections that have not shown a ticket yet. */
+  /** Connections that have not presented a ticket yet, by peer address, oldest first. */
   readonly #strangers = new Map<string, Set<Socket>>();
   #strangerCount = 0;
 
@@ -42,7 +42,7 @@ export class DoorServer {
     });
   }
 
-  /** Resolves to the port. */
+  /** Starts listening, and resolves to the port. */
   async listen(host: string, port: number): Promise<number> {
     await listen(this.#server, host, port);
     return (this.#server.address() as AddressInfo).port;
@@ -74,7 +74,10 @@ export class DoorServer {
     }
   }
 
-  /** When there are too many strangers, the address with the most loses its oldest, so it cannot lock out a proxy. */
+  /**
+   * If too many connections have no ticket yet, the address with the most loses its oldest one, so that it cannot lock
+   * out a proxy.
+   */
   async #readOpening(socket: Socket): Promise<Buffer | undefined> {
     const address = socket.remoteAddress ?? '';
     const own = this.#strangers.get(address) ?? new Set();

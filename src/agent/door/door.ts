@@ -1,4 +1,4 @@
-/** The agent's door, through which the proxies of a cluster reach its computes. api/door/ has the protocols. */
+/** The agent's gateway, through which the proxies of a cluster reach its computes. api/door/ has the protocols. */
 import type { ComputeAdmin, ComputeLifecycle } from '../../api/agent.ts';
 import { sendCancel } from '../../api/door/cancel.ts';
 import { DOOR_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
@@ -37,7 +37,7 @@ export interface DoorOptions {
 export interface Door {
   readonly port: number;
   readonly rpcPort: number;
-  /** They answer the control plane on the link. */
+  /** The RPC methods that the control plane calls over the link. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   close(): Promise<void>;
 }

@@ -1,6 +1,7 @@
 /**
- * Decides which clients the door admits. A compute admits clients only while the control plane has given it a gate, so a
- * stale route cannot reach a compute that is disabled, deleted or replaced. Gates stay while the control plane is down.
+ * Decides which clients the gateway admits. A compute admits clients only while the control plane has given it an
+ * admission rule (`Gate`), so a stale route cannot reach a compute that is disabled, deleted or replaced. The rules
+ * stay in force while the control plane is down.
  */
 import type { ComputeLifecycle } from '../../api/agent.ts';
 import { EnteringClients } from '../../api/door/entering-clients.ts';
@@ -12,7 +13,7 @@ import { StrataError } from '../../base/errors.ts';
 export class Gates {
   readonly #computes: Pick<ComputeLifecycle, 'running'>;
   readonly #gates = new Map<string, Gate>();
-  /** By endpoint: the signal of the link that holds its door. */
+  /** The endpoints whose admission is blocked, each with the signal of the control plane link that blocked it. */
   readonly #holds = new Map<string, AbortSignal>();
   readonly #entering = new EnteringClients();
 
@@ -27,7 +28,10 @@ export class Gates {
     for (const [endpointId, link] of this.#holds) if (link.aborted) this.#holds.delete(endpointId);
   }
 
-  /** Throws `forbidden` for an address that is not allowed, and `unavailable` if the proxy must ask the control plane. */
+  /**
+   * Admits a client. Throws `forbidden` for an address that is not allowed, and `unavailable` if the proxy must ask the
+   * control plane.
+   */
   admit(endpointId: string, clientAddress: string): Admission {
     const compute = this.require(endpointId);
     const gate = this.#gates.get(endpointId);
@@ -45,7 +49,7 @@ export class Gates {
   }
 
   /**
-   * Admits no client until `release`, or until the link is lost. Resolves to whether the compute carries a connection
+   * Blocks new clients until `release`, or until the link is lost. Resolves to whether the compute carries a connection
    * that is not one of its sessions.
    */
   async hold(endpointId: string, waitsForClients: boolean, link: AbortSignal): Promise<boolean> {

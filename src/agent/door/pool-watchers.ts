@@ -1,4 +1,6 @@
-/** Tells the pools of the proxies about a compute. A proxy uses a compute for as long as it keeps asking. */
+/**
+ * Sends a compute's pool signals to the proxies. A proxy counts as using the compute for as long as it keeps polling.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { PoolSignals } from '../../api/door/door-protocol.ts';
@@ -8,11 +10,11 @@ import type { RunningCompute } from '../../api/wake.ts';
 /** Postgres checks for other sessions in a claimed database at the same interval. */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
-/** How long a proxy still counts after its call has returned. */
+/** How long a proxy still counts as a user of the compute after its call has returned. */
 const GRACE_MS = 2000;
 
 export class PoolWatchers {
-  /** By endpoint, and by the signal of a proxy's connection: the number of its current and recent calls. */
+  /** The number of current and recent calls, by endpoint and then by the signal of the proxy's connection. */
   readonly #proxies = new Map<string, Map<AbortSignal, number>>();
 
   /** Resolves when the signals differ from `known`, or after a few seconds. */

@@ -1,4 +1,6 @@
-/** The door's end of a spliced connection: it hands the proxy's socket to Postgres, with the client's address. */
+/**
+ * The gateway's end of a spliced connection: it hands the proxy's socket off to Postgres, with the client's address.
+ */
 import { Socket } from 'node:net';
 import type { HandoffOutcome } from '../../api/door/door-protocol.ts';
 import { HANDOFF_REPORT, READ_BYTES_MAX, type SocketHandoff, withOrigin } from '../../api/door/handoff.ts';
@@ -7,7 +9,7 @@ import { handleOf } from '../../base/net/socket-handle.ts';
 import { encodeSslRequest } from '../../postgres/wire.ts';
 import type { Visit } from './visits.ts';
 
-/** Resolves when Postgres has the socket. Throws if Postgres does not take it, or the client has not begun TLS. */
+/** Resolves when Postgres has the socket. Throws if Postgres does not accept it, or the client has not begun TLS. */
 export async function serveSplice(socket: Socket, visit: Visit, sockets: SocketHandoff): Promise<void> {
   const { admission, clientAddress } = visit;
   if (admission.tlsClients !== 'all') throw new Error('this build of Postgres must not serve TLS on a network');

@@ -1,4 +1,4 @@
-/** The door's end of a tunnel: it terminates the proxy's TLS, and relays the bytes to the Unix socket of Postgres. */
+/** The gateway's end of a tunnel: it terminates the proxy's TLS, and relays the bytes to Postgres' Unix socket. */
 import { connect, type Socket } from 'node:net';
 import { TICKET_BYTES, ticketIdOf } from '../../api/door/door-protocol.ts';
 import { readBytes } from '../../base/net/read-bytes.ts';
@@ -8,11 +8,11 @@ import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import type { Visit } from './visits.ts';
 
-/** Precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
+/** The byte that precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
 const POOL_MARKER = 0xff;
 const REFUSED_MS = 1000;
 
-/** Resolves when the bytes are being relayed. Throws if the proxy violates the protocol or leaves. */
+/** Resolves once relaying has begun. Throws if the proxy violates the protocol or disconnects. */
 export async function serveTunnel(socket: Socket, visit: Visit, identity: Identity): Promise<void> {
   const tunnel = acceptTls(socket, identity);
   tunnel.on('error', () => tunnel.destroy());
@@ -23,7 +23,8 @@ export async function serveTunnel(socket: Socket, visit: Visit, identity: Identi
   if (marker.length === 0) tunnel.unshift(first);
   const header = await read(tunnel, 4);
   const packet = Buffer.concat([header, await read(tunnel, startupPacketLength(header)! - header.length)]);
-  // Postgres accepts the platform's role on its Unix socket. After another kind of packet, it would read a second one.
+  // Postgres accepts the platform's role on its Unix socket, so the role is checked here. Other packet kinds are
+  // rejected, because Postgres would then read a second, unchecked packet.
   const startup = decodeStartupPacket(packet);
   if (startup.kind !== 'startup') throw new Error(`a tunnel cannot begin with a packet of kind ${startup.kind}`);
   if (startup.parameters.get('user') === ADMIN_ROLE) {
@@ -45,8 +46,8 @@ async function read(tunnel: Socket, count: number): Promise<Buffer> {
 }
 
 /**
- * The tunnel closes after Postgres has closed, so the pool knows when a backend has exited. What the proxy sent before it
- * left still reaches Postgres, and the next response ends the connection.
+ * The tunnel closes after Postgres has closed, so the pool knows when a backend has exited. If the proxy disconnects,
+ * the bytes that it has sent still reach Postgres, and the next response ends the connection.
  */
 function relay(tunnel: Socket, postgres: Socket): void {
   const leave = (): void => {

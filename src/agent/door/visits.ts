@@ -1,4 +1,4 @@
-/** A *visit* lasts from a proxy's `enter` to its `leave`, and has one ticket. */
+/** Tracks the gateway's tickets. Each ticket lives from a proxy's `enter` call to its `leave` call. */
 import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { type HandoffOutcome, TICKET_BYTES, ticketIdOf } from '../../api/door/door-protocol.ts';
@@ -6,18 +6,18 @@ import type { Admission } from '../../api/wake.ts';
 
 const TICKET_LIFETIME_MS = 10_000;
 
-/** What belongs to one RPC connection of a proxy, and ends with it. */
+/** The state that belongs to one RPC connection of a proxy, and ends with that connection. */
 interface ProxyState {
   readonly visits: Set<Visit>;
   readonly sockets: Set<Socket>;
 }
 
 export class Visits {
-  /** By ticket ID. */
+  /** The active tickets, by ID. */
   readonly #visits = new Map<string, Visit>();
   readonly #proxies = new WeakMap<AbortSignal, ProxyState>();
 
-  /** Returns the ticket, in hex. `proxySignal` aborts when the proxy's connection is lost. */
+  /** Issues a ticket, and returns it in hex. `proxySignal` is aborted when the proxy's connection is lost. */
   begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
     const ticket = randomBytes(TICKET_BYTES);
     const id = ticketIdOf(ticket);
@@ -43,7 +43,8 @@ export class Visits {
     this.#proxies.set(signal, proxy);
     signal.addEventListener('abort', () => {
       for (const visit of proxy.visits) visit.leave();
-      for (const socket of proxy.sockets) socket.destroy(); // Their sessions would keep their locks.
+      // Otherwise, the lost proxy's sessions would keep their locks.
+      for (const socket of proxy.sockets) socket.destroy();
     });
     return proxy;
   }
@@ -55,13 +56,13 @@ export class Visit {
   readonly clientAddress: string;
   readonly isTaken = Promise.withResolvers<boolean>();
   readonly outcome = Promise.withResolvers<HandoffOutcome>();
-  /** The handoff connection of a spliced client. Its end settles the admission. */
+  /** The handoff connection of a spliced client. The admission is complete when it closes. */
   handoff: Socket | undefined;
-  /** Postgres has returned the client, and `handoff` carries its decrypted bytes. */
+  /** True if Postgres has returned the client, so that `handoff` carries its decrypted bytes. */
   isReturned = false;
   readonly #sockets: Set<Socket>;
   readonly #forget: () => void;
-  /** Defined while the ticket can be redeemed. */
+  /** The ticket's expiry timer. Defined only while the ticket can be redeemed. */
   #expiry: NodeJS.Timeout | undefined;
 
   constructor(id: string, admission: Admission, clientAddress: string, sockets: Set<Socket>, forget: () => void) {
@@ -73,7 +74,10 @@ export class Visit {
     this.#offer();
   }
 
-  /** False if the ticket has been used. Otherwise the socket is closed if the proxy is lost. */
+  /**
+   * Redeems the ticket for this socket, or returns false if it has been used. The socket is closed if the proxy is
+   * lost.
+   */
   redeem(socket: Socket): boolean {
     if (this.#expiry === undefined) return false;
     clearTimeout(this.#expiry);

@@ -5,15 +5,15 @@ import type { MergeEnd, MergeOutcome } from '../../api/row-comparison.ts';
 import { findCommits } from '../../merge/commit-point.ts';
 import { endJointCommits, isCommitted } from '../../postgres/joint-commit.ts';
 
-/** What the worker has reported. */
+/** The progress that the merge worker has reported. */
 export interface MergeProgress {
-  /** Of its sessions in the target. */
+  /** The process IDs of the worker's sessions in the target. */
   readonly pids: number[];
   /** Present if the worker was allowed to commit. */
   commit?: Parameters<MergeEnd['willCommit']>;
 }
 
-/** Process IDs are reused, so the sessions of users and newer sessions are left out. */
+/** Process IDs are reused, so users' sessions and newer sessions are excluded. */
 const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
   AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;
 const POLL_MS = 20;

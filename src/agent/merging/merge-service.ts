@@ -1,4 +1,4 @@
-/** What a merge worker does: comparisons and merges, in sessions that it opens itself. */
+/** The service of a merge worker: comparisons and merges, in sessions that the worker opens itself. */
 import type { Client } from 'pg';
 import type { MergeEnd, RowMerge } from '../../api/row-comparison.ts';
 import { type AdminAddress, NO_PASSWORD, OWNER_GROUP } from '../../compute/admin/admin.ts';
@@ -9,10 +9,10 @@ import { compareObjects } from '../../merge/diff/compare-objects.ts';
 import { mergeDatabases } from '../../merge/merge-databases.ts';
 import { type Finding, inBatches, received, type SentComparison } from './sent-comparison.ts';
 
-/** A running compute. */
+/** A running compute, as it is described to a merge worker. */
 export interface SentCluster {
   readonly address: AdminAddress;
-  /** The OIDs of its databases, by name. */
+  /** The OIDs of the compute's databases, by name. */
   readonly oids: ReadonlyMap<string, number | undefined>;
 }
 
@@ -22,7 +22,7 @@ export interface SentMerge extends Omit<RowMerge, 'comparison'> {
   readonly theirs: SentCluster;
 }
 
-/** Is called with the process ID of each session, before the session is used. */
+/** Called with the process ID of each session, before the session is used. */
 type OnSession = (pid: number) => Promise<void> | void;
 
 export type MergeService = typeof mergeService;

@@ -8,7 +8,9 @@ import type { MergeService } from './merge-service.ts';
 
 export type MergeWorkers = WorkerPool<MergeService>;
 
-/** As long as the computes of a comparison stay active: a merge often follows its preview. */
+/**
+ * An idle worker stays as long as the computes of a comparison stay active, because a merge often follows its preview.
+ */
 const IDLE_MS = 60_000;
 const WORKERS_MAX = 4;
 

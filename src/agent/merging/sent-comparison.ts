@@ -1,6 +1,6 @@
 /**
- * A comparison of rows as another process gets it. That process receives the changed blocks in advance, asks for the
- * changed rows of each table, and sends its findings in batches.
+ * A row comparison in the form that is sent to another process. That process receives the changed blocks in advance,
+ * requests the changed rows of each table, and sends its findings in batches.
  */
 import type { ChangedPages, ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
 import type { Range } from '../../base/ranges.ts';
@@ -27,7 +27,7 @@ export function received({ changed, ...rest }: SentComparison): RowComparison {
   return { ...rest, changed: { files: new Set(blocks.keys()), blocks: (file) => blocks.get(file) ?? [], rows } };
 }
 
-/** Runs `compare` with a reader that sends the findings. */
+/** Runs `compare` with a reader that sends its findings in batches. */
 export async function inBatches(
   send: (findings: Finding[]) => Promise<void>,
   signal: AbortSignal | undefined,

@@ -9,7 +9,10 @@ function cache(state: CacheState['state'], pageMb: number, secondsAgo = 0, other
   return { state, bytes: (pageMb + otherMb) * MB, pageBytes: pageMb * MB, usedAtMs: NOW_MS - secondsAgo * 1000 };
 }
 
-/** The budget is 1,000 MB, of which caches in use get 900. Gives the removed positions, and the limits in MB. */
+/**
+ * The budget is 1,000 MB, of which caches in use get 900. Returns the indexes of the removed caches, and the limits in
+ * MB.
+ */
 function decide(caches: readonly CacheState[], disk: Partial<DiskState> = {}) {
   const sizes = { budgetBytes: 1000 * MB, totalBytes: 100_000 * MB, freeBytes: 50_000 * MB, requiredBytes: 256 * MB };
   const { removed, limits } = decideCaches(caches, { ...sizes, isFull: false, ...disk }, NOW_MS);

@@ -7,13 +7,19 @@
 
 export interface CacheState {
   readonly bytes: number;
-  /** The part that can be evicted while the cache is in use. The rest is WAL, unlogged tables and small files. */
+  /** The part of the cache that can be evicted while it is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
-  /** The part that is only an upper bound. A removal empties unlogged tables, so this part causes none. */
+  /**
+   * The part of the size that is only an upper bound. It never causes a removal, because removing a cache empties
+   * unlogged tables.
+   */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
   readonly isBase?: true;
-  /** `pinned`: its compute is starting or stopping, or has crashed and may have left commits that no safekeeper has. */
+  /**
+   * A cache is `pinned` if its compute is starting or stopping, or has crashed and may have left commits that no
+   * safekeeper has.
+   */
   readonly state: 'in use' | 'unused' | 'pinned';
 }
 
@@ -21,22 +27,22 @@ export interface DiskState {
   readonly budgetBytes: number;
   readonly totalBytes: number;
   readonly freeBytes: number;
-  /** With less free space, writes are rejected. */
+  /** Writes are rejected if the disk has less free space than this. */
   readonly requiredBytes: number;
   readonly isFull: boolean;
 }
 
 export interface CacheDecision<Cache> {
   readonly removed: readonly Cache[];
-  /** For the `pageBytes` of each cache in use. */
+  /** The limit on the `pageBytes` of each cache in use. */
   readonly limits: ReadonlyMap<Cache, number>;
 }
 
-/** In a smaller cache, sessions would evict pages that other sessions are using. */
+/** The smallest cache limit. In a smaller cache, sessions would evict pages that other sessions are using. */
 export const LIMIT_BYTES_MIN = 64 * 1024 ** 2;
 /** Caches in use get this much of the budget, so that a cache at its limit survives its endpoint's suspend. */
 const IN_USE_SHARE = 0.9;
-/** Of the file system. Unused caches are removed to keep this much free, even within the budget. */
+/** The fraction of the file system to keep free. Unused caches are removed to achieve that, even within the budget. */
 const FREE_SHARE = 0.05;
 const IDLE_MS = 60_000;
 
@@ -56,7 +62,8 @@ export function decideCaches<Cache extends CacheState>(
 }
 
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
-  if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused; // It lacks inodes, for example.
+  // The disk is full for another reason, such as a lack of inodes.
+  if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
   // A disk that is nearly full of other files still keeps the newest private cache and the newest base.

@@ -24,15 +24,15 @@ export interface EndpointCache extends CacheState {
 interface Measurement {
   readonly bytes: number;
   readonly atMs: number;
-  /** What the page map had counted then. Undefined if no compute was running. */
+  /** The page map's counters at the time of the measurement. Undefined if no compute was running. */
   readonly counted: CacheUse | undefined;
-  /** Undefined if it is no cache that a start can use. */
+  /** When the directory became a kept cache. Undefined if no start can use it. */
   readonly keptAtMs: number | undefined;
 }
 
 const STAT_BLOCK_BYTES = 512;
 const MEASURE_AGAIN_MS = 5_000;
-/** Of the time, for measuring running computes. */
+/** The fraction of time that may be spent measuring running computes. */
 const MEASURING_SHARE = 0.02;
 
 export class CacheSizes {
@@ -40,7 +40,7 @@ export class CacheSizes {
   readonly #computes: SizedComputes;
   readonly #measurements = new Map<string, Measurement>();
   readonly #changed: Set<string>;
-  /** By running endpoint: its counters, and when they last moved. */
+  /** For each running endpoint: its cache counters, and when they last changed. */
   readonly #activity = new Map<string, { readonly count: number; readonly atMs: number }>();
   #pausedUntilMs = 0;
 
@@ -50,13 +50,13 @@ export class CacheSizes {
     this.#changed = new Set(listIfExists(computesDir).filter((name) => name.startsWith('ep-')));
   }
 
-  /** The endpoint's compute has started or stopped, or some of its files were removed. */
+  /** Call when the endpoint's compute has started or stopped, or some of its files were removed. */
   noteChange(endpointId: string): void {
     this.#changed.add(endpointId);
     this.#activity.delete(endpointId);
   }
 
-  /** Exact. */
+  /** Measures the exact disk space of the endpoint's directory. */
   async bytesOf(endpointId: string): Promise<number> {
     if (this.#changed.has(endpointId) || this.#computes.isInUse(endpointId)) await this.#measure(endpointId);
     return this.#measurements.get(endpointId)?.bytes ?? 0;
@@ -68,7 +68,7 @@ export class CacheSizes {
       if (signal.aborted) return;
       if (this.#computes.all.has(endpointId)) {
         this.#changed.delete(endpointId);
-        this.#measurements.delete(endpointId); // It may be of the previous instance.
+        this.#measurements.delete(endpointId); // The measurement may belong to the previous instance.
       } else {
         await this.#measure(endpointId);
       }
@@ -115,7 +115,7 @@ export class CacheSizes {
     return this.#activity.get(endpointId)!.atMs;
   }
 
-  /** Resolves to the milliseconds of work that it took. */
+  /** Measures the endpoint's directory. Resolves to the milliseconds of work that this took. */
   async #measure(endpointId: string): Promise<number> {
     this.#changed.delete(endpointId);
     const directory = join(this.#computesDir, endpointId);
@@ -128,7 +128,7 @@ export class CacheSizes {
   }
 }
 
-/** Without instances that are being removed. Relation files are sparse, so their lengths say nothing. */
+/** Sums the allocated blocks, because relation files are sparse. Skips instances that are being removed. */
 async function allocatedBytes(directory: string): Promise<{ bytes: number; busyMs: number }> {
   const pending = listIfExists(directory).flatMap((name) =>
     name.endsWith(ASIDE_SUFFIX) ? [] : `${directory}/${name}`,

@@ -1,6 +1,6 @@
 /**
  * Keeps the caches of this host within one disk budget: the private directories of running and suspended computes, and
- * the bases that computes share. Once a second it applies what cache-decision.ts decides.
+ * the bases that computes share. Once a second, it applies the decision of cache-decision.ts.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -18,7 +18,7 @@ import { CacheSizes, type EndpointCache, type SizedComputes } from './cache-size
 
 export interface DiskBudgetOptions {
   readonly computesDir: string;
-  /** Undefined: half of the file system. */
+  /** The disk budget. Undefined means half of the file system. */
   readonly limitBytes: number | undefined;
   readonly computes: BudgetedComputes;
   readonly ownWal: OwnWal;
@@ -36,7 +36,7 @@ interface SharedCache extends CacheState {
 }
 
 const DEFAULT_SHARE = 0.5;
-/** For a file system that reports no size. */
+/** The budget for a file system that reports no size. */
 const FALLBACK_BYTES = 64 * 1024 ** 3;
 const INTERVAL_MS = 1_000;
 
@@ -47,7 +47,7 @@ export class DiskBudget {
   readonly sizes: CacheSizes;
   readonly #options: DiskBudgetOptions;
   readonly #closing = new AbortController();
-  /** The sizes of what earlier runs have left are known. */
+  /** Resolves when the directories left by earlier runs have been measured. */
   readonly #measured: Promise<void>;
   readonly #enforcing: Promise<void>;
 

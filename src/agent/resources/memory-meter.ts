@@ -22,22 +22,22 @@ interface Measured {
 }
 
 const MB = 1024 ** 2;
-/** Shared buffers, WAL buffers and lock tables. */
+/** A compute's shared memory: shared buffers, WAL buffers and lock tables. */
 const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
 /** Private memory of the background processes and a few sessions. */
 const PRIVATE_BYTES = 32 * MB;
-/** A compute that has outgrown that reserves this much more than it uses. */
+/** A compute that has outgrown its initial reservation reserves this fraction more than it uses. */
 const GROWTH_SHARE = 0.25;
-/** For the platform's own processes, the operating system and a minimum of page cache. */
+/** Memory set aside for the platform's own processes, the operating system and a minimum of page cache. */
 const PLATFORM_BYTES = 512 * MB;
 const PLATFORM_SHARE = 0.15;
-/** Of the total: wakes leave this much available. */
+/** The fraction of total memory that wakes must leave available. */
 const MARGIN_SHARE = 0.05;
 const MARGIN_BYTES_MAX = 1024 * MB;
 /** For this long after its start, a compute is expected to take all that it has reserved. */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
-/** For a compute whose private memory has not changed by as much as a megabyte. */
+/** The measuring interval for a compute whose private memory has changed by less than a megabyte. */
 const STEADY_INTERVAL_MS = 3_000;
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 
@@ -57,7 +57,7 @@ export class MemoryMeter {
   readonly #limitBytes: number | undefined;
   readonly #measured = new WeakMap<MeteredCompute, Measured>();
 
-  /** `limitBytes` undefined: the default for this host. */
+  /** An undefined `limitBytes` means the default for this host. */
   constructor(computes: () => readonly MeteredCompute[], limitBytes: number | undefined, signal: AbortSignal) {
     this.#computes = computes;
     this.#limitBytes = limitBytes;

@@ -1,10 +1,10 @@
-/** What a process of this machine and its children take of it, as /proc has it (proc(5)). */
+/** Reads the CPU and memory use of a process and its children from /proc (proc(5)). */
 import { readFileSync } from 'node:fs';
 
 export interface ProcessUsage {
-  /** Of children that have ended, too. */
+  /** CPU time, including that of children that have exited. */
   readonly cpuSeconds: number;
-  /** What they share is counted once. */
+  /** Resident memory, with shared memory counted once. */
   readonly memoryBytes: number;
 }
 
@@ -13,10 +13,10 @@ export interface ProcessMemory {
   readonly sharedBytes: number;
 }
 
-/** USER_HZ, which is 100 wherever Linux runs Node. */
+/** USER_HZ, which is 100 on every Linux platform that runs Node. */
 const TICKS_PER_SECOND = 100;
 
-/** Undefined when there is no such process. */
+/** Returns undefined if the process does not exist. */
 export function usageWithChildren(pid: number): ProcessUsage | undefined {
   const [ticks, memory] = [readWithChildren(pid, cpuTicks), memoryWithChildren(pid)];
   if (ticks === undefined || memory === undefined) return undefined;
@@ -26,7 +26,7 @@ export function usageWithChildren(pid: number): ProcessUsage | undefined {
   };
 }
 
-/** Undefined when there is no such process. */
+/** Returns undefined if the process does not exist. */
 export function memoryWithChildren(pid: number): ProcessMemory | undefined {
   return readWithChildren(pid, memoryOf)?.reduce((sum, each) => ({
     privateBytes: sum.privateBytes + each.privateBytes,
@@ -34,7 +34,7 @@ export function memoryWithChildren(pid: number): ProcessMemory | undefined {
   }));
 }
 
-/** The process itself is first. */
+/** Applies `read` to the process and to each of its children. The process itself comes first. */
 function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undefined {
   try {
     const results = [read(pid)];
@@ -42,7 +42,7 @@ function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undef
       try {
         results.push(read(Number(child)));
       } catch {
-        // It has just ended.
+        // The child has just exited.
       }
     }
     return results;
@@ -51,7 +51,10 @@ function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undef
   }
 }
 
-/** Behind the name in brackets, which may have any letter: utime is field 14 of all, stime, cutime and cstime follow. */
+/**
+ * In /proc/PID/stat, utime is field 14, followed by stime, cutime and cstime. Fields are counted from after the
+ * parenthesized name, which may contain any character.
+ */
 function cpuTicks(pid: number): { own: number; ofEnded: number } {
   const text = readFileSync(`/proc/${pid}/stat`, 'latin1');
   const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');

@@ -5,7 +5,10 @@ import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { type MemoryReading, SystemMemory } from './system-memory.ts';
 
-/** On a machine with 8,192,000 bytes, half of them available. `ROOT` stands for the directory of the files. */
+/**
+ * Simulates a machine with 8,192,000 bytes of memory, half of it available. `ROOT` stands for the directory of the
+ * files.
+ */
 function readFrom(files: Readonly<Record<string, string>>): MemoryReading {
   const root = mkdtempSync(join(tmpdir(), 'strata-memory-'));
   const meminfo = 'MemTotal:   8000 kB\nMemFree:   10 kB\nMemAvailable:   4000 kB\n';

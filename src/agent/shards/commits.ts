@@ -27,7 +27,7 @@ export async function commitChange(
   return clockAfter(client);
 }
 
-/** Never on the home shard. */
+/** Prepares a catalog change as a two-phase transaction. Never called on the home shard. */
 export async function prepareChange(client: Client, name: string, change: CatalogChange): Promise<number> {
   if (change.kind === 'drop-role') {
     for (const database of (await client.query<{ name: string }>(DEPENDENT_DATABASES, [change.name])).rows) {
@@ -50,12 +50,15 @@ export async function prepared(client: Client, olderThanMs: number): Promise<str
   return rows.map(({ gid }) => gid);
 }
 
-/** A client may have committed with synchronous_commit off. */
+/** Makes earlier commits durable, because a client may have committed with synchronous_commit off. */
 export async function flushCommits(client: Client): Promise<void> {
   await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
 }
 
-/** The server's clock, once it is past `timeUs`. Commit timestamps then follow the order of the steps on all hosts. */
+/**
+ * Waits until the server's clock is past `timeUs`, and returns the clock. Commit timestamps then follow the order of
+ * the steps on all hosts.
+ */
 export async function clockAfter(client: Client, timeUs = 0): Promise<number> {
   const { rows } = await client.query<{ us: number }>(
     `SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::float8 AS us FROM pg_sleep_until(to_timestamp($1))`,

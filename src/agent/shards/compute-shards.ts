@@ -19,13 +19,13 @@ import { rangeText, ShardWork } from './shard-work.ts';
 const DRAIN_POLL_MS = 1;
 const UNDEFINED_OBJECT = '42704';
 const LOCK_NOT_AVAILABLE = '55P03';
-/** The prepared transaction is being ended by the router. */
+/** The SQLSTATE raised when the router is concurrently finishing the prepared transaction. */
 const NOT_IN_PREREQUISITE_STATE = '55000';
 
 interface Shard {
   readonly compute: AnyCompute;
   readonly fence: ShardFence;
-  /** For short queries that run no code of users. */
+  /** Returns a session for short queries that run no user code. */
   readonly session: () => Promise<Client>;
   readonly work: ShardWork;
 }
@@ -74,7 +74,7 @@ export class LocalComputeShards implements ComputeShards {
     const { end } = fence.spec.buckets;
     const endsUndo = spec.version > fence.spec.version && end > 0 && spec.buckets.end > end;
     if (endsUndo) await continueSequences(await session(), spec);
-    // A delayed call would open buckets that another shard owns by now.
+    // Ignore an outdated layout, which would open buckets that another shard owns by now.
     if (spec.version < fence.spec.version) return;
     fence.assign(spec);
     await work.endSnapshot();
@@ -114,7 +114,10 @@ export class LocalComputeShards implements ComputeShards {
     return prepared(await this.#shard(endpointId).session(), olderThanMs);
   }
 
-  /** The insert waits for a transaction that has inserted the same name and has not ended. */
+  /**
+   * Returns the outcome of a two-phase commit. Its insert waits for any unfinished transaction that has inserted the
+   * same name.
+   */
   decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'> {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
       await client.query("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s'");
@@ -212,7 +215,10 @@ export class LocalComputeShards implements ComputeShards {
   }
 }
 
-/** Opened when it is first needed, and again after it was lost. Postgres ends it at a shutdown. */
+/**
+ * Returns a getter for a long-lived session, which is opened on first use and again after it was lost. Postgres ends it
+ * at shutdown.
+ */
 function keptSession(compute: AnyCompute, fence: ShardFence): () => Promise<Client> {
   let kept: Promise<Client> | undefined;
   const open = async (): Promise<Client> => {

@@ -1,6 +1,7 @@
 /**
- * Lets a test stop a change of shards at one step. The file that STRATA_TEST_SHARD_PAUSE names lists steps, separated by
- * spaces. Each is removed when it is reached. The last one leaves the file empty, and waits until the test deletes it.
+ * Lets a test pause a change of shards at one step. The file that STRATA_TEST_SHARD_PAUSE names lists steps, separated
+ * by spaces. Each step is removed when it is reached. At the last one, the code leaves the file empty and waits until
+ * the test deletes it.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,4 +1,7 @@
-/** The steps of splits, undos and cleanups on one compute (api/shards/service.ts), in a session that stays open. */
+/**
+ * The steps of splitting a shard, undoing a split and cleaning up, on one compute (api/shards/service.ts). They run in
+ * a long-lived session.
+ */
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
@@ -14,22 +17,24 @@ type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknow
 };
 
 const LOCK_NOT_AVAILABLE = '55P03';
-/** not_null_violation and check_violation. Postgres checks a moved row also against constraints that are NOT VALID. */
+/**
+ * The SQLSTATEs not_null_violation and check_violation. Postgres checks a moved row even against NOT VALID constraints.
+ */
 const ROW_VIOLATIONS: ReadonlySet<string | undefined> = new Set(['23502', '23514']);
-/** Clients queue behind a request for a table lock, so it is short and repeated. */
+/** Clients queue behind a request for a table lock, so the request times out quickly and is retried. */
 const LOCK_TIMEOUT_MS = 100;
 const LOCK_ATTEMPTS = 30;
 const BATCH_BYTES = 1024 * 1024;
 const BATCH_PAGES_MAX = 1024;
 const BATCH_CHANGES = 2000;
-/** Fewer are not worth a commit on every shard. */
+/** Cleaning up fewer commit decisions than this is not worth a commit on every shard. */
 const DECISIONS_MIN = 32;
 const DECISIONS_MAX = 10_000;
 
 const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
 
 interface Move {
-  /** Of the schema whose tables record their changes. */
+  /** The ID of the schema whose tables record their changes. */
   readonly schemaId: number | undefined;
   readonly client: Client;
   hasSnapshot: boolean;
@@ -109,7 +114,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
              SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c),
            'rows', (strata_shards.take_changes(${BATCH_CHANGES})::jsonb || (${DRAWN_SEQUENCES}))::text) AS value`,
       );
-      // The target's own check is not enough: it may still have the DDL as a prepared transaction.
+      // Check the source's schema too. The target's own check is not enough, because the target may still have the DDL
+      // as a prepared transaction.
       if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return changes!;
       throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
@@ -167,7 +173,10 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     return { names, clockUs: await clockAfter(client) };
   }
 
-  /** A copy of the branch that holds the decisions may have read a shard before these commits. */
+  /**
+   * Deletes two-phase commit decisions, but not before the time `afterUs`. A copy of the branch that holds the
+   * decisions may have read a shard before these commits.
+   */
   async deleteDecisions(names: readonly string[], afterUs: number): Promise<void> {
     await clockAfter(await this.#session(), afterUs);
     await this.#query(
