@@ -5,7 +5,7 @@ import type { ControlGroups } from '../compute/cgroups/control-groups.ts';
 import { LocalComputeSizes } from './compute-sizes.ts';
 import type { AnyCompute } from './computes.ts';
 
-test('a Postgres whose catalogs are locked has a load, without the number of its sessions', async (context) => {
+test('a compute with locked catalogs still reports its load, without a session count', async (context) => {
   const usage: GroupUsage = { atMs: 1, cpuSeconds: 2, cpuWaitSeconds: 3, memoryWaitSeconds: 4, workingSetBytes: 5 };
   const groups = { usage: async () => usage } as unknown as ControlGroups;
   const asked = Promise.withResolvers<void>();

@@ -22,12 +22,12 @@ function decide(caches: readonly CacheState[], disk: Partial<DiskState> = {}) {
   };
 }
 
-test('within the budget nothing is removed, and a cache in use may take the room of unused ones', () => {
+test("within the budget nothing is removed, and active caches may use unused ones' space", () => {
   const caches = [cache('unused', 500, 900), cache('in use', 100), cache('in use', 300)];
   assert.deepEqual(decide(caches), { removed: [], limits: [800, 800] });
 });
 
-test('unused caches are removed from the oldest, and never one that may hold commits', () => {
+test('unused caches are removed oldest first, but never one that may hold commits', () => {
   const caches = [
     cache('unused', 300, 10),
     cache('pinned', 300, 99),
@@ -38,7 +38,7 @@ test('unused caches are removed from the oldest, and never one that may hold com
   assert.deepEqual(decide([...caches, cache('in use', 900)]), { removed: [2, 3, 0], limits: [900] });
 });
 
-test('large caches in use share what small ones and WAL leave, down to a minimum', () => {
+test('large active caches share the space that small ones and WAL leave, above a minimum', () => {
   const caches = [cache('in use', 900), cache('in use', 100, 0, 200), cache('in use', 400)];
   assert.deepEqual(decide(caches).limits, [300, 300, 300]);
   assert.deepEqual(decide([cache('in use', 500, 0, 2000)]).limits, [64]);
@@ -49,7 +49,7 @@ test('idle caches shrink before busy ones', () => {
   assert.deepEqual(decide(caches).limits, [600, 236, 64]);
 });
 
-test('on a nearly full disk all unused caches may go but the newest; on a full disk that one too', () => {
+test('a nearly full disk keeps only the newest unused cache, and a full disk keeps none', () => {
   const caches = [cache('unused', 100, 100), cache('unused', 100, 0), cache('unused', 100, 50), cache('in use', 500)];
   assert.deepEqual(decide(caches, { freeBytes: 4950 * MB }).removed, [0]);
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [588] });
@@ -57,13 +57,13 @@ test('on a nearly full disk all unused caches may go but the newest; on a full d
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });
 
-test('on a nearly full disk the newest private cache stays, although its base was released after it', () => {
+test('a nearly full disk keeps the newest private cache, even if its base is newer', () => {
   const base = (secondsAgo: number): CacheState => ({ ...cache('unused', 100, secondsAgo), isBase: true });
   const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
 });
 
-test('writes that may have gone to the same pages remove no cache before they are measured', () => {
+test('unmeasured writes, which may be to the same pages, cause no cache removal', () => {
   const [kept, writing] = [cache('unused', 500, 900), cache('in use', 100, 0, 600)];
   assert.deepEqual(decide([kept, { ...writing, unconfirmedBytes: 300 * MB }]).removed, []);
   assert.deepEqual(decide([kept, writing]).removed, [0]);

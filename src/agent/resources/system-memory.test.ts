@@ -29,7 +29,7 @@ test('without a cgroup limit, the memory is that of the machine', () => {
   assert(totalBytes > 0 && totalBytes <= totalmem() && availableBytes <= totalBytes);
 });
 
-test('the limit of an ancestor in cgroup v2 applies, and its page cache counts as available', () => {
+test("a cgroup v2 ancestor's limit applies, and its page cache counts as available", () => {
   const reading = readFrom({
     'self/cgroup': '0::/system.slice/strata.service\n',
     'self/mountinfo': '35 24 0:30 / ROOT/cg rw,nosuid shared:9 - cgroup2 cgroup2 rw\n',
