@@ -1,7 +1,9 @@
 /**
- * What the control plane asks of the agent, the role that runs the computes of a host. Each caller takes the part that it uses.
+ * The control plane's interface to the agent, the role that runs the computes of a host. Each caller depends only on
+ * the part that it uses.
  *
- * Every method may reject with a StrataError. Calls for one endpoint come one at a time; calls for different endpoints overlap.
+ * Every method may reject with a StrataError. Calls for one endpoint are serialized, and calls for different endpoints
+ * may overlap.
  */
 import type {
   ActivitySample,
@@ -34,130 +36,149 @@ export interface Agent {
 
 /** Starts, stops, configures and observes computes. */
 export interface ComputeLifecycle {
-  /** Resolves when the compute accepts connections and the catalog is applied. Starting a running compute is success. */
+  /**
+   * Resolves when the compute accepts connections and the catalog is applied. Succeeds if the compute is already
+   * running.
+   */
   start(spec: ComputeSpec): Promise<StartedCompute>;
-  /** Undefined when the compute is not running, still starting or already stopping. */
+  /** Returns the endpoint's compute, or undefined if it is not running, still starting or already stopping. */
   running(endpointId: string): RunningCompute | undefined;
-  /** What running computes tell their clients of those of their project. */
+  /** Publishes the list of a project's computes, which these endpoints show in the view `compute_nodes`. */
   showNodes(endpointIds: readonly string[], nodes: readonly ComputeNode[]): void;
-  /** The one that runs and has this process. */
+  /** Returns the running compute to which this process belongs. */
   computeOf(processId: number): RunningCompute | undefined;
-  /** Clean shutdown, cache kept. Not running is success. */
+  /** Shuts the compute down cleanly and keeps its cache. Succeeds if it is not running. */
   suspend(endpointId: string): Promise<void>;
-  /** Stops at once. `forget` also removes the endpoint's directory. Not running, or never seen, is success. */
+  /**
+   * Stops the compute immediately. `forget` also removes the endpoint's directory. Succeeds if the compute is not
+   * running or is unknown.
+   */
   kill(endpointId: string, forget: boolean): Promise<void>;
-  /** Gives a running compute other settings. Resolves to whether it needs a restart for some of them. */
+  /** Changes a running compute's settings. Resolves to whether any of them needs a restart. */
   configure(endpointId: string, settings: PgSettings): Promise<boolean>;
-  /** Has all that is committed at a running compute go to the log now, which others follow. */
+  /** Makes a running compute send all its committed WAL to the safekeepers now, so that replicas receive it. */
   sendWal(endpointId: string): Promise<void>;
   activity(endpointId: string): Promise<ActivitySample>;
   /**
-   * Has an idle compute run the autovacuum work that is due, once for each value of `idleSinceMs`. Resolves at once to
-   * whether that work is still running.
+   * Makes an idle compute run its pending autovacuum work, once for each value of `idleSinceMs`. Resolves immediately
+   * to whether that work is still running.
    */
   maintain(endpointId: string, idleSinceMs: number): Promise<boolean>;
-  /** WAL of the branch that a running hot standby does not show yet; undefined for any other compute. */
+  /** Returns how much of the branch's WAL a running replica has not replayed yet. Undefined for any other compute. */
   replicaLagBytes(endpointId: string): Promise<number | undefined>;
-  /** Called before each wake, so it must be cheap. */
+  /** Returns the host's memory use. Called before each wake, so it must be cheap. */
   memory(): Promise<HostMemory>;
-  /** Called when a compute stops without having been asked to. */
+  /** Registers a listener that is called when a compute stops unexpectedly. */
   onExit(listener: ComputeExitListener): void;
-  /** Who answers what SQL functions ask. */
+  /** Registers the handler for requests from SQL functions. */
   onQuestion(answerer: SqlAnswerer): void;
 }
 
-/** `deleted`: its branch or project can still be recovered, so its log stays. `none`: it is gone permanently. */
+/**
+ * The state of the endpoint that owns some files. `deleted`: its branch or project can still be recovered, so its log
+ * file stays. `none`: the endpoint is permanently gone.
+ */
 export type FileOwner = { readonly kind: 'live'; readonly timelineId: string } | { readonly kind: 'deleted' | 'none' };
 
 /** The caches, sockets and logs of computes. */
 export interface ComputeFiles {
   /** The disk space of the endpoint's cache, including the WAL in it. */
   cacheBytes(endpointId: string): Promise<number>;
-  /** Of all endpoints together. */
+  /** Returns the disk use of all endpoints' caches together. */
   cacheUse(): Promise<HostCaches>;
-  /** Gives up commits that only a compute's disk has. Only for a timeline whose branch is permanently deleted. */
+  /** Discards commits that only a compute's disk has. Use only for a timeline whose branch is permanently deleted. */
   discardWal(timelineId: string): Promise<void>;
-  /** Removes what no start can use. Resolves to false when it had to skip a deleted endpoint that is still stopping. */
+  /**
+   * Removes files that no start can use. Resolves to false if it had to skip a deleted endpoint that is still stopping.
+   */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
   /** Removes the shared page caches of a timeline that is being deleted and has no descendants. */
   discardBases(timelineId: string): Promise<void>;
-  /** Removes the shared page caches of all other projects. */
+  /** Removes the shared page caches of all projects except these. */
   retainBases(projectIds: readonly string[]): Promise<void>;
 }
 
 /** SQL administration of one running compute, and what each Postgres version supports. */
 export interface ComputeAdmin {
-  /** Does that in a running compute, and says what there is then. */
+  /** Applies the catalog changes in a running compute, and returns the resulting roles and databases. */
   applyCatalog(endpointId: string, catalog: CatalogSpec): Promise<ClusterCatalog>;
   /**
-   * Changes a running compute's cluster, durably when it resolves, and says what there is then. Rejects, with Postgres' reason and the next step, when that is refused:
-   * nothing has changed then. Overlaps with other calls for the endpoint.
+   * Changes a role or database in a running compute, and returns the resulting catalog. The change is durable when this
+   * resolves. If Postgres rejects it, nothing changes, and the error has Postgres' reason and a hint. May overlap with
+   * other calls for the endpoint.
    */
   changeCatalog(endpointId: string, change: CatalogChange): Promise<ClusterCatalog>;
-  /** What a running compute's cluster has. */
+  /** Returns the roles and databases of a running compute. */
   catalog(endpointId: string): Promise<ClusterCatalog>;
-  /** Of a running read-write compute. */
+  /** Returns the inventory of a running primary. */
   inventory(endpointId: string): Promise<ClusterInventory>;
-  /** Of a running read-write compute. */
+  /** Returns what matters for a major upgrade of a running primary. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
   /**
-   * Gives a cluster that was just upgraded the platform's objects and the owner privileges of its new version, and gives
-   * the extensions of the old cluster back to their owners.
+   * Gives a newly upgraded cluster the platform's objects and the owner privileges of its new version. Returns the old
+   * cluster's extensions to their owners.
    */
   finishUpgrade(endpointId: string, fromPgVersion: number, extensions: UpgradeInventory['extensions']): Promise<void>;
   /** Analyzes the tables that lack statistics. Resolves to a note for each failure. */
   analyzeMissing(endpointId: string): Promise<readonly string[]>;
-  /** What makes a database of a running compute anew, without its rows: SQL as pg_dump writes it, the same for the same. */
+  /** Returns the schema of a running compute's database as pg_dump writes it. Equal schemas give equal text. */
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
   /** The tables of a running compute's database. */
   tables(endpointId: string, database: string): Promise<readonly DescribedTable[]>;
-  /** Has all sequences of a running compute's cluster go on so many steps further (postgres/sequence-steps.ts). */
+  /** Advances all sequences of a running compute by `steps` steps (postgres/sequence-steps.ts). */
   moveSequences(endpointId: string, steps: number): Promise<void>;
-  /** Of a running compute. */
+  /** Looks up a role's login in a running compute. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
   /** An opaque list of the pages that a running compute uses most. */
   hotPages(endpointId: string): Promise<string | undefined>;
-  /** Has a compute that started cold fetch another compute's hot pages in the background. */
+  /** Makes a compute that started with an empty cache fetch another compute's hot pages in the background. */
   prefetch(endpointId: string, hotPages: string): Promise<void>;
-  /** Throws `bad-request` with the words of that version when it does not take one of them. */
+  /** Throws `bad-request` with Postgres' own message if this version rejects one of the settings. */
   checkSettings(pgVersion: number, settings: PgSettings): Promise<void>;
-  /** What databases of that version may have. */
+  /** Lists the extensions available for this Postgres version. */
   extensions(pgVersion: number): Promise<readonly Extension[]>;
-  /** What computes of that version can preload. */
+  /** Lists the libraries that computes of this Postgres version can preload. */
   preloadLibraries(pgVersion: number): Promise<readonly PreloadLibrary[]>;
 }
 
 /** Diff, merge and schema copy. All computes of one call must be reachable from one agent. */
 export interface ComputeMerger {
-  /** Tells how the rows of a running compute's cluster differ from those of another's. */
+  /** Reports to `reader` how the rows of two running computes differ. */
   compareRows(
     baseEndpointId: string,
     endpointId: string,
     comparison: RowComparison,
     reader: ComparisonReader,
   ): Promise<void>;
-  /** How the schemas of a running compute's cluster differ from those of another's, object by object. */
+  /** Returns how the schemas of two running computes differ, object by object. */
   compareObjects(
     baseEndpointId: string,
     endpointId: string,
     comparison: SchemaComparison,
   ): Promise<readonly DatabaseObjects[]>;
-  /** Brings into a cluster what differs between two others, database by database: all of it or nothing. The answers are in the order of `merges`. */
+  /**
+   * Applies the differences between two other computes to this one, in each database, atomically. The outcomes are in
+   * the order of `merges`.
+   */
   mergeRows(endpointId: string, merges: readonly EndpointMerge[], end: MergeEnd): Promise<readonly MergeOutcome[]>;
-  /** Whether a transaction of a running compute's cluster has been committed. */
+  /** Returns whether a transaction of a running compute has committed. */
   isCommitted(endpointId: string, xid: string): Promise<boolean>;
   /**
-   * Starts two computes, has the second one's cluster, which is still the template's, get what the first one's has but for rows, and suspends it. Resolves to what it has then.
-   * `withData` also copies rows, large objects, sequence values and subscriptions.
+   * Starts both computes, copies the schema of `from` into `to`, which must still be a fresh template, and suspends
+   * `to`. Resolves to the resulting catalog. `withData` also copies rows, large objects, sequence values and
+   * subscriptions.
    */
   copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean): Promise<ClusterCatalog>;
 }
 
-/** Of two clusters that nobody else uses. */
+/** A schema comparison of two clusters that no client uses. */
 export interface SchemaComparison {
-  /** Undefined: all. */
+  /** The database to compare. Undefined means all databases. */
   readonly database?: string | undefined;
-  /** What both come from; `either`: one of the two; undefined: they have nothing in common. */
+  /**
+   * The common ancestor of both clusters. `either` means that one of the two is the ancestor, and undefined that they
+   * have none.
+   */
   readonly origin: { readonly endpointId: string } | 'either' | undefined;
 }
 
@@ -191,13 +212,13 @@ export interface UpgradeInventory extends Pick<
   ClusterInventory,
   'logicalSlots' | 'enabledSubscriptions' | 'preparedTransactions'
 > {
-  /** They accept no connections, so they cannot be dumped. */
+  /** Databases that accept no connections, and so cannot be dumped. */
   readonly closedDatabases: readonly string[];
   readonly extensions: readonly { readonly name: string; readonly database: string; readonly owner: string }[];
   readonly unloggedTables: readonly string[];
   /** The settings of roles and databases. An agent of an earlier release omits this field and the following ones. */
   readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
-  /** Each as `member in owner`. */
+  /** Memberships in project owner roles, each formatted as `member in owner`. */
   readonly membersOfOwners?: readonly string[];
   /** Roles that are not project owners, but have CREATEROLE, or ADMIN on a role that has other members. */
   readonly otherRoleManagers?: readonly string[];
@@ -206,6 +227,6 @@ export interface UpgradeInventory extends Pick<
 export interface UncomparedRows {
   readonly description: string;
   readonly databaseOid: number;
-  /** Absent for a whole database. */
+  /** The relation's file number. Absent if the entry stands for a whole database. */
   readonly relfilenode?: number;
 }

@@ -1,28 +1,31 @@
-/** Backups as the API sees them; platform/admin/backups.ts makes them. */
+/** The API's view of backups. platform/admin/backups.ts creates them. */
 import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BackupStatus {
   readonly id: string;
   readonly directory: string;
   readonly state: 'running' | 'finished' | 'failed';
-  /** Why it failed, and what to do. */
+  /** Why the backup failed, with a hint. */
   readonly error?: string;
   readonly startedAtMs: number;
   readonly finishedAtMs?: number;
-  /** Of what the directory did not have yet. */
+  /** Progress in bytes, counting only data that the directory did not already have. */
   readonly doneBytes: number;
   readonly totalBytes: number;
-  /** Of all that the backup has, when it is finished. */
+  /** The total size of the backup, once it has finished. */
   readonly sizeBytes?: number;
   readonly branchCount?: number;
 }
 
 export interface BackupAdmin {
-  /** Resolves when it has begun; the rest goes on. Throws `bad-request` or `conflict`, with the next step, for a directory that cannot be used. */
+  /**
+   * Starts a backup, and resolves while it continues in the background. Throws `bad-request` or `conflict`, with a
+   * hint, if the directory is unusable.
+   */
   begin(directory: string): Promise<BackupStatus>;
-  /** The latest one. Throws `not-found`. */
+  /** Returns the status of the latest backup. Throws `not-found` for any other ID. */
   get(id: string): BackupStatus;
-  /** What was whole before stays so. Resolves when it has ended. */
+  /** Cancels the backup, and resolves when it has stopped. An earlier complete backup stays intact. */
   cancel(id: string): Promise<BackupStatus>;
 }
 
@@ -35,6 +38,6 @@ export interface TimelineRange {
 
 /**
  * Runs `work` while the branch with this timeline keeps its layout and decides no two-phase commit. `work` gets the
- * timelines of its other shards, and may be run again. Throws `not-found`.
+ * timelines of the branch's other shards, and may be retried. Throws `not-found`.
  */
 export type HoldShards = <T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>) => Promise<T>;

@@ -1,13 +1,14 @@
 /**
- * A basebackup: everything that a compute starts from at an LSN but the pages of its relations.
+ * A basebackup: everything that a compute needs to start at an LSN, except relation pages.
  *
- * It crosses the wire as a JSON header and one attachment:
+ * It is sent as a JSON header and one attachment:
  *
- *   control file          8192 bytes
- *   relations             n × { u32 tablespace, u32 database, u32 relation, u8 fork, u8 source fork, u16 zero, u32 blocks }, 20 bytes each
- *   files                 their bytes, one after the other, in the order of the header
+ *   control file   8192 bytes
+ *   relations      n × 20 bytes: u32 tablespace, u32 database, u32 relation, u8 fork, u8 source fork, u16 zero,
+ *                  u32 blocks
+ *   files          their bytes, concatenated in the order of the header
  *
- * Everything is little-endian. The lengths are in the header and add up to the attachment's.
+ * Integers are little-endian. The header has the lengths, which add up to the attachment's length.
  */
 
 import assert from 'node:assert/strict';
@@ -24,53 +25,59 @@ export interface BasebackupRelation {
   readonly rel: number;
   readonly fork: number;
   /**
-   * The fork whose pages are to be read for this one: the same, except for the main fork of an unlogged relation, which begins as a copy of
-   * its init fork.
+   * The fork from which this fork's pages are read. It differs only for the main fork of an unlogged relation, which
+   * begins as a copy of its init fork.
    */
   readonly sourceFork: number;
   readonly blocks: number;
 }
 
 export interface BasebackupFile {
-  /** Relative to the data directory. */
+  /** The file's path, relative to the data directory. */
   readonly path: string;
   readonly bytes: Buffer;
 }
 
-/** A file whose pages are to be asked for when it is read, by the page protocol (api/pages.ts). */
+/** A file whose pages are fetched through the page protocol (api/pages.ts) when it is first read. */
 export interface AbsentFile {
   readonly path: string;
   readonly length: number;
 }
 
 interface BasebackupPosition {
-  /** End of a whole record: where the compute's own WAL begins. */
+  /** The end of a complete record, where the compute's own WAL begins. */
   readonly lsn: Lsn;
-  /** Start of that record, which the next one has to link back to. */
+  /** The start of the record that ends at `lsn`. The next record must link back to it. */
   readonly prevRecordLsn: Lsn;
   readonly pgVersion: number;
-  /** What a shutdown checkpoint at the LSN says. Redo, timelines, time and oldestActiveXid are those of the last checkpoint. */
+  /**
+   * The contents of a shutdown checkpoint at `lsn`. Its redo LSN, timelines, time and oldestActiveXid are those of the
+   * last checkpoint.
+   */
   readonly checkPoint: CheckPoint;
-  /** The settings that pg_control shows. */
+  /** The settings that are recorded in pg_control. */
   readonly parameters: ControlFileParameters;
-  /** Where the record of the last checkpoint starts. */
+  /** The start LSN of the last checkpoint's record. */
   readonly checkpointLsn: Lsn;
-  /** Where the last checkpoint's record ends when it is a shutdown checkpoint: equal to `lsn` after a clean stop. Else 0. */
+  /**
+   * The end of the last checkpoint's record if that is a shutdown checkpoint, and otherwise 0. After a clean stop, it
+   * equals `lsn`.
+   */
   readonly shutdownLsn: Lsn;
-  /** Databases whose directories exist, `global` (1664, 0) among them. */
+  /** The databases whose directories exist, including `global` (1664, 0). */
   readonly databases: readonly { readonly spc: number; readonly db: number }[];
-  /** SLRU segments that a start does not read. */
+  /** The SLRU segments that Postgres does not read at startup. */
   readonly absentFiles: readonly AbsentFile[];
 }
 
 export interface Basebackup extends BasebackupPosition {
   /** The control file that initdb wrote. */
   readonly controlFile: Buffer;
-  /** PG_VERSION files, filenode maps, the other SLRU segments, two-phase files. */
+  /** PG_VERSION files, filenode maps, the SLRU segments that are not absent, and two-phase state files. */
   readonly files: readonly BasebackupFile[];
-  /** Slots of logical replication that this timeline has, and what they need: for the compute that writes to it. */
+  /** The timeline's logical replication slots and the files that they need, for its primary. */
   readonly decodingFiles: readonly BasebackupFile[];
-  /** Every fork that exists, sorted; of unlogged relations the init fork and a main fork made from it. */
+  /** Every existing fork, sorted. An unlogged relation has its init fork, and a main fork copied from it. */
   readonly relations: readonly BasebackupRelation[];
 }
 
@@ -78,7 +85,7 @@ export interface Basebackup extends BasebackupPosition {
 export interface BasebackupHeader extends BasebackupPosition {
   readonly relationCount: number;
   readonly files: readonly { readonly path: string; readonly length: number }[];
-  /** So many of the files are the last ones of the list. */
+  /** The last this many entries of `files` are decoding files. */
   readonly decodingFileCount: number;
 }
 
@@ -107,7 +114,7 @@ export function encodeBasebackup(backup: Basebackup): { header: BasebackupHeader
   return { header, attachment: Buffer.concat([controlFile, table, ...files.map((file) => file.bytes)]) };
 }
 
-/** The buffers of the result are views of the attachment. Throws RangeError when header and attachment do not fit. */
+/** The result's buffers are views of the attachment. Throws RangeError if the header does not match the attachment. */
 export function decodeBasebackup(header: BasebackupHeader, attachment: Buffer): Basebackup {
   const { relationCount, files: fileLengths, decodingFileCount, ...position } = header;
   const tableEnd = CONTROL_FILE_SIZE + relationCount * RELATION_SIZE;

@@ -5,7 +5,10 @@
 import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BasePoint {
-  /** The timeline that wrote the record which ends at `lsn`. A branch without records is its parent's point. */
+  /**
+   * The timeline that wrote the record which ends at `lsn`. A branch without records of its own uses its parent's
+   * point.
+   */
   readonly timelineId: string;
   readonly lsn: Lsn;
   /** Identifies the history up to `lsn`. After lost WAL or a restored backup, the same LSN can have other pages. */
@@ -13,10 +16,10 @@ export interface BasePoint {
 }
 
 export interface BaseRequest {
-  /** Where the compute starts. */
+  /** The timeline and LSN at which the compute starts. */
   readonly timelineId: string;
   readonly lsn: Lsn;
-  /** The size of all its relations. */
+  /** The total size of the compute's relations, in blocks. */
   readonly totalBlocks: number;
   /** The bases that the host has for the compute's project. */
   readonly candidates: readonly BasePoint[];
@@ -36,5 +39,5 @@ export interface BaseChoice {
 
 export const CHANGED_RANGE_WORDS = 6;
 
-/** The first word in the holder's name of a lease on a base's LSN. */
+/** The first word of the holder name of a lease on a base's LSN. */
 export const BASE_LEASE_KIND = 'base';

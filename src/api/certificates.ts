@@ -1,5 +1,6 @@
 /**
- * Certificates for servers in processes of their own (base/net/rpc.ts): the supervisor alone has the authority's key.
+ * Provides certificates to servers in other processes (base/net/rpc.ts), because only the supervisor has the
+ * authority's key.
  *
  *   certificate {names} → {cert, key}
  */
@@ -9,9 +10,9 @@ import type { Token } from '../base/trust/credentials.ts';
 
 /** Issues and renews the certificates of servers. */
 export interface CertificateSource {
-  /** For a server that clients reach by these names and addresses, the best known first. */
+  /** Returns a certificate for these names and addresses, with the primary name first. */
   for(names: readonly string[]): Promise<Certificate>;
-  /** `listener` is called when servers that have one already should ask again. */
+  /** `listener` is called when servers should request their certificates again. */
   watch(listener: () => void): void;
 }
 
@@ -30,7 +31,7 @@ export class CertificatesClient {
     this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
-  /** For a server that clients reach by these names and addresses. */
+  /** Returns a certificate for these names and addresses. */
   async for(names: readonly string[]): Promise<Certificate> {
     const { result } = await this.#rpc.call('certificate', { names }, { timeoutMs: TIMEOUT_MS });
     return result as Certificate;

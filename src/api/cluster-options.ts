@@ -1,7 +1,7 @@
 /** The checked options of `strata run` and `strata cluster`. */
 import type { ServiceAddress } from './process-config.ts';
 
-/** The roles that join a cluster. Control is the role that they join. */
+/** The roles that join a cluster. They join the control plane, so it is not listed. */
 export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
 export type NodeRole = (typeof NODE_ROLES)[number];
 
@@ -13,7 +13,7 @@ export interface ClusterInitOptions {
   readonly state: string;
   readonly objectStore: string;
   readonly domain: string | undefined;
-  /** The directory of a backup that the cluster begins with. */
+  /** The directory of a backup from which the cluster is initialized. */
   readonly backup?: string | undefined;
 }
 
@@ -21,7 +21,7 @@ export interface ClusterInitOptions {
 export interface RoleRunOptions extends ServiceAddress {
   readonly dataDir: string;
   readonly listenHost: string;
-  /** For probes over HTTP. Undefined: there are none. */
+  /** The port for HTTP health probes. Undefined disables them. */
   readonly healthPort?: number | undefined;
 }
 
@@ -30,7 +30,7 @@ export interface KubernetesOptions {
   /** The prefix of the names of the chart's objects. */
   readonly name: string;
   readonly podName: string;
-  /** For the first start, which initializes the cluster. */
+  /** The object store for the first start, which initializes the cluster. */
   readonly objectStore: string;
   /** How long an idle compute pod keeps its cache before it is deleted. */
   readonly lingerSeconds: number;
@@ -39,45 +39,45 @@ export interface KubernetesOptions {
 export interface ControlRunOptions extends RoleRunOptions {
   readonly role: 'control';
   readonly httpPort: number;
-  /** Undefined: the connection string that was used last. */
+  /** The metadata database's connection string. Undefined means the one that was used last. */
   readonly state: string | undefined;
-  /** For the API and the proxies. Undefined: the cluster issues their certificates. */
+  /** The certificate for the API and the proxies. If undefined, the cluster issues their certificates. */
   readonly tls?: { readonly certFile: string; readonly keyFile: string } | undefined;
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before a spare replaces it. */
   readonly replaceAfterSeconds: number;
   /** Replaces the domain of `strata cluster init`. */
   readonly domain?: string | undefined;
-  /** For connection strings. Undefined: the address of one proxy. */
+  /** The proxy address in connection strings. Undefined means the address of one proxy. */
   readonly proxyAddress?: ServiceAddress | undefined;
   readonly kubernetes?: KubernetesOptions | undefined;
 }
 
 export interface NodeRunOptions extends RoleRunOptions {
   readonly role: NodeRole;
-  /** The leader and its standbys, in any order. */
+  /** The addresses of the control plane's leader and its standbys, in any order. */
   readonly control: readonly ServiceAddress[];
-  /** Only needed for the first start, and after the node's own token has expired. */
+  /** The join token is needed only for the first start, and after the node's own token has expired. */
   readonly joinToken: string | undefined;
   /** Present in a pod: the directory with its service account token, which replaces the join token. */
   readonly podIdentityDir?: string | undefined;
   /** For a safekeeper: the only group that it may be a member of. */
   readonly group?: number | undefined;
-  /** For a proxy. */
+  /** Options for a proxy. */
   readonly drainSeconds?: number | undefined;
-  /** For an agent. */
+  /** Options for an agent. */
   readonly pgBinDir?: string | undefined;
   readonly computeMemoryBytes?: number | undefined;
   readonly computeDiskBytes?: number | undefined;
   readonly allowedExtensions?: readonly string[] | undefined;
   readonly walLimitBytes?: number | undefined;
-  /** For a pageserver. */
+  /** Options for a pageserver. */
   readonly cacheBytes?: number | undefined;
 }
 
 export type RunOptions = ControlRunOptions | NodeRunOptions;
 
-/** What the CLI needs the code of the roles for. */
+/** The cluster operations for which the CLI must load the code of the roles. */
 export interface ClusterTools {
   /** Resolves when the role has been asked to stop, and has stopped. */
   readonly run: (options: RunOptions) => Promise<void>;

@@ -1,57 +1,63 @@
-/** Databases that are brought in from a server or a dump, as the API sees them; platform/admin/database-imports.ts does it. */
+/** The API's view of database imports from a server or a dump. platform/admin/database-imports.ts runs them. */
 import type { Readable } from 'node:stream';
 
 export interface DatabaseImportStatus {
   readonly id: string;
-  /** Of the new project, or of the branch that it goes into. */
+  /** The name of the new project, or of the target branch. */
   readonly name: string;
-  /** `receiving`: a dump's file arrives. */
+  /** `receiving` means that a dump file is being uploaded. */
   readonly state: 'receiving' | 'running' | 'finished' | 'failed';
   readonly startedAtMs: number;
   readonly finishedAtMs?: number;
-  /** How far it is, for people. */
+  /** A progress message for the user. */
   readonly progress?: string;
-  /** Why it failed, and what to do. */
+  /** Why the import failed, with a hint. */
   readonly error?: string;
-  /** Of a new project when all is there. */
+  /** The project's ID. For a new project, it is set once the import has finished. */
   readonly projectId?: string;
-  /** The branch that it goes into, if that was there before. */
+  /** The target branch, if it existed before the import. */
   readonly branchId?: string;
-  /** What is not as it was. */
+  /** Notes about what differs from the source. */
   readonly notes?: readonly string[];
 }
 
-/** A database that is there already. */
+/** An existing database to import into. */
 export interface ImportTarget {
   readonly projectId: string;
   readonly branchId: string;
-  /** May be left out where there is one. */
+  /** The database's name. It may be omitted if the branch has only one. */
   readonly database: string | undefined;
-  /** Also when it has something. */
+  /** If true, the import proceeds even if the database is not empty. */
   readonly isIntoNonempty: boolean;
 }
 
 export interface DatabaseImportRequest {
   readonly name: string;
-  /** Without it a new project is made. */
+  /** The database to import into. If absent, a new project is created. */
   readonly target?: ImportTarget | undefined;
-  /** Without it a dump's file is to follow. */
+  /** The source server. If absent, a dump file must be uploaded next. */
   readonly connectionString?: string;
 }
 
 export interface DatabaseImportAdmin {
-  /** The latest first. */
+  /** Lists the imports, latest first. */
   list(): readonly DatabaseImportStatus[];
-  /** Throws `bad-request` for what is no connection string, `conflict` when too many are under way. */
+  /** Throws `bad-request` for an invalid connection string, and `conflict` if too many imports are in progress. */
   begin(request: DatabaseImportRequest): DatabaseImportStatus;
-  /** A part of the file, which is `size` bytes long. With the last one the import begins. Throws `conflict` when it is not the part that comes next. */
+  /**
+   * Receives one part of a dump file of `size` bytes. The import begins after the last part. Throws `conflict` if the
+   * part is out of order.
+   */
   receive(
     id: string,
     part: Readable,
     place: { readonly offset: number; readonly size: number },
   ): Promise<DatabaseImportStatus>;
-  /** Resolves when nothing of it is left; one that has ended is forgotten. */
+  /**
+   * Cancels the import, and resolves when it has been cleaned up. An import that has already ended is removed from the
+   * list.
+   */
   cancel(id: string): Promise<DatabaseImportStatus>;
-  /** Calls back after each change. To be called when that is not wanted any more: what this returns. */
+  /** Calls `onChange` after each change. Returns a function that unsubscribes. */
   watch(onChange: () => void): () => void;
 }

@@ -6,8 +6,8 @@ export interface ExportedDirectory {
   readonly systemId: string;
   readonly relationBytes: number;
   readonly fileCount: number;
-  /** Who owns the directory and may log in as the superuser. */
+  /** The system users that own the directory and may log in as the superuser. */
   readonly systemUsers: readonly string[];
-  /** Names of those that the branch goes on with. */
+  /** The names of the subscriptions that are disabled in the export, because the branch still uses them. */
   readonly disabledSubscriptions: readonly string[];
 }

@@ -1,14 +1,17 @@
 /**
- * Generations of pageservers, as the supervisor tells of them (base/net/rpc.ts). What two pageservers write to one object store is kept apart by them: each
- * start of a pageserver gets a generation of its own, higher than all before.
+ * Pageserver generations, which the supervisor issues over RPC (base/net/rpc.ts). Each pageserver start gets a new
+ * generation, higher than all earlier ones. Generations keep the writes of two pageservers to one object store apart.
  */
 import { RpcClient } from '../base/net/rpc.ts';
 import type { Token } from '../base/trust/credentials.ts';
 
 export interface Generations {
-  /** A new generation, higher than all that were given out and than `above`. */
+  /** Issues a new generation, higher than all earlier ones and than `above`. */
   next(above: number): Promise<number>;
-  /** Whether none was given out after this one. Asked for to know it *now*: an answer is not to be kept. A cluster also checks that it is the project's. */
+  /**
+   * Returns whether no later generation has been issued. The result is valid only now, and must not be cached. A
+   * cluster also checks that the generation belongs to the project.
+   */
   isLatest(generation: number, tenantId?: string): Promise<boolean>;
 }
 
@@ -34,7 +37,7 @@ export function generationsOver(rpc: Pick<RpcClient, 'call'>): Generations {
   };
 }
 
-/** Over a connection of its own. */
+/** A Generations client with its own RPC connection. */
 export class GenerationsClient implements Generations {
   readonly #rpc: RpcClient;
 

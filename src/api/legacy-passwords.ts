@@ -21,7 +21,10 @@ export function isLegacyPassword(password: string): boolean {
   }
 }
 
-/** Rejects with `unauthorized` for a wrong password. `token` is the safekeeper's. */
+/**
+ * Returns the timeline that a legacy password may read. Rejects with `unauthorized` for a wrong password. `token` is
+ * the safekeeper's token.
+ */
 export async function verifyLegacyPassword(control: ServiceAddress, token: Token, password: string): Promise<Claims> {
   const rpc = new RpcClient({ ...control, token, role: 'control', service: 'supervisor' });
   try {

@@ -1,10 +1,12 @@
 /**
- * Fields of several of a safekeeper's messages (safekeeper-protocol.ts), little-endian:
+ * Fields that several safekeeper messages share (safekeeper-protocol.ts), little-endian:
  *
- *   history        u32 count, count × {u64 term, u64 start LSN}; at least one entry, terms ascending, LSNs not descending, all below 2^53
- *   configuration  u32 version, u8 flags (1 joint), u8 count, count × u32 node id; when joint, u8 count, count × u32 node id of the new members
+ *   history        u32 count, count × {u64 term, u64 start LSN}; at least one entry, terms ascending, LSNs not
+ *                  descending, all below 2^53
+ *   configuration  u32 version, u8 flags (1 joint), u8 count, count × u32 node id; when joint, u8 count,
+ *                  count × u32 node id of the new members
  *
- * What is read throws `bad-request` when it is anything else.
+ * The decoders throw `bad-request` for any other input.
  */
 import { StrataError } from '../base/errors.ts';
 import type { Configuration } from '../consensus/configuration.ts';
@@ -71,7 +73,7 @@ export function decodeHistory(payload: Buffer, start: number): TermHistory {
   return history;
 }
 
-/** A term or an LSN that comes rarely enough to be looked at. */
+/** Reads and validates a term or an LSN. Use it for infrequent messages, where the check's cost does not matter. */
 export function readNumber(payload: Buffer, offset: number): number {
   const value = readLsn(payload, offset);
   if (!Number.isSafeInteger(value)) throw new StrataError('bad-request', `${value} is not a valid term or LSN`);

@@ -101,7 +101,10 @@ test('responses and replies are read back; lengths that cannot be are refused', 
   }
 });
 
-/** Answers each request with pages filled with its first block's number; block 13 is an error, block 14 ends the connection. */
+/**
+ * A server that responds to each request with pages filled with its first block number. Block 13 gets an error, and
+ * block 14 closes the connection.
+ */
 async function serve(): Promise<{ port: number; close: () => void }> {
   const server = createServer((socket: Socket) => {
     let received: Buffer = Buffer.alloc(0);

@@ -1,9 +1,12 @@
-/** How control gives projects to the pageservers of a cluster (docs/internals/cluster.md). A project is a tenant. */
+/**
+ * How the control plane assigns projects to the pageservers of a cluster (docs/internals/cluster.md). A project is a
+ * tenant.
+ */
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ServiceAddress } from '../process-config.ts';
 
-/** Every pageserver reads the timelines of this tenant. They never change. */
+/** The tenant of the templates. Every pageserver reads its timelines, which never change. */
 export const TEMPLATE_TENANT_ID = '0'.repeat(32);
 export const TEMPLATE_ID_PREFIX = '0'.repeat(16);
 
@@ -19,10 +22,10 @@ export interface StorageRoute extends Attachment {
   readonly safekeeperGroup: number;
 }
 
-/** What the previous pageserver passes to the next one in a planned move. */
+/** The information that the previous pageserver passes to the next one in a planned move. */
 export interface Handover {
   readonly leases: readonly { readonly timelineId: string; readonly holder: string; readonly lsn: Lsn }[];
-  /** The layers that were read lately, most recent first. */
+  /** The recently read layers, most recent first. */
   readonly layers: readonly { readonly timelineId: string; readonly fileName: string }[];
 }
 
@@ -33,11 +36,14 @@ export interface AttachRequest extends Attachment {
 
 /** The service `tenants` of a pageserver. */
 export interface TenantService {
-  /** Generation 0 stands for files that an earlier process has left. */
+  /** Lists the attached projects. Generation 0 stands for files that an earlier process has left. */
   list(): Attachment[];
-  /** If the object store has this generation or a later one, attaches nothing and returns the latest. */
+  /**
+   * Attaches a project. If the object store has this generation or a later one, attaches nothing and returns the latest
+   * generation.
+   */
   attach(request: AttachRequest): Promise<{ readonly storedGeneration: number } | undefined>;
-  /** Uploads what is in memory, and pauses garbage collection. The project stays attached. */
+  /** Uploads the project's in-memory data, and pauses garbage collection. The project stays attached. */
   handOver(attachment: Attachment): Promise<Handover>;
   /** Resolves when the layers of the handover are on the disk and ingest has caught up, or after a time limit. */
   warmUp(attachment: Attachment): Promise<void>;
@@ -49,7 +55,9 @@ export interface TenantService {
 
 const NOT_ATTACHED = 'the project is not attached to this pageserver';
 
-/** The caller waits for a new route, and repeats the call there. */
+/**
+ * The error for a project that is not attached to this pageserver. The caller waits for a new route, and retries there.
+ */
 export function notAttached(): StrataError {
   return new StrataError('unavailable', NOT_ATTACHED);
 }

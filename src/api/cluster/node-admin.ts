@@ -1,4 +1,4 @@
-/** What the API can ask of a cluster about its nodes. */
+/** The node administration that a cluster offers to the API. */
 import type { Finding } from '../v2/monitoring.ts';
 import type { NodeList } from '../v2/nodes.ts';
 
@@ -8,8 +8,8 @@ export interface NodeAdmin {
   finalize(): void;
   /** Removes a node that is down from the cluster. */
   remove(name: string): void;
-  /** Resolves when the project's computes use that pageserver. */
+  /** Moves a project to a pageserver. Resolves when the project's computes use that pageserver. */
   moveProject(tenantId: string, pageserver: string): Promise<void>;
-  /** For `strata doctor`. */
+  /** Checks the nodes for `strata doctor`. */
   examine(): readonly Finding[];
 }

@@ -1,4 +1,4 @@
-/** What a cluster does for the tools that read the data directory on one machine. */
+/** A cluster's equivalents of the tools that read the data directory on a single machine. */
 import type { RpcReply } from '../../base/net/rpc.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -24,7 +24,7 @@ export interface WalStream {
   readonly chunks: AsyncIterable<{ readonly lsn: Lsn; readonly bytes: Buffer }>;
 }
 
-/** A call that control passes on to a pageserver. */
+/** A call that the control plane forwards to a pageserver. */
 export type RelayedCall = (method: string, params: object, timeoutMs?: number) => Promise<StorageReply>;
 
 export function toStorageReply({ result, attachment }: RpcReply): StorageReply {

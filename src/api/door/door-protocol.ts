@@ -1,11 +1,11 @@
 /**
- * The protocol between a proxy and an agent's door, through which clients reach the computes of another host.
+ * The protocol between a proxy and an agent's gateway, through which clients reach the computes of another host.
  *
  * Calls, with a token of scope `door`:
  *
- *   enter {endpointId, clientAddress} → Entered      the compute is not suspended until `leave`, for a bounded time
+ *   enter {endpointId, clientAddress} → Entered      postpones a suspend until `leave`, for a bounded time
  *   leave {ticketId}
- *   isTaken {ticketId} → boolean                     whether Postgres has taken a spliced connection
+ *   isTaken {ticketId} → boolean                     whether Postgres has accepted a spliced connection
  *   outcome {ticketId} → HandoffOutcome              how its authentication ended
  *   roleLogin {endpointId, user, database} → RoleLogin
  *   poolSignals {endpointId, known} → PoolSignals    waits for a few seconds while they equal `known`
@@ -13,20 +13,20 @@
  *   sendWal {endpointId}
  *   cancel {endpointId}, with the cancel request as the attachment
  *
- * A ticket is 32 random bytes, and opens one connection. Its ID is its SHA-256 hash. A connection begins unencrypted, so
- * the door rejects a peer without a ticket before any TLS handshake:
+ * A ticket is 32 random bytes, and opens one connection. Its ID is its SHA-256 hash. A connection begins unencrypted,
+ * so the gateway rejects a peer without a ticket before any TLS handshake:
  *
  *   u8        1 for a tunnel, 2 for a spliced connection
  *   32 bytes  ticket ID
  *
- * A tunnel continues with TLS. In it, the proxy sends the ticket and then what it would send on the Unix socket of
- * Postgres. A network observer learns only the ID, and cannot open a tunnel.
+ * A tunnel continues with TLS. In it, the proxy sends the ticket and then what it would send on Postgres' Unix socket.
+ * A network observer learns only the ID, and cannot open a tunnel.
  *
  * A spliced connection continues with the beginning of the client's own TLS, and then belongs to Postgres:
  *
  *   u16       the client's port, big-endian
  *   u16       length of the rest, big-endian
- *   bytes     the SSLRequest, which the proxy has answered, and the ClientHello
+ *   bytes     the SSLRequest, to which the proxy has responded, and the ClientHello
  *
  * If Postgres returns the client (compute/shim/sessions/handback.c), the same ticket opens a tunnel to the handoff
  * connection.
@@ -36,19 +36,22 @@ import type { TlsClients } from '../wake.ts';
 
 export const TICKET_BYTES = 32;
 export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
-/** Both ends notice a silent peer after five seconds, and then end its sessions. */
+/** Each end detects an unresponsive peer after five seconds, and then ends that peer's sessions. */
 export const DOOR_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
-/** The same for a connection that Postgres holds. Node sends ten probes, one second apart. */
+/**
+ * TCP keepalive detects a dead peer on a connection that Postgres holds. After this idle time, Node sends ten probes,
+ * one second apart.
+ */
 export const DOOR_KEEP_ALIVE_MS = 10_000;
 
 export interface Entered {
-  /** In hex. */
+  /** The ticket, in hex. */
   readonly ticket: string;
   readonly tlsClients: TlsClients;
 }
 
 export type HandoffOutcome =
-  /** `cancelKey`: the process ID and the secret, in hex. */
+  /** `cancelKey` is the process ID and the secret, in hex. */
   | { readonly kind: 'authenticated'; readonly cancelKey: string }
   | { readonly kind: 'wrong-password' | 'returned' | 'ended' };
 
@@ -59,7 +62,7 @@ export interface PoolSignals {
   readonly proxyCount: number;
 }
 
-/** In hex. */
+/** Returns the ticket's ID, its SHA-256 hash, in hex. */
 export function ticketIdOf(ticket: Buffer): string {
   return hash('sha256', ticket);
 }

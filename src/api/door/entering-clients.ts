@@ -1,6 +1,7 @@
 /**
- * A client that was sent to a compute is *entering* until its session is ready. A suspend first waits for these clients, so that Postgres does not
- * stop in the middle of their authentication. Clients that arrive later wait for the suspend and for the next start.
+ * A client that was sent to a compute is *entering* until its session is ready. A suspend first waits for these
+ * clients, so that Postgres does not stop in the middle of their authentication. Clients that arrive later wait for the
+ * suspend and for the next start.
  *
  * A compute can also carry a client's TLS connection to another compute. Postgres has no session for such a client, so
  * it is counted here, and keeps the endpoint awake.
@@ -8,7 +9,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Admission } from '../wake.ts';
 
-/** How long a suspend waits for entering clients: one that never sends its password must not keep an endpoint awake. */
+/**
+ * How long a suspend waits for clients that are still logging in. A client that never sends its password must not keep
+ * an endpoint awake.
+ */
 const ENTERING_TIMEOUT_MS = 2_000;
 
 interface Entering {
@@ -34,7 +38,7 @@ export class EnteringClients {
     return [...(this.#entering.get(endpointId) ?? [])].some(({ keepsAwake }) => keepsAwake);
   }
 
-  /** Registers a client. */
+  /** Registers a client that is about to connect to the endpoint's compute. */
   enter(endpointId: string): Required<Pick<Admission, 'settled' | 'keepAwake'>> {
     let left: () => void = () => {};
     const entering: Entering = { gone: new Promise((resolve) => (left = resolve)), keepsAwake: false };
@@ -47,12 +51,12 @@ export class EnteringClients {
     };
     const keepAwake = (): void => {
       entering.keepsAwake = true;
-      left(); // A suspend does not wait for it.
+      left(); // A suspend does not wait for a client that only keeps the endpoint awake.
     };
     return { settled, keepAwake };
   }
 
-  /** Resolves when the clients that are entering now are in, or after a bounded time. */
+  /** Resolves when the clients that are now logging in have finished, or after a timeout. */
   async waitFor(endpointId: string): Promise<void> {
     const entering = [...(this.#entering.get(endpointId) ?? [])];
     if (entering.length === 0) return;
@@ -64,7 +68,7 @@ export class EnteringClients {
     timeout.abort();
   }
 
-  /** Does `work` when the clients that were entering are in, and lets nobody enter until it is done. */
+  /** Blocks new clients, waits for those that are logging in, and runs `work`. Admits clients again afterwards. */
   async withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     this.#leaving.add(endpointId);
     try {

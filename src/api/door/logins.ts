@@ -1,13 +1,16 @@
 /**
- * What the catalogs of an endpoint's Postgres say about a role's login to a database. Clients come in crowds, and SQL
- * over HTTP logs in for each request, so a result is cached. A committed catalog change invalidates it at once.
+ * Caches what an endpoint's catalogs say about a role's login to a database. Clients connect in bursts, and SQL over
+ * HTTP logs in for each request. A committed catalog change invalidates the cache immediately.
  */
 import type { ClientRequest, RoleLogin } from '../wake.ts';
 
-/** Bounds the effect of changes that the catalog version does not show, such as an UPDATE of a system catalog. */
+/**
+ * The cache's lifetime, which bounds the effect of changes that the catalog version does not show, such as an UPDATE of
+ * a system catalog.
+ */
 export const KEPT_MS = 500;
 
-/** A running Postgres. */
+/** A running Postgres in which logins can be looked up. */
 export interface LoginPlace {
   readonly endpointId: string;
   catalogVersion(): bigint | undefined;
@@ -26,12 +29,12 @@ interface Cached {
 export class Logins {
   readonly #cache = new Map<string, Cached>();
 
-  /** Undefined unless a current result is cached. */
+  /** Returns the cached login, or undefined if none is current. */
   known(place: LoginPlace, request: LoginRequest): RoleLogin | undefined {
     return this.#find(keyOf(place, request), place.catalogVersion())?.login;
   }
 
-  /** Concurrent calls share one query. */
+  /** Queries the login. Concurrent calls share one query. */
   ask(place: LoginPlace, request: LoginRequest): Promise<RoleLogin> {
     const key = keyOf(place, request);
     const version = place.catalogVersion();
@@ -57,7 +60,7 @@ export class Logins {
   }
 }
 
-/** Equal for two logins if a session that began under one can serve a client of the other. */
+/** Returns a key that is equal for two logins if a session that began under one can serve a client of the other. */
 export function loginId(login: RoleLogin): string {
   const { roleOid, databaseOid, verifier, isAdmitted, settingsId, connectionLimits, hasLoginTriggers } = login;
   return JSON.stringify([roleOid, databaseOid, verifier, isAdmitted, settingsId, connectionLimits, hasLoginTriggers]);

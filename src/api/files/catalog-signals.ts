@@ -17,7 +17,10 @@ export interface CatalogSignals {
   readonly claimedDatabases: readonly number[];
 }
 
-/** Undefined if the file cannot be read. Synchronous, because Postgres keeps its only page in memory. */
+/**
+ * Returns undefined if the file cannot be read. The read is synchronous, because Postgres keeps the file's only page in
+ * memory.
+ */
 export function readCatalogSignals(socketPath: string): CatalogSignals | undefined {
   let fd: number | undefined;
   try {

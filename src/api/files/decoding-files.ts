@@ -1,13 +1,15 @@
 /**
- * What logical decoding keeps in files, in a branch's WAL: no record of Postgres' own has its slots and snapshots. A compute writes each of them there before Postgres relies on it
- * (compute/shim/wal/decoding.c), in a logical message (postgres/logical-message.ts) with the prefix "strata.file":
+ * Stores logical decoding's files, its slots and snapshots, in a branch's WAL. Postgres' own records do not contain
+ * them. A compute writes each file before Postgres relies on it (compute/shim/wal/decoding.c), as a logical message
+ * (postgres/logical-message.ts) with the prefix "strata.file":
  *
  *   offset  size  field
- *        0    32  the timeline that the file is of, in hex: a branch has its ancestors' history, and not their slots
- *       32        the path below the data directory, a zero byte
- *                 the file's bytes; none: it is gone
+ *        0    32  the file's timeline, in hex: a branch inherits its ancestors' history, but not their slots
+ *       32        the path below the data directory, and a zero byte
+ *                 the file's bytes; empty if the file was deleted
  *
- * One more file comes the same way: the list of the pages that were in use when the branch's last compute stopped (compute/pgdata/warm-pages.ts). Branches take that over.
+ * One more file is stored in the same way: the list of the pages that were in use when the branch's last compute
+ * stopped (compute/pgdata/warm-pages.ts). Branches inherit that list.
  */
 import { encodeLogicalMessage, logicalMessageOf } from '../../postgres/logical-message.ts';
 
@@ -17,7 +19,7 @@ export interface DecodingFile {
   readonly bytes: Buffer;
 }
 
-/** Lines as shim/pages/warm.c has them, deflated (RFC 1951). */
+/** The page list in the format of shim/pages/warm.c, deflated (RFC 1951). */
 export const WARM_PAGES_PATH = 'warm-pages.deflated';
 
 const PREFIX = 'strata.file';
@@ -28,12 +30,12 @@ export function isSlot(path: string): boolean {
   return SLOT_PATH.test(path);
 }
 
-/** The main data of the record. */
+/** Returns the main data of the WAL record that stores the file. */
 export function encodeFileMessage(file: DecodingFile): Buffer {
   return encodeLogicalMessage(PREFIX, encodeFile(file));
 }
 
-/** Undefined when it is another message. */
+/** Decodes a file from a logical message. Returns undefined for a message with another prefix. */
 export function fileOfMessage(mainData: Buffer): DecodingFile | undefined {
   const message = logicalMessageOf(PREFIX, mainData);
   return message === undefined ? undefined : decodeFile(message);

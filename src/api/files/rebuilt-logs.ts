@@ -1,5 +1,6 @@
 /**
- * What was rebuilt after a majority of the safekeepers had lost it, for `strata status`: `rebuilt-logs.json` in the data directory, the newest last.
+ * Records the WAL that was rebuilt after a majority of the safekeepers had lost it, for `strata status`. The entries
+ * are in `rebuilt-logs.json` in the data directory, newest last.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,27 +10,36 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 export interface RebuiltLog {
   readonly timelineId: string;
   readonly atMs: number;
-  /** Everything before it is kept; what was acknowledged after it is lost, if anything was. */
+  /** All WAL before this LSN is preserved. Any commits acknowledged after it are lost. */
   readonly keptLsn: Lsn;
-  /** When the last commit that was kept was made, where that is known. */
+  /** The time of the last preserved commit, if known. */
   readonly lastCommitMs: number | undefined;
-  /** Who had most of it; `backup`: nothing was lost, the platform was started from a backup, in which logs begin where the pages end. */
+  /**
+   * The source that had the most WAL. `backup` means that nothing was lost: the platform was started from a backup,
+   * whose WAL begins where its pages end.
+   */
   readonly source: 'object store' | 'pageserver' | 'another safekeeper' | 'backup';
-  /** Numbers of the safekeepers that were given it: those that had lost it, and those whose log was damaged. */
+  /** The IDs of the safekeepers that received the rebuilt WAL, because they had lost it or their copy was corrupt. */
   readonly safekeepers: readonly number[];
-  /** Up to where it was acknowledged, or may have been, on what is there; absent when that is kept. */
+  /**
+   * The highest LSN that was or may have been acknowledged, according to the remaining sources. Absent if nothing up to
+   * that LSN was lost.
+   */
   readonly lostLsn?: Lsn;
   readonly damage?: readonly RebuildDamage[];
 }
 
-/** What was found damaged in a log while it was made anew from it. */
+/** Corruption that was found in a source while a timeline's WAL was rebuilt from it. */
 export interface RebuildDamage {
-  /** Where: a safekeeper, or the object store. */
+  /** The source with the corruption: a safekeeper, or the object store. */
   readonly origin: string;
-  /** Of the record; what is before it is sound. */
+  /** The LSN of the corrupt record. The WAL before it is intact. */
   readonly lsn: Lsn;
   readonly reason: string;
-  /** `copied`: another had it. `ingested`: nobody had it, but the pageserver has its pages. `none`: it is lost, with all that follows. */
+  /**
+   * `copied`: another source had the record. `ingested`: no source had it, but the pageserver has its pages. `none`:
+   * the record and all later WAL are lost.
+   */
   readonly remedy: 'copied' | 'ingested' | 'none';
 }
 
@@ -47,7 +57,10 @@ export function readRebuiltLogs(dataDir: string): readonly RebuiltLog[] {
   return (JSON.parse(text) as { readonly logs: readonly RebuiltLog[] }).logs;
 }
 
-/** Those of a backup stay: that their WAL begins later than they do has to be known for as long as they are there. */
+/**
+ * Entries from a backup are never dropped. For as long as those timelines exist, it must be known that their WAL begins
+ * later than their history.
+ */
 export function noteRebuiltLog(dataDir: string, ...rebuilt: readonly RebuiltLog[]): void {
   const known = [...readRebuiltLogs(dataDir), ...rebuilt];
   const isOfBackup = ({ source }: RebuiltLog): boolean => source === 'backup';
@@ -55,7 +68,7 @@ export function noteRebuiltLog(dataDir: string, ...rebuilt: readonly RebuiltLog[
   writeFileDurably(join(dataDir, FILE_NAME), `${JSON.stringify({ version: 1, logs }, undefined, 2)}\n`, 0o600);
 }
 
-/** One sentence for people. */
+/** Describes a rebuild in one sentence, for users. */
 export function describeRebuiltLog(rebuilt: RebuiltLog): string {
   const { timelineId, keptLsn, lastCommitMs, lostLsn, source, safekeepers, damage = [] } = rebuilt;
   const when = lastCommitMs === undefined ? '' : `, last commit at ${new Date(lastCommitMs).toISOString()}`;

@@ -1,14 +1,16 @@
 /**
- * Where this user's platforms run, so that the command line finds them from any folder: in `strata/running/` of the user's state folder
- * (XDG_STATE_HOME, else ~/.local/state) one file per platform, 0600, whose text is the path of its data directory. It is made when the platform is ready
- * and removed when it stops. One of a platform that was killed stays until it starts again, so whoever reads asks the data directory who runs.
+ * Records where this user's platforms run, so that the command line finds them from any directory. Each platform has
+ * one file, with mode 0600, in `strata/running/` below the user's state directory (XDG_STATE_HOME, or else
+ * ~/.local/state). The file contains the path of the data directory. It is created when the platform is ready, and
+ * removed when it stops. A killed platform's file stays until its next start, so readers must check the data directory
+ * to see whether the platform runs.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stateFolder } from '../../base/disk/state-folder.ts';
 
-/** `dataDirectory` is absolute. Returns what takes the note back. */
+/** Records a running platform. `dataDirectory` must be absolute. Returns a function that removes the record. */
 export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.ProcessEnv): () => void {
   const folder = folderOf(environment);
   mkdirSync(folder, { recursive: true, mode: 0o700 });
@@ -20,7 +22,7 @@ export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.P
   return () => rmSync(note, { force: true });
 }
 
-/** Data directories of platforms that run, or were killed. */
+/** Returns the data directories of platforms that are running or were killed. */
 export function notedPlatforms(environment: NodeJS.ProcessEnv): readonly string[] {
   return noteFiles(folderOf(environment)).flatMap((path) => readNote(path) ?? []);
 }
@@ -33,7 +35,7 @@ function noteFiles(folder: string): readonly string[] {
   return existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
 }
 
-/** Undefined: it was removed meanwhile. */
+/** Returns undefined if the file has been removed meanwhile. */
 function readNote(path: string): string | undefined {
   try {
     return readFileSync(path, 'utf8').trimEnd();
