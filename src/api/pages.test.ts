@@ -19,7 +19,7 @@ import {
 const hello = { token: 'a token', timelineId: '00112233445566778899aabbccddeeff' };
 const range: PageRange = { lsn: 0x1_2345_6789, spc: 1663, db: 5, rel: 16384, fork: 2, blk: 7, count: 3 };
 
-test('a hello is these bytes, and is read back from its first part on', () => {
+test('a page protocol hello has the documented bytes, and is decoded only when complete', () => {
   const bytes = encodePageHello(hello);
   assert.equal(bytes.toString('hex', 0, 8), '5354525001000700');
   assert.equal(bytes.toString('latin1', 8), `a token${hello.timelineId}`);
@@ -28,7 +28,7 @@ test('a hello is these bytes, and is read back from its first part on', () => {
   assert.deepEqual(decodePageHello(Buffer.concat([bytes, Buffer.from('more')])), { value: hello, bytes: bytes.length });
 });
 
-test('what is no hello is refused', () => {
+test('a malformed page protocol hello is rejected', () => {
   const bytes = encodePageHello(hello);
   for (const at of [0, 4, bytes.length - 1]) {
     const damaged = Buffer.from(bytes);
@@ -37,7 +37,7 @@ test('what is no hello is refused', () => {
   }
 });
 
-test('a request is these 40 bytes', () => {
+test('a page request has the documented 40 bytes', () => {
   const bytes = encodePageRequest({ ...range, requestId: 9 });
   assert.equal(
     bytes.toString('hex'),
@@ -55,7 +55,7 @@ test('a request is these 40 bytes', () => {
   assert.equal(decodePageRequest(bytes, 1), undefined);
 });
 
-test('hints are a feature of the welcome, and a part of the op', () => {
+test('hint support is announced in the welcome, and hints are requested in the op', () => {
   const welcome = encodeHelloReply({ kind: 'welcome', hasHints: true });
   assert.equal(welcome.toString('latin1'), '\0\0\0\0\x05\0\0\0hints');
   assert.deepEqual(decodeHelloReply(welcome)?.value, { kind: 'welcome', hasHints: true });
@@ -71,7 +71,7 @@ test('hints are a feature of the welcome, and a part of the op', () => {
   }
 });
 
-test('an impossible request is refused', () => {
+test('a page request with an invalid count, fork, block or op is rejected', () => {
   for (const change of [{ count: 0 }, { count: 257 }, { fork: 4 }, { blk: 0xffff_ffff, count: 1 }]) {
     assert.throws(() => decodePageRequest(encodePageRequest({ ...range, ...change, requestId: 1 }), 0), {
       code: 'bad-request',
@@ -82,7 +82,7 @@ test('an impossible request is refused', () => {
   assert.throws(() => decodePageRequest(unknown, 0), { code: 'bad-request' });
 });
 
-test('responses and replies are read back; lengths that cannot be are refused', () => {
+test('page responses and hello replies round-trip, and invalid lengths are rejected', () => {
   const pages = Buffer.alloc(2 * 8192, 5);
   const bytes = Buffer.concat([encodePagesHeader(4, pages.length), pages]);
   assert.equal(bytes.toString('hex', 0, 16), '04000000000000000040000000000000');
@@ -141,7 +141,7 @@ async function serve(): Promise<{ port: number; close: () => void }> {
   return { port: (server.address() as AddressInfo).port, close: () => server.close() };
 }
 
-test('a client has many requests under way; an error is one request, a lost connection is all', async () => {
+test('an error fails one pipelined page request, and a lost connection fails all', async () => {
   const server = await serve();
   const client = await PageClient.connect({ ...hello, host: '127.0.0.1', port: server.port });
   const answers = await Promise.all([1, 2, 3, 4].map((blk) => client.getPages({ ...range, blk, count: 200 })));
@@ -157,7 +157,7 @@ test('a client has many requests under way; an error is one request, a lost conn
   server.close();
 });
 
-test('a refused client learns why; an unreachable server is unavailable', async () => {
+test('a rejected page client gets the reason, and an unreachable server is `unavailable`', async () => {
   const server = await serve();
   await assert.rejects(PageClient.connect({ ...hello, token: 'wrong', host: '127.0.0.1', port: server.port }), {
     code: 'unauthorized',
