@@ -15,7 +15,7 @@ let expected: Outcome;
 
 interface Outcome {
   readonly contents: Map<string, string[]>;
-  /** With their schemas. */
+  /** The schema-qualified names of the tables that were rewritten. */
   readonly rewritten: readonly string[];
 }
 

@@ -1,8 +1,8 @@
 /**
- * The steps of a merge that destroy data or block clients.
+ * Builds warnings about the steps of a merge that destroy data or block clients.
  *
- * Postgres reports them, so no SQL text is interpreted. The locks of the merge's open transaction name each object that
- * it altered or dropped. Another session still sees those objects as they were.
+ * No SQL text is interpreted. The locks of the merge's open transaction identify each object that it altered or
+ * dropped, and another session still sees those objects as they were.
  */
 import type { Client } from 'pg';
 import type { MergedTable, MergeWarning, MergeWarningKind } from '../api/row-comparison.ts';
@@ -11,7 +11,7 @@ const MANY_ROWS = 100;
 const KINDS: readonly MergeWarningKind[] = ['drop', 'delete', 'rewrite', 'lock'];
 
 interface Lock {
-  /** The OID of the catalog. Null for a relation. */
+  /** The OID of the locked object's catalog. Null for a relation. */
   readonly catalog: number | null;
   readonly oid: number;
   readonly blocksReads: boolean;
@@ -25,14 +25,14 @@ interface Relation {
   readonly identity: string;
   readonly file: number;
   readonly estimatedRows: number;
-  /** A partition, or the sequence of a column, belongs to this table. */
+  /** For a partition or a column's sequence, the table that it belongs to. */
   readonly parentOid: number | null;
   readonly parts: readonly Part[];
 }
 
 interface Part {
   readonly kind: string;
-  /** The number of a column, or an OID. */
+  /** A column's attribute number, or another part's OID. */
   readonly id: number;
   readonly name: string;
   readonly hasData: boolean;
@@ -41,7 +41,7 @@ interface Part {
 interface NamedObject {
   readonly id: string;
   readonly kind: string;
-  /** Of a routine or type, without its schema. */
+  /** The unqualified name of a routine or type. */
   readonly name: string | null;
   readonly identity: string;
 }
@@ -69,7 +69,7 @@ const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kin
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_identify_object(c.tableoid, c.oid, 0)
   WHERE c.oid = ANY ($1) AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S') ORDER BY identity`;
 
-/** Leaves out the parts of other objects, such as array types and the members of an extension. */
+/** Describes the locked objects, omitting parts of other objects such as array types and extension members. */
 const OBJECTS = `SELECT concat(catalog, '/', object) AS id, type AS kind, identity,
     COALESCE((SELECT proname FROM pg_proc WHERE oid = object), (SELECT typname FROM pg_type WHERE oid = object)) AS name
   FROM unnest($1::oid[], $2::oid[]) AS locked (catalog, object), pg_identify_object(catalog, object, 0)
@@ -77,7 +77,7 @@ const OBJECTS = `SELECT concat(catalog, '/', object) AS id, type AS kind, identi
     AND identity IS NOT NULL AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = object AND deptype IN ('i', 'e'))
   ORDER BY identity`;
 
-/** The routines and types with these names. Some changes drop and recreate them. */
+/** Selects the routines and types with these names, because some changes drop and recreate them. */
 const NAMESAKES = `SELECT identity FROM pg_proc p, pg_identify_object(p.tableoid, p.oid, 0) WHERE proname = ANY ($1)
   UNION ALL SELECT identity FROM pg_type t, pg_identify_object(t.tableoid, t.oid, 0) WHERE typname = ANY ($1)`;
 
@@ -86,14 +86,14 @@ const OIDS = 'SELECT to_regclass(name)::oid AS oid FROM unnest($1::text[]) AS na
 export interface WarningSources {
   /** The session of the merge, with its transaction still open. */
   readonly merging: Client;
-  /** Another session of the same database. */
+  /** Another session of the same database, which still sees the schema before the merge. */
   readonly committed: Client;
   readonly tables: readonly MergedTable[];
   /** The materialized views that the merge will refresh, as `quoteName()` writes them. */
   readonly refreshed: readonly string[];
 }
 
-/** The most destructive steps come first. */
+/** Returns the merge's warnings, with the most destructive steps first. */
 export async function readWarnings(sources: WarningSources): Promise<MergeWarning[]> {
   const { rows: locks } = await sources.merging.query<Lock>(LOCKS);
   const { relations, objects } = Object.groupBy(locks, ({ catalog }) => (catalog === null ? 'relations' : 'objects'));
@@ -120,7 +120,7 @@ async function alteredRelations(
     const { kind, identity, parentOid } = relation;
     const warn = (kind: MergeWarningKind, message: string): MergeWarning => warningOn(relation, kind, message);
     const now = afterByOid.get(relation.oid);
-    // The sequence of a column goes with that column.
+    // A column's sequence gets no warning of its own, because it is dropped with that column.
     if (kind === 'sequence' && (now !== undefined || parentOid !== null)) return [];
     if (now === undefined && kind === 'table') {
       return dropped.has(parentOid ?? 0) ? [] : [warn('drop', `drops ${subjectOf(relation)} and all of its rows`)];
@@ -138,7 +138,10 @@ async function alteredRelations(
   });
 }
 
-/** A renamed part keeps its ID. A recreated part keeps its name, but not its data. */
+/**
+ * Returns the parts that were dropped. A renamed part retains its ID. A recreated part retains its name, but loses its
+ * data.
+ */
 function droppedParts(before: readonly Part[], after: readonly Part[]): Part[] {
   const isKept = ({ kind, id, name, hasData }: Part): boolean =>
     after.some((part) => part.kind === kind && (part.id === id || (part.name === name && !hasData)));
@@ -167,7 +170,7 @@ function deletedRows(table: MergedTable): MergeWarning[] {
   return [warningOn(table, 'delete', `deletes ${deleted.toLocaleString('en')} rows from ${schema}.${name}`)];
 }
 
-/** A view that the merge creates has no readers yet. */
+/** Warns about refreshes that block readers. A view that the merge creates has no readers yet. */
 async function refreshedViews({ committed, refreshed }: WarningSources): Promise<MergeWarning[]> {
   const { rows } = await committed.query<{ oid: number }>(OIDS, [refreshed]);
   const views = await readRelations(

@@ -1,4 +1,7 @@
-/** What a branch has changed, in the schema above all, comes along in a merge, and what both have changed, each otherwise, is told. Three databases of a stock Postgres are the sides. */
+/**
+ * Tests that a branch's schema changes are merged, and that different changes to the same object are conflicts. The
+ * base, source and target are three databases of a stock Postgres.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
@@ -34,7 +37,7 @@ async function run(database: string, sql: string): Promise<Record<string, unknow
   }
 }
 
-/** Three databases, of which one is what the others come from. */
+/** Creates a base database, and a source and a target that are copies of it with their own changes. */
 async function sidesOf(name: string, theirs: string, ours: string, base = SCHEMA): Promise<void> {
   await run('template1', `CREATE DATABASE ${name}_base`);
   await run(`${name}_base`, base);
@@ -59,7 +62,7 @@ async function merge(name: string, { isPreview = false, ...options }: Options = 
 const told = ({ conflicts }: MergeOutcome) =>
   conflicts.map(({ kind, table, column, message }) => [kind, table, column ?? '', message!.split('\n')[0]!]);
 
-/** Each object with its definition; columns by name. */
+/** Lists each object with its definition. Columns are sorted by name. */
 const OBJECTS = `
   SELECT format('%s.%s %s %s', attrelid::regclass, attname, format_type(atttypid, atttypmod), attnotnull) AS object
     FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE c.oid >= 16384 AND relkind IN ('r', 'v') AND attnum > 0 AND NOT attisdropped
@@ -94,7 +97,7 @@ test('all that a branch has got comes along, with its rows', async () => {
     `UPDATE customers SET name = 'ours', visits = 7 WHERE id = 1; ALTER TABLE customers ADD note text DEFAULT 'ours'`,
   );
   await run('all_of_it_theirs', "ALTER TYPE feeling ADD VALUE 'fine'");
-  // Nobody's event triggers are asked.
+  // A merge must not fire event triggers.
   for (const side of ['base', 'theirs', 'ours']) {
     await run(
       `all_of_it_${side}`,
@@ -111,7 +114,7 @@ test('all that a branch has got comes along, with its rows', async () => {
       { id: 5, title: 'name 5', visits: '1.00', level: 2, code: 'c5' },
     ],
   );
-  // What was made once, by chance or the clock, is the same here.
+  // Values that came from a random or clock-based default must equal the source's.
   const made = `SELECT id, token, since, (SELECT string_agg(i::text, ' ' ORDER BY id) FROM shop.items i) FROM customers ORDER BY id`;
   assert.deepEqual(await run('all_of_it_ours', made), await run('all_of_it_theirs', made));
   await run('all_of_it_theirs', "DROP EVENT TRIGGER refuse; ALTER TABLE customers ADD note text DEFAULT 'ours'");
@@ -187,7 +190,7 @@ test('what both have changed, each otherwise, is told with both definitions, and
     ['schema', 'unused', 'more', 'column: added in the target branch to an object that the source branch dropped'],
   ]);
   assert.deepEqual([outcome.conflicts[0]!.ours, outcome.conflicts[0]!.theirs], ['smallint', 'bigint']);
-  // By each conflict's own id, or all at once.
+  // Conflicts can be resolved individually by ID, or all at once by preferring a side.
   const settled = new Map(outcome.conflicts.map(({ id }) => [id, { take: 'theirs' }] as const));
   assert.deepEqual(told(await merge('both', { settled, isPreview: true })), []);
   assert.deepEqual(told(await merge('both', { prefer: 'theirs' })), []);
@@ -242,7 +245,7 @@ test('a row of ours that cannot be as theirs has it stays as it is when that is 
     `INSERT INTO customers VALUES (1000, 'new', 'new@example.com'); CREATE UNIQUE INDEX ON customers (email);
      INSERT INTO orders (customer, total) VALUES (1, 51); CREATE UNIQUE INDEX ON orders (total); ALTER TABLE unused ADD CHECK (n < 100)`,
   );
-  // Without a key nobody knows which row it was.
+  // In a table without a key, the updated row cannot be identified, so its conflict remains.
   const { conflicts } = await merge('stays', { prefer: 'ours' });
   assert.deepEqual(
     conflicts.map(({ kind, table }) => `${kind} ${table}`),
@@ -335,7 +338,7 @@ for (const [name, theirs, ours, side] of [
       kinds(await merge(`using_${name}`)),
       columns.map((column) => `cast ${column} ${side}`),
     );
-    // As it says.
+    // Follow the conflict's hint: make the same change on the other side.
     await run(`using_${name}_${side}`, IN_CENTS);
     for (const each of ['theirs', 'ours']) await run(`using_${name}_${each}`, 'DROP TABLE keyless, rekeyed');
     assert.deepEqual(kinds(await merge(`using_${name}`)), []);

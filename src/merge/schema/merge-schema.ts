@@ -1,7 +1,8 @@
 /**
- * What theirs has changed in the schema since the base, as statements for ours.
+ * Turns the source's schema changes since the base into statements for the target.
  *
- * What judges rows, as constraints do, comes after them: theirs' rows fit theirs' rules, and of rows of ours that do not, Postgres tells.
+ * Constraints and other objects that validate rows are created after the rows are merged. The source's rows satisfy the
+ * source's constraints, and Postgres reports any target rows that do not.
  */
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -37,7 +38,9 @@ export const NO_STEP: SchemaStep = {
   notes: [],
 };
 
-/** The table or domain that the statement changes: its owner may run there what he has put into it. */
+/**
+ * Returns the table or domain that a statement changes, so that the statement can run user code as that object's owner.
+ */
 export function ownedIn(statement: string): Owned | undefined {
   const [, kind, schema, name] = (OWNED.exec(statement) ?? []).map((each) => each.replaceAll('""', '"'));
   return name === undefined ? undefined : { schema: schema!, name, isDomain: kind === 'ALTER DOMAIN' };
@@ -50,7 +53,7 @@ export function columnKey(schema: string, table: string, column: string): string
   return quoteName(schema, table, column);
 }
 
-/** With conflicts, which are added to those that there are, it has no statements. */
+/** Plans the schema merge. If there are conflicts, they are added to `conflicts` and the result has no statements. */
 export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Promise<SchemaStep> {
   const [core, { plan }] = await Promise.all([import('@supabase/pg-delta/core'), import('@supabase/pg-delta/plan')]);
   const secrets = new Secrets();
@@ -84,22 +87,22 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     try {
       return between(plain.ours, withColumnOrder(core, plain.ours, early));
     } catch {
-      // By way of a function, one needs a later one.
+      // The source's column order is impossible, because a column depends on a later one through a function.
       return between(plain.ours, early);
     }
   };
   try {
     actions.push(inOrder(), between(early, merged));
   } catch (error) {
-    // It names who needs what.
+    // pg-delta's error names the dependency that it cannot satisfy.
     conflicts.add({ kind: 'schema', schema: '', table: '', message: redacted((error as Error).message) });
     return { ...NO_STEP, notes: database.notes };
   }
-  // What is done with a table or domain afterwards may run what its new owner has put there.
+  // Change owners first, because later statements on a table or domain may run its new owner's code.
   const made = new Set(actions.flat().flatMap(({ produces }) => produces.map(core.encodeId)));
   const isGivenAway = ({ sql, consumes }: Action): boolean =>
     / OWNER TO "(?:[^"]|"")+"$/.test(sql) && !consumes.some((id) => made.has(core.encodeId(id)));
-  // A table takes its sequences along, and they cannot go before it.
+  // Change a table's owner before its sequences': Postgres changes owned sequences with the table, and not separately.
   const turnOf = (action: Action): number =>
     isGivenAway(action) ? Number(action.sql.startsWith('ALTER SEQUENCE')) : 2;
   actions[0] = actions[0]!.toSorted((a, b) => turnOf(a) - turnOf(b));
@@ -146,7 +149,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   };
 }
 
-/** `SchemaStep.emptyViews` */
+/** Returns the materialized views that had rows and are recreated empty (`SchemaStep.emptyViews`). */
 async function emptyViewsOf(sides: SchemaSides, actions: readonly Action[]): Promise<string[]> {
   const madeViews = actions.flatMap(({ verb, produces: [id] }) =>
     verb === 'create' && id?.kind === 'materializedView' ? [quoteName(id.schema, id.name)] : [],
@@ -164,7 +167,7 @@ interface ColumnName {
 
 const HAS_DATA: ReadonlySet<string> = new Set(['table', 'column', 'sequence']);
 
-/** In tables that ours has. */
+/** Returns the columns that the merge adds to the target's existing tables. */
 function newColumns(ours: FactBase, merged: FactBase): ColumnName[] {
   return merged.facts().flatMap(({ id }) => {
     if (id.kind !== 'column' || ours.has(id) || !ours.has(tableOf(id))) return [];
@@ -172,7 +175,10 @@ function newColumns(ours: FactBase, merged: FactBase): ColumnName[] {
   });
 }
 
-/** They are no facts. Made anew, they would have lost their values. */
+/**
+ * Returns those of `columns` that the target already has by inheritance. Inherited columns are not facts, and
+ * recreating them would lose their values.
+ */
 async function inheritedInOurs(ours: Client, columns: readonly ColumnName[]): Promise<ColumnName[]> {
   if (columns.length === 0) return [];
   const tables = await readTables(ours);

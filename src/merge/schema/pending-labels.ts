@@ -1,7 +1,8 @@
 /**
- * New enum labels are committed before the rest of the merge, and renames are not. So a new label cannot have its name
- * yet if the source freed that name by a rename. It is committed under a pending name that derives from its own, and
- * the merge renames it. After a failed merge, the next one finds it by that name.
+ * New enum labels are committed before the rest of the merge, but renames are not. If the source freed a name by a
+ * rename and reused it for a new label, that name is therefore still taken. The new label is committed under a pending
+ * name derived from its own, and the merge renames it. After a failed merge, the next one finds it by that pending
+ * name.
  */
 import type { Client } from 'pg';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -16,14 +17,14 @@ const renaming = (from: string, to: string): string =>
   `format('ALTER TYPE %s RENAME VALUE %L TO %L', ${TYPE_NAME}, ${from}, ${to})`;
 
 const PENDING = `SELECT ${TYPE_NAME}, enumlabel FROM ${WITH_TYPES} WHERE starts_with(enumlabel::text, '${PREFIX}')`;
-/** `$1` and `$2` are the types and the pending names. */
+/** Selects the source's labels that correspond to pending labels. `$1` has the types, and `$2` the pending names. */
 const WANTED = `SELECT ${TYPE_NAME}, enumlabel, ${renaming(PENDING_NAME, 'enumlabel')},
   ${renaming('enumlabel', PENDING_NAME)}
   FROM ${WITH_TYPES} WHERE (${TYPE_NAME}, ${PENDING_NAME}) IN (SELECT * FROM unnest($1::text[], $2::text[]))`;
 const IS_TAKEN = `SELECT FROM ${WITH_TYPES} WHERE ${TYPE_NAME} = $1 AND enumlabel = $2`;
 const LABELS = `SELECT e.oid, enumtypid || ' ' || enumlabel, ${renaming('enumlabel', PENDING_NAME)} FROM ${WITH_TYPES}`;
 
-/** Gives the target's pending labels the names that they have in the source. Call it when names are aligned. */
+/** Gives the target's pending labels the names that they have in the source. Call it after the names are aligned. */
 export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<Renaming[]> {
   const pending = await readCells(ours, PENDING);
   if (pending.length === 0) return [];
@@ -38,8 +39,8 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
 }
 
 /**
- * Runs `work`, which renames and adds labels. Then each new label that has taken the name of another gets its pending
- * name.
+ * Runs `work`, which renames and adds enum labels. Then gives each new label that reuses another label's name its
+ * pending name.
  */
 export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));

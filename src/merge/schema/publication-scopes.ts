@@ -1,6 +1,7 @@
 /**
- * ALL SEQUENCES and EXCEPT in publications of Postgres 19, which pg-delta does not know. Its statements for them are
- * replaced with one ALTER PUBLICATION that sets the whole scope. read-facts.ts says how facts represent them.
+ * Supports ALL SEQUENCES and EXCEPT in publications of Postgres 19, which pg-delta does not know. pg-delta's statements
+ * for them are replaced with one ALTER PUBLICATION that sets the whole scope. read-facts.ts defines how facts represent
+ * them.
  */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -27,7 +28,7 @@ export async function withPublicationScopes(target: Client, merged: FactBase, ph
       if (sql.startsWith(`${alter}ADD TABLE `) || sql.startsWith(`${alter}DROP TABLE `)) return [];
       return [isChange(sql) ? sql.replace(SEQUENCES_OPTION, "$1'") : sql];
     };
-    // As early as possible, so that the merged rows of an excluded table are not published.
+    // Set the scope as early as possible, so that the merged rows of an excluded table are not published.
     const isCreatedLate = after.some((sql) => sql.startsWith(create));
     before = before.flatMap(rewrite).concat(isCreatedLate ? [] : `${alter}SET ${scope}`);
     after = after.flatMap(rewrite).concat(isCreatedLate ? `${alter}SET ${scope}` : []);
@@ -35,7 +36,7 @@ export async function withPublicationScopes(target: Client, merged: FactBase, ph
   return { before, after };
 }
 
-/** Empty for a publication that lists its tables or schemas. */
+/** Returns the publication's ALL … clause, or an empty string if it lists its tables or schemas. */
 function scopeOf(merged: FactBase, publication: Fact): string {
   const excluded = merged
     .childrenOf(publication.id)

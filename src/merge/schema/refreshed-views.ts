@@ -1,9 +1,9 @@
 /**
- * Materialized views that theirs has refreshed since the base, or that were made anew, are refreshed in ours, where
- * they show what was merged. Postgres does so as their owner.
+ * Refreshes in the target the materialized views that the source refreshed since the base, or that the merge recreated.
+ * Postgres runs each refresh as the view's owner.
  *
- * Others are named if anything that they are computed from has changed. When a view shows something new is its owner's
- * decision, as after any other write, and a refresh keeps its readers waiting.
+ * Other views only get a note if their inputs have changed. As after any other write, their owner decides when to
+ * refresh them, because a refresh blocks their readers.
  */
 import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../../api/row-comparison.ts';
@@ -15,10 +15,10 @@ import { writersOf } from '../diff/same-schema.ts';
 import { inScope } from '../core/scope.ts';
 
 interface View {
-  /** As `quoteName()` has it. */
+  /** The view's name, in `quoteName()` format. */
   readonly name: string;
   readonly databaseOid: number;
-  /** Another after each refresh, but for one with CONCURRENTLY. */
+  /** The view's relfilenode, which changes with each refresh except a concurrent one. */
   readonly file: number;
   readonly isReadable: boolean;
 }
@@ -37,7 +37,7 @@ const REASONS: Readonly<Record<StaleReason, string>> = {
   definition: 'the definition of an object that it depends on has changed',
 };
 
-/** As `quoteName()` writes them. Each comes after those that it reads in the target. */
+/** Returns the views to refresh, in `quoteName()` format. Each view follows those that it reads in the target. */
 export async function viewsToRefresh(
   sides: MergedSides,
   { changed }: RowComparison,
@@ -49,7 +49,7 @@ export async function viewsToRefresh(
   return readers.sorted(objects).map(({ schema, name }) => quoteName(schema!, name!));
 }
 
-/** Resolves to what is to be said of those that were not. */
+/** Refreshes the views, and resolves to notes on the views that still need a refresh. */
 export async function refreshViews(
   ours: Client,
   views: readonly string[],
@@ -65,7 +65,7 @@ export async function refreshViews(
     if (owned === undefined) continue;
     await ours.query('SAVEPOINT refreshing');
     try {
-      // CONCURRENTLY needs a temporary table, with which no transaction can be prepared.
+      // CONCURRENTLY cannot be used: it needs a temporary table, and such a transaction cannot be prepared.
       await withOwnersPath(ours, owned)(() => ours.query(`REFRESH MATERIALIZED VIEW ${view}`));
       await ours.query('RELEASE refreshing');
     } catch (error) {
@@ -94,7 +94,7 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
       before.isReadable &&
       (typeof changed === 'string' || changed.files.has(fileKey(databaseOid, file)))
     ) {
-      // VACUUM writes it too, and leaves who wrote its rows.
+      // Compare the rows' `xmin` values, because VACUUM also writes the file but preserves them.
       const text = writersOf(name);
       const [first, second] = await Promise.all(
         [base, theirs].map((client) => client.query<{ writers: string }>(text)),
@@ -106,7 +106,8 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
 }
 
 /**
- * The populated views, in the order of their refreshes. That order also suits dependencies that only dynamic SQL has.
+ * Returns the populated views in the order in which they were last refreshed. That order also respects dependencies
+ * through dynamic SQL.
  */
 export async function readViews(client: Client): Promise<View[]> {
   const { rows } = await client.query<View & { schema: string }>(inScope(client, VIEWS));

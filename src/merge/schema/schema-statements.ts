@@ -1,4 +1,7 @@
-/** What pg-delta has planned, as the statements of a merge: they cut nothing off, need no more rights than an owner's, and show no secrets. */
+/**
+ * Converts pg-delta's plan to a merge's statements, which truncate no values, need only an owner's privileges, and show
+ * no secrets.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
@@ -12,7 +15,7 @@ import { typeChangeStatements } from './type-changes.ts';
 
 export type Action = ReturnType<typeof plan>['actions'][number];
 
-/** `early`: for before the rows; `late`: for after them. */
+/** `early` has the actions to run before the rows are merged, and `late` those to run after. */
 export async function statementsOf(
   sides: Pick<SchemaSides, 'theirs' | 'ours'>,
   merged: FactBase,
@@ -35,11 +38,13 @@ export async function statementsOf(
         ...propertiesOfRebuiltEnum(merged, all, sql),
         ...produces.flatMap((id) => replicaIdentityBy(merged, id)),
       ])
-      // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
+      // Remove ON ONLY, which Postgres prints for a partitioned index. The partitions would get no index, so it would
+      // be invalid.
       .map((sql) => sql.replace(ON_ONLY, '$1 ON '))
       .map((sql) => typeChanges.get(sql) ?? creations.get(sql) ?? sql)
       .map(withVirtualColumns)
-      // Its owner fills it, and may read less than who makes it.
+      // Create materialized views empty. They are filled later as their owner, who may have fewer privileges than the
+      // merge role.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
       .flatMap((sql) => judgedByOwner(merged, sql))
       .map(redacted);
@@ -50,7 +55,7 @@ export async function statementsOf(
 
 const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;
 
-/** What is revoked on a table is on its columns too. */
+/** Returns the column grants to repeat, because a REVOKE on a table also revokes its column privileges. */
 function columnGrantsAgain(merged: FactBase, actions: readonly Action[]): string[] {
   const all = new Set(actions.map(({ sql }) => sql));
   return merged.facts().flatMap(({ id, payload }) => {
@@ -66,7 +71,10 @@ function columnGrantsAgain(merged: FactBase, actions: readonly Action[]): string
   });
 }
 
-/** pg-delta renames an enum that loses or reorders labels, and creates one without its owner, grants and comment. */
+/**
+ * Returns the statements that restore an enum's owner, grants and comment. pg-delta omits them when it recreates an
+ * enum that loses or reorders labels.
+ */
 function propertiesOfRebuiltEnum(merged: FactBase, actions: readonly Action[], sql: string): string[] {
   const [, schema, name] = (NEW_ENUM.exec(sql) ?? []).map((each) => each.replaceAll('""', '"'));
   if (schema === undefined || name === undefined) return [];
@@ -83,7 +91,7 @@ function propertiesOfRebuiltEnum(merged: FactBase, actions: readonly Action[], s
   return [...owning, `REVOKE ALL ON ${type} FROM PUBLIC`, ...parts];
 }
 
-/** An index that is made again is none any more. */
+/** Returns the statement that makes a recreated index the replica identity again. */
 function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
   if (id.kind !== 'index' && id.kind !== 'constraint') return [];
   const table = merged.get(id)?.parent;
@@ -91,7 +99,10 @@ function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
   return [`ALTER TABLE ${quoteName(table.schema, table.name)} REPLICA IDENTITY USING INDEX ${quoteName(id.name)}`];
 }
 
-/** A sequence belongs only to a table of its own owner, and what is new is the merge's at first. */
+/**
+ * Returns a statement to run before OWNED BY, which requires the sequence and the table to have the same owner. A new
+ * object initially belongs to the merge role.
+ */
 function sameOwners(merged: FactBase, made: readonly StableId[], sql: string): string[] {
   const names = OWNED_BY.exec(sql)
     ?.slice(1)
@@ -109,7 +120,10 @@ const NAME = '"((?:[^"]|"")+)"';
 const NEW_ENUM = new RegExp(`^CREATE TYPE ${NAME}\\.${NAME} AS ENUM `);
 const OWNED_BY = new RegExp(`^ALTER SEQUENCE ${NAME}\\.${NAME} OWNED BY ${NAME}\\.${NAME}\\.`);
 
-/** A foreign key looks at the rows in a statement of its own, which needs no rights to both tables. Before Postgres 18 one of a partitioned table cannot. */
+/**
+ * Splits adding a foreign key into NOT VALID and VALIDATE, because validation alone needs no privileges on both tables.
+ * Before Postgres 18, that is impossible for a partitioned table.
+ */
 function judgedByOwner(merged: FactBase, sql: string): string[] {
   const [, table, schema, name, constraint] = FOREIGN_KEY.exec(sql) ?? [];
   if (table === undefined || / NOT (VALID|ENFORCED)$/.test(sql)) return [sql];

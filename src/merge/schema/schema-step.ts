@@ -10,30 +10,33 @@ export interface SchemaSides {
   readonly theirs: Client;
   readonly ours: Client;
   readonly rights: UsersRights | undefined;
-  /** Of ours. */
+  /** Switches the role of the target's session. */
   readonly role: MergeRole | undefined;
   readonly baseTables: readonly Table[];
-  /** As theirs has them. */
+  /** The source's tables. */
   readonly tables: readonly Table[];
 }
 
-/** Statements, each by itself. */
+/** The planned schema changes. Each string is a separate statement. */
 export interface SchemaStep {
-  /** Before any rows come. */
+  /** The statements to run before any rows are merged. */
   readonly before: readonly string[];
-  /** When all have come. */
+  /** The statements to run after all rows are merged. */
   readonly after: readonly string[];
-  /** To be given last. */
+  /** The properties to set after all other statements. */
   readonly properties?: MergedProperties;
   /** The target's facts before and after all statements (verify-schema.ts). */
   readonly verification?: { readonly before: FactBase; readonly expected: FactBase; readAgain(): Promise<FactBase> };
-  /** Before both, and committed: Postgres wants that of labels of enums, and the other databases need the same roles. */
+  /**
+   * The statements to commit in a separate transaction first. Postgres requires that for enum labels, and the merge's
+   * other databases need the same roles.
+   */
   readonly alone: readonly string[];
-  /** What is run in place of those that are shown without their passwords. */
+  /** Maps each redacted statement to the one with the real secrets, which is run instead. */
   readonly withSecrets: ReadonlyMap<string, string>;
-  /** What ours gets in tables that it has, as `columnKey()` has them. */
+  /** The columns that are added to the target's existing tables, as `columnKey()` values. */
   readonly newColumns: ReadonlySet<string>;
-  /** Materialized views that it makes without rows, and that had some: as `quoteName()` has them. */
+  /** The materialized views that had rows and are recreated empty, in `quoteName()` format. */
   readonly emptyViews: readonly string[];
   readonly notes: readonly string[];
 }

@@ -1,4 +1,4 @@
-/** ALTER COLUMN … TYPE: what must be absent while it runs, and which cast it uses. */
+/** Handles ALTER COLUMN … TYPE: which dependent objects must be dropped while it runs, and which cast it uses. */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import { bareTypeOf } from '../core/tables.ts';
@@ -9,20 +9,23 @@ import type { SchemaSides } from './schema-step.ts';
 
 const NAME = '"(?:[^"]|"")+"';
 const HEAD = `ALTER TABLE (?<table>${NAME}\\.${NAME}) ALTER COLUMN (?<column>${NAME}) TYPE `;
-/** As pg-delta plans it. */
+/** Matches a type change as pg-delta plans it. */
 const PLANNED = new RegExp(
   `^(?<change>${HEAD}(?<type>.+?)(?<collation> COLLATE .+)?) USING \\k<column>::\\k<type>\\k<collation>$`,
   's',
 );
 
-/** Postgres rejects a type change, or cannot cast the default, while one of these, or a generated column, depends on the column. */
+/**
+ * Postgres rejects a type change, or cannot cast the default, while an object of these kinds or a generated column
+ * depends on the column.
+ */
 const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
-/** A new definition of one of these may be valid only for the new type. */
+/** For objects of these kinds, a new definition may be valid only with the new type. */
 const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
 
 /**
- * The schemas to plan between, from `from` to `to`. pg-delta does not order the dependents of a column after its type
- * change, so they are absent in an intermediate schema.
+ * Returns the sequence of schemas to plan between, from `from` to `to`. pg-delta does not order a column's dependents
+ * after its type change, so an intermediate schema omits them.
  */
 export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): FactBase[] {
   const isRetyped = ({ id, payload }: Fact): boolean =>
@@ -44,7 +47,7 @@ export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): F
   return [from, core.buildFactBase(facts, edges), to];
 }
 
-/** Names are quoted. */
+/** A parsed type change. The table and column names are quoted. */
 export interface TypeChange {
   readonly table: string;
   readonly column: string;
@@ -53,7 +56,7 @@ export interface TypeChange {
   readonly castType: string;
 }
 
-/** Of a statement from typeChangeStatements(). Undefined if it casts nothing. */
+/** Parses a statement from `typeChangeStatements()`. Returns undefined if it has no USING cast. */
 export function parseTypeChange(statement: string): TypeChange | undefined {
   const pattern = new RegExp(`^(?<withoutUsing>${HEAD}.+) USING \\k<column>(?:::text)?::(?<castType>.+)$`, 's');
   return pattern.exec(statement)?.groups as TypeChange | undefined;
@@ -79,7 +82,8 @@ export async function typeChangeStatements(
       describeType(ours, TYPE_OF_COLUMN, [table!, column!]),
       describeType(theirs, 'to_regtype($1)', [type!]),
     ]);
-    // An assignment rejects a value that is too long. Postgres has no cast between two enums.
+    // Cast only to the base type, so that the assignment rejects overlong values. Enums go through text, because
+    // Postgres has no cast between them.
     const through = before.isEnum === true && after.isEnum === true ? '::text' : '';
     const needsCast = after.bareType === null || before.bareType !== after.bareType;
     statements.set(sql, needsCast ? `${change} USING ${column}${through}::${after.bareType ?? type}` : change);
@@ -89,10 +93,10 @@ export async function typeChangeStatements(
 
 const TYPE_OF_COLUMN = `(SELECT atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = (parse_ident($2))[1])`;
 
-/** Both are null if the type does not exist. */
+/** Both fields are null if the type does not exist. */
 interface TypeDescription {
   readonly bareType: string | null;
-  /** An enum, or an array of one. */
+  /** True for an enum or an array of an enum. */
   readonly isEnum: boolean | null;
 }
 

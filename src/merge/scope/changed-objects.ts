@@ -6,7 +6,7 @@ import type { ObjectAddress } from '../core/scope.ts';
 import { DATA_CATALOGS } from '../diff/same-schema.ts';
 
 export interface ChangedObjects {
-  /** Of each of the two databases, the objects whose catalog rows or files were written. */
+  /** For each of the two databases, the objects whose catalog rows or files were written. */
   readonly objects: readonly (readonly ObjectAddress[])[];
   /** If false, only rows and sequence values were written. */
   readonly hasCatalogChanges: boolean;
@@ -24,7 +24,10 @@ const relation = (column: string): string => `('pg_class'::regclass::oid, ${colu
 const type = (column: string): string => `('pg_type'::regclass::oid, ${column})`;
 const routine = (column: string): string => `('pg_proc'::regclass::oid, ${column})`;
 
-/** For each catalog, the objects that a row describes, as a VALUES list. A change in any other catalog may affect anything. */
+/**
+ * For each catalog, the objects that a row describes, as a VALUES list. A change in any other catalog may affect
+ * anything.
+ */
 const DESCRIBED: Readonly<Record<string, string>> = {
   pg_aggregate: routine('aggfnoid::oid'),
   pg_attrdef: relation('adrelid'),
@@ -58,7 +61,7 @@ const ROLES = 'SELECT oid, rolname AS name FROM pg_roles';
 const WRITTEN = `SELECT 'pg_class'::regclass::oid AS catalog, oid::oid, false AS "isInCatalog" FROM unnest($1::oid[]) AS file, pg_filenode_relation(0, file) AS oid
   WHERE oid::oid >= 16384`;
 
-/** The sessions are a superuser's. Returns undefined if the changes cannot be attributed to objects. */
+/** Requires superuser sessions. Returns undefined if the changes cannot be attributed to objects. */
 export async function findChangedObjects(
   clients: readonly [Client, Client],
   changed: ChangedPages,
@@ -68,7 +71,7 @@ export async function findChangedObjects(
     clients.map(async (client) => (await client.query<Catalog>(CATALOGS)).rows),
   );
   const catalogs = after!.filter(({ name }) => !DATA_CATALOGS.includes(name));
-  // VACUUM FULL has moved all rows of a catalog.
+  // A catalog was rewritten, for example by VACUUM FULL, so its changed rows are unknown.
   if (catalogs.some(({ oid, file }) => before!.find((each) => each.oid === oid)?.file !== file)) return undefined;
   if (await hasRenamedRole(clients)) return undefined;
   const queries = await Promise.all(
@@ -87,7 +90,10 @@ export async function findChangedObjects(
   return { objects, hasCatalogChanges, catalogs: after!.map(({ oid }) => oid) };
 }
 
-/** That changes the definition of every object that names the role, and none of their catalog rows. */
+/**
+ * Returns true if a role was renamed. That changes the definition of every object that names the role, without changing
+ * their catalog rows.
+ */
 async function hasRenamedRole(clients: readonly Client[]): Promise<boolean> {
   const [before, after] = await Promise.all(
     clients.map(async (client) => (await client.query<{ oid: number; name: string }>(ROLES)).rows),

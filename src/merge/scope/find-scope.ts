@@ -1,17 +1,18 @@
 /**
- * Selects the objects that a merge or a comparison reads, so that its cost follows the change and not the schema.
+ * Selects the objects that a merge or a comparison reads, so that its cost depends on the size of the change and not of
+ * the schema.
  *
- * A three-way merge leaves the target's object as it is if the base and the source agree. So the scope starts with the
- * objects that differ between those two (changed-objects.ts), and grows by their related objects in each database
- * (related-objects.ts), until two conditions hold:
+ * A three-way merge leaves a target object unchanged if the base and the source agree on it. The scope therefore starts
+ * with the objects that differ between those two (changed-objects.ts). It grows by their related objects in each
+ * database (related-objects.ts) until two conditions hold:
  *
  * - An object is in scope in all databases or in none, whether it is matched by OID, by an earlier merge or by name.
  *   Otherwise it would appear to be created or dropped.
- * - All that depends on an affected object is in scope, so that the merge can rebuild it. The exception is a foreign
- *   key of the base that the source has not changed: it did not obstruct the source's statements. So a change to a table
- *   that hundreds of others reference does not read those.
+ * - Everything that depends on an affected object is in scope, so that the merge can rebuild it. The exception is a
+ *   foreign key of the base that the source has not changed, because it did not obstruct the source's statements. A
+ *   change to a table that hundreds of others reference therefore does not read those.
  *
- * If the scope is uncertain or very large, there is none, and the whole schema is read.
+ * If the scope is uncertain or very large, the whole schema is read instead.
  */
 import type { Client } from 'pg';
 import type { RowComparison } from '../../api/row-comparison.ts';
@@ -22,9 +23,9 @@ import { findChangedObjects } from './changed-objects.ts';
 import { readReferencingKeys, readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
 
 export interface ScopeRequest {
-  /** The sessions are a superuser's, in transactions that have changed no catalog. */
+  /** All sessions must be superuser sessions, in transactions that have not changed any catalog. */
   readonly base: Client;
-  /** The first is the source, which `changed` compares with the base. */
+  /** The other databases. The first is the source, which `changed` compares with the base. */
   readonly sides: readonly { readonly client: Client; readonly known: Correspondence }[];
   readonly changed: RowComparison['changed'];
   readonly databaseOids: readonly [number, number];
@@ -35,22 +36,28 @@ export interface ScopeRequest {
 export interface Scope {
   /** Whether the source may have changed the schema. */
   readonly hasCatalogChanges: boolean;
-  /** Adds the objects that the session has created since. They have the names that another database has. */
+  /**
+   * Adds the objects that the session has created since the scope was computed. They are found by the names that they
+   * have in another database.
+   */
   refresh(client: Client): Promise<void>;
 }
 
-/** About 500 tables. With longer lists, narrowing a query costs more than it saves. */
+/** The maximum size of a scope, about 500 tables. With longer lists, restricting a query costs more than it saves. */
 const OBJECTS_MAX = 20_000;
 
 const PG_NAMESPACE = 2615;
 const PG_STATISTIC_EXT = 3381;
-/** Other objects, such as publications, may be rebuilt from parts that are not in scope. */
+/**
+ * The catalogs whose objects may be affected in a scoped merge. Other objects, such as publications, may be rebuilt
+ * from parts that are not in scope.
+ */
 const MAY_BE_AFFECTED: ReadonlySet<number> = new Set([
   ...Object.values(SCOPED_CATALOGS),
   PG_NAMESPACE,
   PG_STATISTIC_EXT,
 ]);
-/** The catalogs by their letters in `Named.id`. */
+/** The letter of each catalog in `Named.id`. */
 const LETTERS = new Map([
   [SCOPED_CATALOGS.pg_class, 'c'],
   [SCOPED_CATALOGS.pg_type, 't'],
@@ -60,7 +67,7 @@ const LETTERS = new Map([
 
 const TABLES = `SELECT tableoid AS catalog, oid FROM pg_class WHERE relname = ANY ($1::name[]) AND relkind IN ('r', 'p')`;
 
-/** Sets the scope of all sessions (core/scope.ts). Returns undefined if they have none. */
+/** Sets the scope of all sessions (core/scope.ts). Returns undefined if the whole schema must be read. */
 export async function findScope({
   base,
   sides,
@@ -71,7 +78,7 @@ export async function findScope({
   const clients = [base, ...sides.map(({ client }) => client)];
   clients.forEach(clearScope);
   if (typeof changed === 'string' || databaseOids[0] !== databaseOids[1]) return undefined;
-  // The planner overestimates the recursion, and would compile it.
+  // Disable JIT, which the planner's overestimate of the recursive query would trigger.
   await Promise.all(clients.map((client) => client.query('SET LOCAL jit = off')));
   const written = await findChangedObjects([base, sides[0]!.client], changed, databaseOids[0]);
   if (written === undefined) return undefined;
@@ -124,7 +131,10 @@ export async function findScope({
   };
 }
 
-/** Each part of a qualified name may be the table's name, and may contain dots. */
+/**
+ * Returns every substring between dots that could be a table's name, because the name may be qualified and may itself
+ * contain dots.
+ */
 function tableNamesIn(given: string): string[] {
   return [given, unquoted(given)].flatMap((text) => {
     const parts = text.split('.');
@@ -139,7 +149,7 @@ function translated({ catalog, oid, isAffected }: Root, translate: (id: string) 
   return id === null ? undefined : { catalog, oid: Number(id.split('/')[1]), isAffected };
 }
 
-/** The roots of each database. Names are common to all. */
+/** The objects from which the search starts in each database. Root names are shared by all databases. */
 class GrowingRoots {
   readonly #objects: readonly Map<string, Root>[];
   readonly #names = new Map<string, boolean>();
@@ -161,7 +171,7 @@ class GrowingRoots {
   }
 
   addName({ name, schema, isAffected }: RelatedObject): void {
-    // These names contain OIDs, which the branches assign independently.
+    // TOAST relation names contain OIDs, which the branches assign independently.
     if (schema === 'pg_toast') return;
     if (this.#grows(this.#names.get(name!), isAffected)) this.#names.set(name!, isAffected);
     this.#hasGrown ||= !this.#schemas.has(schema!);

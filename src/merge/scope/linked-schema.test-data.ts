@@ -42,10 +42,10 @@ export const LINKED_SCHEMA: readonly string[] = [
   'CREATE TABLE audited (id int PRIMARY KEY, permission int REFERENCES granted)',
 ];
 
-/** A statement may fail, because it does not fit the earlier ones. */
+/** Returns a random statement, which may fail because it does not fit the earlier ones. */
 export function linkedChange(dice: Dice): string {
   const [t, u] = [`t${dice.roll(TABLE_COUNT)}`, `t${dice.roll(TABLE_COUNT)}`];
-  // Both sides often choose the same name.
+  // Use few names, so that both sides often choose the same one.
   const name = `n${dice.roll(3)}`;
   const n = 10 + dice.roll(180);
   return dice.one([

@@ -1,4 +1,6 @@
-/** The scope of a merge (find-scope.ts), and what a merge records of the objects outside it. */
+/**
+ * Computes the scope of a merge (find-scope.ts), and the object mapping that it records for objects outside the scope.
+ */
 import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells } from '../core/tables.ts';
@@ -7,7 +9,7 @@ import { withUnchanged } from '../diff/counterparts.ts';
 import { findScope, type Scope } from './find-scope.ts';
 
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
-  /** Adds the objects that the merge has created in the target. */
+  /** Adds the objects that the merge has created in the target to the scope. */
   refresh(): Promise<void>;
   /** Returns a function that adds the objects outside the scope to the counterparts of those inside. */
   readUnchanged(): Promise<(counterparts: Counterparts) => Counterparts>;
@@ -34,7 +36,8 @@ export async function findMergeScope(
 ): Promise<MergeScope | undefined> {
   const { comparison, counterparts, earlier = [], pick = [] } = merge;
   const inOurs = merge.isTargetOfBase ? 'past' : counterparts?.ours;
-  // Without counterparts, this merge must record them all. Earlier cherry-picks and renumbered IDs concern unchanged tables.
+  // Use no scope if there is no earlier object mapping, because this merge must record a complete one. Also use none
+  // after cherry-picks or renumbering, which concern unchanged tables.
   if (inOurs === undefined || earlier.length > 0) return undefined;
   const scope = await findScope({
     base,

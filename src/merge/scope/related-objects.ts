@@ -1,13 +1,14 @@
 /**
- * Follows pg_depend from some objects of one database to all that a merge must know with them.
+ * Follows pg_depend from some objects of one database to all objects that a merge must read with them.
  *
- * An object is either affected or context. The merge may alter or rebuild an affected object, so its owner, its parts
- * and its dependents are affected too. Context is only read: the objects that an object in scope depends on, with their
- * owners and parts.
+ * An object is either *affected* or *context*. The merge may alter or rebuild an affected object, so the object that
+ * contains it, its parts and its dependents are affected too. Context is only read: the objects that an object in scope
+ * depends on, with their containers and parts.
  *
- * Foreign keys would connect the whole schema. The table that an affected table references is context. A foreign key of
- * a context table is followed only if it passes on IDs that rows/tool-tables.ts may have to translate. Foreign keys are
- * never followed backwards: `readReferencingKeys` lists those, and find-scope.ts selects among them.
+ * Foreign keys would connect the whole schema, so they are limited. The table that an affected table references is
+ * context. A foreign key of a context table is followed only if it propagates IDs that rows/tool-tables.ts may have to
+ * translate. Foreign keys are never followed backwards: `readReferencingKeys` lists those, and find-scope.ts selects
+ * among them.
  */
 import type { Client } from 'pg';
 import { type ObjectAddress, SCOPED_CATALOGS } from '../core/scope.ts';
@@ -17,15 +18,17 @@ export interface Root extends ObjectAddress {
 }
 
 export interface RelatedObject extends Root {
-  /** Of a schema, a relation, a type or a routine. Null for other objects, and for one that does not exist. */
+  /** The name of a schema, relation, type or routine. Null for other objects, and for an object that does not exist. */
   readonly name: string | null;
-  /** For a schema, its own name. */
+  /** The object's schema. For a schema, this is its own name. */
   readonly schema: string | null;
 }
 
 export interface Roots {
   readonly objects: readonly Root[];
-  /** Each selects the schema of that name, and the objects of that name in `schemas`. The value is `isAffected`. */
+  /**
+   * Each name selects the schema of that name, and the objects of that name in `schemas`. The value is `isAffected`.
+   */
   readonly names: ReadonlyMap<string, boolean>;
   readonly schemas: ReadonlySet<string>;
 }
@@ -52,11 +55,17 @@ const NAME_OF = NAMED.map(
 
 const isForeignKey = (catalog: string, oid: string, condition = 'true'): string =>
   `(${catalog} = 'pg_constraint'::regclass AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
-/** A column of a unique index may be referenced in turn. Django identifies a permission by its content type. */
+/**
+ * Matches foreign keys that propagate IDs. A column of a unique index may be referenced in turn, and Django identifies
+ * a permission by its content type.
+ */
 const PASSES_ON_IDS = `(EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)
   OR (SELECT relname FROM pg_class WHERE oid = confrelid) = 'django_content_type')`;
 
-/** A dependency of type `n` is a reference. `e` and `x` concern extensions, and the others make an object a part of another. */
+/**
+ * In pg_depend, type `n` is a reference, and `e` and `x` concern extensions. The other types make an object a part of
+ * another.
+ */
 const RELATED = `WITH RECURSIVE schemas AS (SELECT oid FROM pg_namespace WHERE nspname = ANY ($6::name[])),
   related (catalog, object, is_affected) AS (
     (SELECT * FROM unnest($1::oid[], $2::oid[], $3::bool[]) UNION ${BY_NAME.join(' UNION ')})
@@ -82,7 +91,7 @@ export async function readReferencingKeys(client: Client, objects: readonly Root
   return rows.map(({ oid }) => oid);
 }
 
-/** Includes the roots. An object can appear twice, as affected and as context. */
+/** Returns the roots and their related objects. An object can appear twice, as affected and as context. */
 export async function readRelated(
   client: Client,
   { objects, names, schemas }: Roots,

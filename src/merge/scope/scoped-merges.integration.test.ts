@@ -19,7 +19,7 @@ const RUNS = rounds(1, 100);
 const AT_ONCE = 10;
 const PG_AM = 2601;
 
-/** In a database of its own. The source changes, is merged, changes again and is merged again. */
+/** A scenario in its own database: the source changes, is merged, changes again and is merged again. */
 interface History {
   readonly database: string;
   readonly prefer: RowMerge['prefer'];
@@ -46,14 +46,14 @@ function historyOf(seed: number): History {
   };
 }
 
-/** A statement that fails is left out. */
+/** Runs the statements, skipping any that fail. */
 async function run(postgres: VanillaPostgres, database: string, statements: readonly string[]): Promise<void> {
   const client = await postgres.connect(database);
   for (const statement of statements) await client.query(statement).catch(() => {});
   await client.end();
 }
 
-/** Like the sessions of the platform, it has no user's schema in its search path. */
+/** Opens a session that, like Strata's own, has no user schema in its search path. */
 async function openSession(postgres: VanillaPostgres, database: string): Promise<Client> {
   const client = await postgres.connect(database);
   await client.query('SET search_path = pg_catalog');
@@ -76,13 +76,13 @@ async function merge({ database, prefer }: History, { base, theirs, ours }: Side
   return { outcome: outcome!, contents: await contentsOf(client).finally(() => client.end()) };
 }
 
-/** Independent steps may come in any order. */
+/** Returns the user-visible outcome, sorted because independent steps may come in any order. */
 function visible({ statements, tables, conflicts, notes, warnings = [] }: MergeOutcome): string[] {
   const written = tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
   return [...statements, ...written, ...conflicts, ...notes, ...warnings].map((each) => JSON.stringify(each)).sort();
 }
 
-/** Also reports a row of pg_am as changed. That cannot be attributed to an object, so the merge reads everything. */
+/** Adds a changed row of pg_am. That cannot be attributed to an object, so the merge reads the whole schema. */
 function withoutScope(changed: ChangedPages): ChangedPages {
   const [first = ''] = changed.files;
   const extra = first.replace(/\d+$/, String(PG_AM));
@@ -93,7 +93,7 @@ function withoutScope(changed: ChangedPages): ChangedPages {
   };
 }
 
-/** Returns the counterparts that the scoped merge and the whole merge recorded, unless they had conflicts. */
+/** Returns the object mappings that the scoped merge and the full merge recorded, unless they had conflicts. */
 async function mergeBothWays(
   history: History,
   sides: readonly [scoped: Sides, whole: Sides],

@@ -1,25 +1,27 @@
 /**
- * Schemas with three sides that keep out of each other's way, so that each conflict is a false one, and running all their statements in one database gives what a merge has to.
+ * Generates schemas with three sides whose changes are disjoint. Any conflict is therefore a false one, and running all
+ * sides' statements in one database gives the expected merge result.
  *
- * Rows have a number `n`. Each side has its own, and one column in those that all share. Any side renames, adds and indexes what it likes; names are its own.
+ * Each row has a number `n`. Each side has its own rows, and one column of the shared rows. Any side may rename, add
+ * and index objects, under names that only it uses.
  */
 import { Dice, KEYS, type RandomSchema, TYPES } from './random-schemas.test-data.ts';
 
 export interface ApartSchema extends RandomSchema {
-  /** What the second side does after its first merge. */
+  /** The second side's statements after its first merge. */
   readonly later: readonly string[];
-  /** Of all sides and `later`, for one database. */
+  /** The statements of all sides and of `later`, to run in one database. */
   readonly all: readonly string[];
 }
 
 interface ApartTable {
   readonly name: string;
-  /** SQL for each column of the key, by its name. `%` is the row's number. */
+  /** SQL for the value of each key column, by name. `%` stands for the row's number. */
   readonly key: Readonly<Record<string, string>>;
   readonly types: readonly string[];
   readonly isPartitioned: boolean;
   readonly parent: string | undefined;
-  /** The side that may rename it, drop its column `spare` and change the type of `narrow`. */
+  /** The only side that may rename the table, drop its column `spare` and change the type of `narrow`. */
   readonly keeper: number;
 }
 
@@ -36,7 +38,7 @@ export function apartSchema(seed: number): ApartSchema {
   const changes = sides.map((side) => side.change(2 + dice.roll(6)));
   const later = sides[1]!.change(1 + dice.roll(3));
   const name = `s${seed}`;
-  // Of columns first, while tables have their names.
+  // Rename columns first, while the tables still have their original names.
   const renames = sides
     .flatMap((side) => side.renames)
     .toSorted((a, b) => Number(a.includes('RENAME TO')) - Number(b.includes('RENAME TO')));
@@ -76,7 +78,10 @@ function makeTable(dice: Dice, table: ApartTable): string[] {
   ];
 }
 
-/** A row of the beginning refers to that with its number, which is of the same side; a new one to one that stays. */
+/**
+ * An initial row references the parent row with the same number, which belongs to the same side. A new row references a
+ * shared row, which is never deleted.
+ */
 function insert(dice: Dice, { name, key, types, parent }: ApartTable, numbers: readonly number[]): string {
   const columns = [...Object.keys(key), ...SIDES.map((side) => `${name}_c${side}`), 'n', 'narrow', 'place'];
   const rows = numbers.map((n) => [
@@ -93,14 +98,14 @@ function hasKey({ key }: ApartTable): boolean {
 }
 
 class Side {
-  /** With the names of the beginning. */
+  /** The side's statements, written with the original names. */
   readonly done: string[] = [];
   readonly renames: string[] = [];
   readonly #dice: Dice;
   readonly #side: number;
   readonly #tables: readonly ApartTable[];
   readonly #names = new Map<string, string>();
-  /** Numbers of rows, and of what has a name. */
+  /** The next number for a new row or a new object's name. */
   #next: number;
 
   constructor(dice: Dice, side: number, tables: readonly ApartTable[]) {
@@ -110,7 +115,7 @@ class Side {
     this.#next = 100 * (side + 1);
   }
 
-  /** With the names that things have here by then. */
+  /** Returns random statements, written with the names that this side uses at that point. */
   change(count: number): string[] {
     const named = (sql: string): string => sql.replaceAll(/\w+/g, (word) => this.#names.get(word) ?? word);
     return Array.from({ length: count }, () => {
@@ -125,7 +130,7 @@ class Side {
 
   #rename({ name, keeper }: ApartTable, named: (sql: string) => string): string[] {
     const isTable = keeper === this.#side && this.#dice.roll(2) === 0;
-    // Another side writes it.
+    // Rename a column that another side writes.
     const from = isTable ? name : `${name}_c${(this.#side + 1) % SIDES.length}`;
     if (this.#names.has(from)) return [];
     const to = `renamed_${this.#next++}`;
@@ -157,7 +162,7 @@ class Side {
           ? []
           : [`UPDATE ${name} SET ${column} = ${value!.replace('%', String(this.#next++))} WHERE n = ${n}`];
       case 4:
-        // Two rows swap their places.
+        // Swap the unique `place` values of two rows.
         return [
           `UPDATE ${name} SET place = -place WHERE place IN (${n}, ${other})`,
           `UPDATE ${name} SET place = place + ${n + other} WHERE place < 0`,
@@ -187,7 +192,8 @@ class Side {
           ? [`ALTER TABLE ${name} DROP IF EXISTS spare`]
           : [`COMMENT ON COLUMN ${name}.${name}_c${this.#side} IS '${own}'`];
       case 3: {
-        // Without a key, rows that have changed could as well have been converted. Once is the same in any order.
+        // Change the type only in a table with a key, where updates cannot be mistaken for conversions. Change it only
+        // once, so that the order of merges does not matter.
         const isFirst = !this.done.some((each) => each.includes(`${name} ALTER narrow`));
         const to = dice.one(['bigint', 'numeric(8, 2)', 'text']);
         return isKeeper && isFirst && hasKey(table) ? [`ALTER TABLE ${name} ALTER narrow TYPE ${to}`] : [];

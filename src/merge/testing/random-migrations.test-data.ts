@@ -1,21 +1,24 @@
 /**
- * Migrations from a seed, of every kind, over a few names that are used again and again. Many of their statements fail, as nobody knows what is there by then.
- * Every value is a digit, which all types take.
+ * Generates migrations of every kind from a seed, reusing a few names. Many statements fail, because the generator does
+ * not track which objects exist. Every value is a digit, which all types accept.
  */
 import { Dice } from './random-schemas.test-data.ts';
 
 export interface Migrations {
-  /** Of the database schema that has all of it. */
+  /** The name of the schema that contains all objects. */
   readonly name: string;
   readonly base: readonly string[];
-  /** Of schema and rows, one after the other. */
+  /** Successive rounds of schema and row changes. */
   readonly rounds: readonly (readonly string[])[];
-  /** Changes no row, but by its type. */
+  /** Statements that change no row, except through a type change. */
   readonly schemaOnly: readonly string[];
   readonly rowsOnly: readonly string[];
 }
 
-/** In statements, a capital word between braces is one of these. The same with a digit behind it is rolled by itself. */
+/**
+ * In a statement template, an upper-case word in braces is replaced by one of these values. The same word with a digit
+ * appended is chosen independently.
+ */
 const WORDS: Readonly<Record<string, readonly string[]>> = {
   T: ['t', 't', 'u', 'u', 'p', 'w'],
   C: ['a', 'b', 'c', 'd'],

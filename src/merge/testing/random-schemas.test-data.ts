@@ -1,10 +1,10 @@
-/** Schemas with a few tables and rows, and what two sides do to them: SQL from a seed. */
+/** Generates SQL from a seed: schemas with a few tables and rows, and the changes that two sides make to them. */
 
-/** Everything of one is in a database schema of its own. */
+/** One generated case. All its objects are in a schema of their own. */
 export interface RandomSchema {
   readonly name: string;
   readonly base: readonly string[];
-  /** Of each side. */
+  /** The statements of each side. */
   readonly changes: readonly (readonly string[])[];
 }
 
@@ -21,7 +21,7 @@ interface RandomTable {
 
 const ROWS = 12;
 
-/** SQL values of small sets, so that both sides often have the same. `%` is a number. */
+/** Small sets of SQL values by type, so that both sides often write the same value. `%` stands for a number. */
 const VALUES: Readonly<Record<string, readonly string[]>> = {
   int: ['%', '%', '0', 'NULL'],
   bigint: ['%', '9007199254740993', 'NULL'],
@@ -55,7 +55,7 @@ export class Dice {
     this.#state = seed >>> 0;
   }
 
-  /** Below `count` (mulberry32). */
+  /** Returns a random integer below `count`, using mulberry32. */
   roll(count: number): number {
     this.#state = (this.#state + 0x6d2b79f5) >>> 0;
     let t = this.#state;
@@ -73,7 +73,7 @@ export class Dice {
   }
 }
 
-/** With two sides. Some of their statements fail, as those of users do. */
+/** Generates a case with two sides. Some of their statements fail, as users' statements do. */
 export function randomSchema(seed: number): RandomSchema {
   const dice = new Dice(seed);
   const name = `s${seed}`;
@@ -93,7 +93,7 @@ export function randomSchema(seed: number): RandomSchema {
   return { name, base, changes };
 }
 
-/** An index that depends on `inner_key()` through a string body. */
+/** Creates an index that depends on `inner_key()` through a function with a string body. */
 function derivedIndex(dice: Dice, schema: string, { name, key, columns }: RandomTable): string[] {
   const value = `outer_key(${(key[0] ?? columns[0]!).name}::text)`;
   return [
@@ -153,7 +153,9 @@ function insert(dice: Dice, { name, key, columns }: RandomTable, at: number): st
   return `INSERT INTO ${name} (${[...key, ...columns].map((column) => column.name).join(', ')}) VALUES (${values.join(', ')})`;
 }
 
-/** A row that was there from the beginning; without a key several that have the same value. */
+/**
+ * Returns a condition for one of the initial rows. In a table without a key, it matches all rows with the same value.
+ */
 function some(dice: Dice, { key, columns }: RandomTable): string {
   const at = dice.roll(ROWS);
   if (key.length > 0) return key.map((column) => `${column.name} = ${keyValue(column, at)}`).join(' AND ');
@@ -164,7 +166,7 @@ function some(dice: Dice, { key, columns }: RandomTable): string {
 function rowChange(dice: Dice, table: RandomTable, side: number): string[] {
   const { name, key, columns } = table;
   const { name: column, type } = dice.one(columns);
-  // A few new keys are the same on both sides.
+  // Occasionally choose a new key that the other side may also insert.
   const at = dice.roll(8) === 0 ? 900 + dice.roll(2) : 100 + side * 100 + dice.roll(100);
   const [first] = key;
   switch (dice.roll(9)) {

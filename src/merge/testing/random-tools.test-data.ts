@@ -1,21 +1,24 @@
 /**
- * Random sequences of migrations in the SQL that migration tools emit, on a small application with rows.
+ * Generates random sequences of migrations in the SQL that migration tools emit, for a small application with rows.
  *
- * The first side writes rows and adds to the schema. The second side runs any migration, and writes other rows. No
- * migration of one side has the subject of a migration of the other side, so the sides do not conflict. Running the
- * first side and then the second gives the result of a merge in either direction.
+ * The first side writes rows and adds to the schema. The second side runs any migration, and writes other rows. The two
+ * sides never migrate the same object, so they do not conflict. Running the first side and then the second gives the
+ * result of a merge in either direction.
  */
 import { Dice, type RandomSchema } from './random-schemas.test-data.ts';
 
-/** By subject. Each is one transaction, and is skipped if an earlier one made it impossible. */
+/**
+ * Migrations by the object that they change. Each is one transaction, and is skipped if an earlier one made it
+ * impossible.
+ */
 type Migrations = Readonly<Record<string, readonly string[]>>;
 
 interface Tool {
   /** The type of `id` columns. */
   readonly id: string;
-  /** Follows REFERENCES. */
+  /** The SQL that follows REFERENCES. */
   readonly foreignKey: string;
-  /** Gives `links` its only key, which is named `links_key`. */
+  /** SQL that gives `links` its only key, which is named `links_key`. */
   readonly linkKey: string;
   readonly migrations: Migrations;
 }
@@ -190,7 +193,7 @@ const ALEMBIC: Migrations = {
   ],
 };
 
-/** Flyway runs SQL that people write. */
+/** Flyway runs handwritten SQL. */
 const FLYWAY: Migrations = {
   name: [`CREATE DOMAIN label AS text CHECK (VALUE <> '') DEFAULT 'none'; ALTER TABLE users ALTER name TYPE label`],
   address: [`CREATE TYPE address AS (city text, zip int); ALTER TABLE users ADD address address DEFAULT ROW('x', 1)`],
@@ -222,7 +225,7 @@ const FLYWAY: Migrations = {
   ],
 };
 
-/** All tools write these alike. */
+/** The migrations that all tools write the same way. */
 const COMMON: Migrations = {
   legacy: ['ALTER TABLE users DROP COLUMN legacy CASCADE', 'ALTER TABLE users RENAME COLUMN legacy TO remark'],
   title: ['ALTER TABLE posts RENAME COLUMN title TO headline', 'CREATE INDEX posts_title ON posts (title)'],
@@ -230,7 +233,7 @@ const COMMON: Migrations = {
   drafts: ['DROP TABLE drafts CASCADE'],
 };
 
-/** For the first side. They keep the second side's statements valid. */
+/** The first side's schema changes. They leave the second side's statements valid. */
 const ADDITIONS = [
   `ALTER TABLE users ADD COLUMN locale text NOT NULL DEFAULT 'en'`,
   'ALTER TABLE posts ADD COLUMN views integer; UPDATE posts SET views = 7 WHERE id = 1',
@@ -291,7 +294,7 @@ function applicationOf({ id, foreignKey, linkKey }: Tool): string[] {
   ];
 }
 
-/** Each side has its own rows. */
+/** Returns a side's row changes. Each side writes different rows. */
 function writesOf(side: number): string[] {
   const [own, added, other] = [`'${1 + side}'`, `'${100 + side}'`, `'${3 + side}'`];
   return [

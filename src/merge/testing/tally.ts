@@ -2,11 +2,14 @@
 import assert from 'node:assert/strict';
 
 /**
+ * The outcome of a round that did not simply succeed:
+ *
  * - `wrong`: the merge succeeded, and its result differs from the oracle's.
- * - `noted`: the same, but a note says that a backfill did not reach the other side's rows.
+ * - `noted`: the result differs, but a note says that a backfill did not reach the other side's rows.
  * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements.
- * - `required`: the same, but the oracle shows that one side drops values that the other side wrote. A merge must not
- *   discard those without a resolution. After resolving for the drop, the result equals the oracle's.
+ * - `required`: the merge reported a conflict, and the oracle shows that one side drops values that the other side
+ *   wrote. A merge must not discard those without a resolution. After resolving for the drop, the result equals the
+ *   oracle's.
  * - `incompatible`: Postgres cannot run one side's statements after the other's, so there is no oracle.
  */
 export type Verdict = 'wrong' | 'noted' | 'rejected' | 'required' | 'incompatible';
@@ -14,14 +17,14 @@ export type Verdict = 'wrong' | 'noted' | 'rejected' | 'required' | 'incompatibl
 export interface FailedRound {
   readonly verdict: Verdict;
   readonly name: string;
-  /** Its first line is the reason that is counted. */
+  /** The failure's description. Rounds are counted by its first line. */
   readonly why: string;
-  /** The statements that reproduce it. */
+  /** The statements that reproduce the failure. */
   readonly script: string;
 }
 
 const VERDICTS: readonly Verdict[] = ['wrong', 'noted', 'rejected', 'required', 'incompatible'];
-/** The bound is a rate, so it is checked only in long runs. */
+/** The limit on rejected merges is a rate, so it is checked only in runs with at least this many rounds. */
 const BOUNDED_FROM_ROUNDS = 200;
 const REJECTED_SHARE_MAX = 0.02;
 
@@ -70,7 +73,7 @@ function describe({ verdict, name, why, script }: FailedRound): string {
   return `${name} is ${verdict}: ${why}\n${script}`;
 }
 
-/** Without names, values and the statement, so that equal causes are counted together. */
+/** Strips names, values and the statement from a message, so that equal causes are counted together. */
 function reasonOf(why: string): string {
   return why
     .split('\n')[0]!

@@ -1,11 +1,11 @@
 /** Migrations as Django, Rails, Prisma, Knex, Drizzle and Alembic write them. Each runs in a schema of its own. */
 export interface ToolMigration {
-  /** Runs after TABLES. */
+  /** SQL for the base, which runs after `TABLES`. */
   readonly base?: string;
   readonly theirs: string;
-  /** Default: OURS. The oracle runs it before `theirs`. */
+  /** The target's changes, by default `OURS`. The oracle runs them before `theirs`. */
   readonly ours?: string;
-  /** The merge rewrites a table that the migration does not. */
+  /** A table that the merge rewrites although the migration does not. */
   readonly rewrites?: string;
 }
 
@@ -244,7 +244,7 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
   },
 };
 
-/** Changes no column that the conversions below change. */
+/** Target changes that touch none of the columns that the conversions below change. */
 const OTHER_CELLS = `UPDATE users SET name = 'ours' WHERE id = 1; UPDATE posts SET title = 'ours' WHERE id = 1`;
 const TOTAL = 'ALTER TABLE users ADD total numeric GENERATED ALWAYS AS (price * 2) STORED';
 const ENUM_PROPERTIES = `COMMENT ON TYPE status IS 'of a user'; REVOKE ALL ON TYPE status FROM PUBLIC`;
@@ -348,7 +348,7 @@ const WITHOUT_ENUM = 'ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TY
 const COPY_OF_POSTS =
   'INSERT INTO copy SELECT id, author, title FROM posts; DROP TABLE posts; ALTER TABLE copy RENAME TO posts';
 
-/** The order of their statements matters. */
+/** Migrations in which the order of the statements matters. */
 const STEPS: Readonly<Record<string, ToolMigration>> = {
   'a check gets stricter after an update': {
     base: 'ALTER TABLE users ADD CONSTRAINT dear CHECK (price > 0)',

@@ -1,10 +1,13 @@
-/** Statements that change the columns of the system catalogs, for catalogs.integration.test.ts. Each case has its own schema. */
+/**
+ * Statements that change the columns of the system catalogs, for catalogs.integration.test.ts. Each case has its own
+ * schema.
+ */
 
 export interface CatalogCase {
-  /** Runs after `TABLE`. `$s` is the name of the case's schema. */
+  /** SQL for the base, which runs after `TABLE`. `$s` stands for the name of the case's schema. */
   readonly base?: string;
   readonly change: string;
-  /** The oldest major that has these statements. */
+  /** The oldest Postgres major version that supports these statements. */
   readonly since?: number;
 }
 
@@ -18,7 +21,7 @@ const VIEW = 'CREATE MATERIALIZED VIEW m AS SELECT id, a FROM t';
 const internal = (name: string, signature: string, source: string): string =>
   `CREATE FUNCTION ${name} ${signature} LANGUAGE internal IMMUTABLE STRICT AS '${source}'`;
 
-/** The target equals the oracle afterwards, and there is no note. */
+/** Cases after whose merge the target equals the oracle, without a note. */
 export const MERGED: Readonly<Record<string, CatalogCase>> = {
   'column storage': {
     change: `ALTER TABLE t ALTER a SET STORAGE external, ALTER a SET COMPRESSION pglz, ALTER n SET STATISTICS 7, ALTER n SET (n_distinct = 3)`,
@@ -190,7 +193,7 @@ export const MERGED: Readonly<Record<string, CatalogCase>> = {
   },
 };
 
-/** Has a note that matches. */
+/** Cases that are not merged, and produce a note that matches `note`. */
 export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: string }>> = {
   cast: {
     base: `CREATE TYPE e AS ENUM ('a')`,
@@ -354,7 +357,7 @@ export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: st
     note: 'index $s.i was created',
   },
   'security label': {
-    // No label provider is installed.
+    // Insert the label directly, because no label provider is installed.
     change: `INSERT INTO pg_seclabel VALUES ((SELECT oid FROM pg_language WHERE lanname = 'plpgsql'), 'pg_language'::regclass, 0, 'p', 'l')`,
     note: 'the security label of language plpgsql changed',
   },

@@ -1,8 +1,8 @@
 /**
  * Decides whether two definitions that differ in their casts or parentheses mean the same in the target.
  *
- * Postgres adds and removes casts when it parses a definition for columns whose types have changed. So the target parses
- * the differing expressions of both definitions, in a view that is rolled back, and prints them again.
+ * Postgres adds and removes casts when it parses a definition for columns whose types have changed. The target
+ * therefore parses the differing expressions of both definitions in a view that is rolled back, and prints them again.
  */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import { type Client, DatabaseError } from 'pg';
@@ -16,7 +16,7 @@ export interface VerifiedTarget {
   readonly role: MergeRole | undefined;
 }
 
-/** `unknown`: an expression cannot be parsed outside its object. */
+/** `unknown` means that an expression cannot be parsed outside its object. */
 export type Equivalence = 'same' | 'different' | 'unknown';
 
 type Printed = string | typeof NO_EXPRESSION | typeof REJECTED;
@@ -29,7 +29,7 @@ const RELATIONS: ReadonlySet<string> = new Set(['table', 'foreignTable', 'view',
 /** Deadlocks, lock timeouts and cancellations, which say nothing about the expression. */
 const INTERRUPTED = /^(?:40|5)/;
 
-/** `definitions`: two texts of one attribute of `fact`, which is among the target's `facts`. */
+/** `definitions` are two texts of one attribute of `fact`, which is among the target's `facts`. */
 export async function compareParsed(
   target: VerifiedTarget,
   facts: FactBase,
@@ -58,7 +58,7 @@ export async function compareParsed(
   return compare(...definitions);
 }
 
-/** Provides the columns that the expressions of `fact` can use. */
+/** Returns a FROM clause that provides the columns that the expressions of `fact` can use. */
 function fromClauseOf(facts: FactBase, fact: Fact): string {
   if (fact.id.kind === 'view' || fact.id.kind === 'materializedView') return '';
   if (fact.id.kind === 'publicationRel') return `FROM ${quoteName(fact.id.schema, fact.id.table)}`;
@@ -77,7 +77,7 @@ async function printQuery({ client, role }: VerifiedTarget, view: string, query:
   await client.query('SAVEPOINT parsing');
   let printed: Printed;
   try {
-    // The extended protocol accepts only one statement.
+    // Use the extended query protocol, so that the expression cannot add further statements.
     const statement = { text: `CREATE VIEW ${view} AS ${query}`, queryMode: 'extended' };
     await client.query(statement);
     await role?.actForAll();

@@ -1,6 +1,6 @@
 /**
- * Reads catalog columns in a form that is equal in two databases if the objects are: oids and column numbers become
- * names, and expression trees become SQL. Sessions have `pg_catalog` as their search path.
+ * Reads catalog columns in a form that is comparable between databases: OIDs and column numbers become names, and
+ * expression trees become SQL. The sessions must have `pg_catalog` as their search path.
  */
 import type { Client } from 'pg';
 import { inScope } from '../core/scope.ts';
@@ -15,9 +15,9 @@ export interface CatalogColumn {
   readonly catalog: string;
   readonly name: string;
   readonly type: string;
-  /** The catalog that it references. */
+  /** The catalog that the column's OIDs reference, if any. */
   readonly target: string | null;
-  /** If it holds column numbers: the column that holds their relation. */
+  /** If the column holds attribute numbers, the name of the column that holds their relation. */
   readonly relation: string | null;
 }
 
@@ -31,7 +31,7 @@ const columnsOf = (
   FROM pg_attribute LEFT JOIN pg_get_catalog_foreign_keys() ON fktable = attrelid AND fkcols[cardinality(fkcols)] = attname::text
   WHERE attrelid = ANY ('{${catalogs.join()}}'::regclass[]) AND attnum > 0 GROUP BY attrelid, attname, atttypid`;
 
-/** Columns whose type does not say how to read them. */
+/** SQL for the columns whose type does not determine how to read them. */
 const EXPRESSIONS: Readonly<Record<string, string>> = {
   adbin: 'pg_get_expr(adbin, adrelid)',
   attoptions: `ARRAY(SELECT item FROM unnest(attoptions) AS item WHERE item !~ '^pg_attver=' ORDER BY 1)`,
@@ -59,16 +59,16 @@ const EXPRESSIONS: Readonly<Record<string, string>> = {
   typdefaultbin: 'pg_get_expr(typdefaultbin, 0)',
 };
 
-/** Null for a temporary object, and for one that no longer exists. */
+/** SQL for an object's description. Null for a temporary object, and for one that no longer exists. */
 const OBJECT_NAME = `CASE WHEN class = 'pg_database'::regclass THEN 'the database' ELSE (
   SELECT type || ' ' || identity FROM pg_identify_object(class, id, part) WHERE identity !~ '\\mpg_(toast_)?temp(_\\d+)?\\.') END`;
 
-/** The columns that the selected catalogs have in the server's major. */
+/** Returns the columns that the selected catalogs have in the server's major version. */
 export function readCatalogColumns(client: Client, selections: readonly Selection[]): Promise<CatalogColumn[]> {
   return readJson<CatalogColumn>(client, columnsOf([...new Set(selections.map(({ catalog }) => catalog))]));
 }
 
-/** One result for each selection, in one query. Some catalogs need a superuser. */
+/** Returns one result for each selection, using a single query. Some catalogs require a superuser. */
 export async function readCatalogs(
   client: Client,
   known: readonly CatalogColumn[],
@@ -87,7 +87,7 @@ export async function readCatalogs(
   });
   const text = `SELECT at, name, jsonb_agg(value ORDER BY value::text COLLATE "C")::text
     FROM (${queries.join(' UNION ALL ')} OFFSET 0) AS found (at, name, value) WHERE name IS NOT NULL GROUP BY at, name`;
-  // Compiling takes longer than reading.
+  // Disable JIT, because compiling this query takes longer than running it.
   await client.query('SET LOCAL jit = off');
   const { rows } = await client.query<[number, string, string]>({ text: inScope(client, text), rowMode: 'array' });
   for (const [at, name, value] of rows) found[at]!.set(name, value);

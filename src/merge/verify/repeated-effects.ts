@@ -1,11 +1,14 @@
-/** Notes on work that may have been done on both branches, or that the merge does a second time. */
+/** Builds notes on work that may have been done on both branches, or that the merge repeats. */
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { readCells, type Table } from '../core/tables.ts';
 import type { ChangeMerge } from '../rows/merge-changes.ts';
 import { SHARED_MIGRATION } from '../rows/tool-tables.ts';
 
-/** The merge's session is a replica. A partition's copy of a trigger has the name of the original. */
+/**
+ * Selects the triggers and rules that fire although the merge runs in replica mode. A partition's copy of a trigger has
+ * the original's name.
+ */
 const FIRING = `SELECT DISTINCT root, format('%s %I', kind, name)
   FROM unnest($1::oid[]) AS root, LATERAL (SELECT root UNION SELECT relid FROM pg_partition_tree(root)) AS parts (part),
     LATERAL (SELECT 'trigger', tgname FROM pg_trigger WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
@@ -30,7 +33,10 @@ export async function notesOnFiredTriggers(
   });
 }
 
-/** For a migration that no tool recorded. `own`: the target's tables before the merge. `notes`: those so far. */
+/**
+ * Returns notes on a migration that both sides seem to have run and no tool recorded. `own` has the target's tables
+ * before the merge, and `notes` the notes so far.
+ */
 export function notesOnSharedMigration(
   base: readonly Table[],
   theirs: readonly Table[],

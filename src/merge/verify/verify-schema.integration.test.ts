@@ -1,4 +1,6 @@
-/** The check of the merged schema, and definitions that Postgres prints differently in the target. */
+/**
+ * Tests the verification of the merged schema, including definitions that Postgres prints differently in the target.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';

@@ -1,8 +1,8 @@
 /**
  * Compares the target's schema after the merge's statements with the merged facts (merge-schema.ts).
  *
- * Other sessions may change other objects meanwhile. So only the objects that the merge was to change, and the relations
- * that its transaction locked for a change, are compared.
+ * Other sessions may change other objects meanwhile. The comparison therefore covers only the objects that the merge
+ * planned to change, and the relations that its transaction locked for a change.
  */
 import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -22,17 +22,26 @@ interface Mismatch {
   readonly similar?: readonly (readonly [string, string])[];
 }
 
-/** Of the cluster, which a merge does not change with these statements. */
+/** Cluster-wide kinds of objects, which the verified statements do not change. */
 const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
-/** Owns what the merge creates (users-rights.ts). Its name is random, and a conflict's ID must not be. */
+/**
+ * Matches the temporary role that owns what the merge creates (users-rights.ts). Its name is random, and a conflict's
+ * ID must be stable.
+ */
 const MERGE_ROLE = /strata_merge_[0-9a-f]{16}/g;
 
-/** A dropped relation has no name, but the properties that were read before the merge know its oid. */
+/**
+ * Selects the relations that the merge has locked for a change. A dropped relation has no name, but the properties read
+ * before the merge have its OID.
+ */
 const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
   FROM pg_locks LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_namespace n ON n.oid = relnamespace
   WHERE pid = pg_backend_pid() AND relation >= 16384 AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')`;
 
-/** Adds a conflict for each mismatch. `attaching`: statements that attached tables which the facts have as standalone. */
+/**
+ * Adds a conflict for each mismatch. `attaching` has the statements that attached tables which the facts still treat as
+ * standalone.
+ */
 export async function verifySchema(
   target: VerifiedTarget,
   { verification, properties }: SchemaStep,
@@ -75,13 +84,13 @@ export async function verifySchema(
       message: `${what}: check for a concurrent schema change, and merge again; otherwise make the change in the target branch first, or resolve this conflict individually with ours to accept the result`,
       idText: `schema verification ${core.encodeId(id)}`,
     };
-    // --ours says nothing about a result that neither branch has.
+    // Only an individual resolution accepts the mismatch. `--ours` does not cover a result that neither branch has.
     if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
     else conflicts.add(conflict, ['ours']);
   }
 }
 
-/** Without the parts of an object that is itself missing or unexpected. */
+/** Returns the mismatches, omitting the parts of an object that is itself missing or unexpected. */
 function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: FactBase): Mismatch[] {
   const show = ({ payload }: Fact): string =>
     typeof payload['def'] === 'string' ? payload['def'] : core.canonicalize(payload);
@@ -107,7 +116,7 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
     const mismatch = { id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) };
     if (similar.length < attributes.length) return [mismatch];
     const inCasts = similar.length > 0 ? [{ ...mismatch, similar }] : [];
-    // A predefined role is no owner in the facts. Such an owner is reported (catalogs.ts).
+    // The facts have no owner for an object of a predefined role. catalogs.ts reports such an owner.
     if (owners.length === 0 || owners.join() === actualOwners.join()) return inCasts;
     return [...inCasts, { id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
   });
@@ -133,7 +142,8 @@ function isAsExpected(core: Core, name: string, before: Fact | undefined, expect
   const texts = printedTexts(name, expected, found);
   if (texts === undefined) return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
   if (isSimilarDefinition(...texts)) return stableDefinition(texts[0]) === stableDefinition(texts[1]);
-  // The aliases in a query depend on the tables that it reads. So it only has to have changed if it was to.
+  // The aliases in a printed query depend on the tables that it reads, so only check that a query which should change
+  // did change.
   return /\bSELECT\b/.test(texts[0]) && is !== was;
 }
 
@@ -146,11 +156,11 @@ function printedTexts(name: string, expected: Fact, found: Fact): readonly [stri
 
 function isVerified(facts: FactBase, { id, payload }: Fact): boolean {
   if (NOT_VERIFIED.has(id.kind)) return false;
-  // An extension's script decides what its objects are.
+  // Skip an extension's objects, which its script defines.
   const object = 'target' in id ? id.target : id;
   if (facts.outgoingEdges(object).some(({ kind }) => kind === 'memberOfExtension')) return false;
   if (id.kind !== 'acl') return true;
-  // The owner's own privileges follow the owner.
+  // Skip the owner's own privileges, which change with the owner.
   const owners = ownersOf(facts, object);
   return (payload['privileges'] as readonly string[]).length > 0 && owners.length > 0 && !owners.includes(id.grantee);
 }
@@ -159,7 +169,7 @@ function ownersOf(facts: FactBase, id: StableId): string[] {
   return facts.outgoingEdges(id).flatMap(({ kind, to }) => (kind === 'owner' && to.kind === 'role' ? [to.name] : []));
 }
 
-/** The table, type or other object of which `id` is a part, or `id` itself. */
+/** Returns the table, type or other object that contains `id`, or `id` itself if nothing does. */
 function wholeOf(all: readonly FactBase[], id: StableId): StableId {
   const parent = all.find((facts) => facts.has(id))?.get(id)!.parent;
   const isPart = parent !== undefined && id.kind !== 'foreignTable' && (parent.kind !== 'schema' || 'target' in id);
