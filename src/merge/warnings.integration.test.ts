@@ -112,7 +112,7 @@ before(async () => {
 after(() => postgres[Symbol.asyncDispose]());
 
 for (const [at, [name, { warnings }]] of cases.entries()) {
-  test(`warnings: ${name}`, () => {
+  test(`a merge gives the expected warnings: ${name}`, () => {
     const own = merged.filter(({ message }) => message.includes(` s${at}.`));
     assert.deepEqual(
       own.map(({ kind, message }) => `${kind}: ${message.replace(` s${at}.`, ' s.')}`),
@@ -121,7 +121,7 @@ for (const [at, [name, { warnings }]] of cases.entries()) {
   });
 }
 
-test('a preview has the warnings of the merge', () => {
+test('a preview gives the same warnings as the merge', () => {
   assert.equal(merged.length, cases.flatMap(([, { warnings }]) => warnings).length);
   assert.deepEqual(previewed, merged);
 });

@@ -75,7 +75,7 @@ const OBJECTS = `
   UNION ALL SELECT enumtypid::regtype || enumlabel FROM pg_enum
   ORDER BY 1`;
 
-test('all that a branch has got comes along, with its rows', async () => {
+test("the source's schema changes of many kinds are merged together with its rows", async () => {
   await sidesOf(
     'all_of_it',
     `ALTER TABLE customers RENAME name TO title;
@@ -121,7 +121,7 @@ test('all that a branch has got comes along, with its rows', async () => {
   assert.deepEqual(await run('all_of_it_ours', OBJECTS), await run('all_of_it_theirs', OBJECTS));
 });
 
-test('columns that ours renamed get what theirs wrote, and the sequence of a new table goes on', async () => {
+test("writes follow a column that the target renamed, and a new table's sequence continues", async () => {
   await sidesOf(
     'renamed',
     `UPDATE customers SET name = 'theirs' WHERE id = 20; CREATE TABLE tags (n serial PRIMARY KEY, tag text); INSERT INTO tags (tag) VALUES ('first')`,
@@ -132,7 +132,7 @@ test('columns that ours renamed get what theirs wrote, and the sequence of a new
   assert.deepEqual(await run('renamed_ours', "INSERT INTO tags (tag) VALUES ('second') RETURNING n"), [{ n: 2 }]);
 });
 
-test('renamed parts of types and tables keep what ours has done with them', async () => {
+test("renaming a part of a type or table preserves the target's changes to that part", async () => {
   const base = `CREATE TYPE place AS (street text, town text); CREATE TABLE places (place place); INSERT INTO places VALUES ('(Main Street,Rome)');
     CREATE DOMAIN share AS numeric CONSTRAINT positive CHECK (VALUE >= 0);
     CREATE TRIGGER noted BEFORE UPDATE ON customers FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
@@ -154,7 +154,7 @@ test('renamed parts of types and tables keep what ours has done with them', asyn
   ]);
 });
 
-test('what is picked has to be there', async () => {
+test('a cherry-pick is rejected if its table or row does not exist or its key is invalid', async () => {
   await sidesOf('picked', 'CREATE TABLE tags (n int PRIMARY KEY); INSERT INTO tags VALUES (1)', '');
   const pick = (table: string, ...key: string[]) => merge('picked', { pick: [{ table, keys: [key] }] });
   assert.match(told(await pick('tags', '1'))[0]!.at(-1)!, /the table is new in the source branch/);
@@ -162,7 +162,7 @@ test('what is picked has to be there', async () => {
   await assert.rejects(pick('customers', 'x'), /invalid key \["x"\] for table customers: invalid input syntax/);
 });
 
-test('what both have changed, each otherwise, is told with both definitions, and one side settles it', async () => {
+test('a schema conflict shows both definitions, and taking one side resolves it', async () => {
   await sidesOf(
     'both',
     `CREATE OR REPLACE VIEW names AS SELECT name FROM customers WHERE id > 1;
@@ -197,7 +197,7 @@ test('what both have changed, each otherwise, is told with both definitions, and
   assert.deepEqual(await run('both_ours', OBJECTS), await run('both_theirs', OBJECTS));
 });
 
-test('settled for ours, ours stays, and what is dropped here and changed there stays dropped', async () => {
+test('preferring the target retains its written objects and leaves its dropped ones dropped', async () => {
   await sidesOf(
     'kept',
     `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; UPDATE orders SET total = 0 WHERE id = 1`,
@@ -218,7 +218,7 @@ test('settled for ours, ours stays, and what is dropped here and changed there s
   assert.deepEqual(await run('kept_ours', 'SELECT old FROM customers WHERE id = 1'), [{ old: 'mine' }]);
 });
 
-test('rows of ours that do not fit theirs’ new rules are all told', async () => {
+test("every new source constraint that the target's rows violate is reported", async () => {
   await sidesOf(
     'rules',
     `ALTER TABLE customers ADD phone text; UPDATE customers SET phone = id; ALTER TABLE customers ALTER phone SET NOT NULL;
@@ -237,7 +237,7 @@ test('rows of ours that do not fit theirs’ new rules are all told', async () =
   assert.deepEqual(await run('rules_ours', OBJECTS), await run('rules_theirs', OBJECTS));
 });
 
-test('a row of ours that cannot be as theirs has it stays as it is when that is settled for ours', async () => {
+test('a row update that violates a constraint is skipped if resolved for the target', async () => {
   await sidesOf(
     'stays',
     `UPDATE customers SET email = CASE id WHEN 3 THEN 'new@example.com' WHEN 4 THEN '3@example.com' ELSE 'free@example.com' END WHERE id IN (3, 4, 5);
@@ -277,7 +277,7 @@ const FOREIGN = `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN 
 const OPTIONS = `SELECT umoptions AS options FROM pg_user_mapping UNION ALL SELECT srvoptions FROM pg_foreign_server
   UNION ALL SELECT ftoptions FROM pg_foreign_table UNION ALL SELECT fdwoptions FROM pg_foreign_data_wrapper ORDER BY 1`;
 
-test('passwords of user mappings and servers come as they are, and are shown nowhere', async () => {
+test('passwords of user mappings and servers are merged but never shown or logged', async () => {
   await sidesOf(
     'secrets',
     `ALTER USER MAPPING FOR PUBLIC SERVER far OPTIONS (SET password 'it''s \\ $& secret 2');
@@ -296,7 +296,7 @@ test('passwords of user mappings and servers come as they are, and are shown now
   assert.match(outcome.statements.join('\n'), /SERVER "far" OPTIONS \(SET "password" '__OPTION_PASSWORD__'\)/);
 });
 
-test('a change of the schema is noticed in whichever catalog it is alone', async () => {
+test('a schema change is detected even if it touches only one catalog', async () => {
   await sidesOf('alone', '', '', FOREIGN);
   for (const change of [
     `ALTER USER MAPPING FOR PUBLIC SERVER far OPTIONS (SET user 'bob')`,
@@ -331,7 +331,7 @@ for (const [name, theirs, ours, side] of [
   ['theirs', IN_CENTS, IN_EUROS, 'ours'],
   ['ours', IN_EUROS, IN_CENTS, 'theirs'],
 ] as const) {
-  test(`${name} changed a type with USING, and the other wrote values: a conflict, and no plain cast`, async () => {
+  test(`a USING type change in ${name} conflicts with the other side's new values`, async () => {
     await sidesOf(`using_${name}`, theirs, ours, PRICES);
     const columns = ['added.price', 'keyless.price', 'nulled.price', 'rekeyed.id', 'written.price'];
     assert.deepEqual(
@@ -346,7 +346,7 @@ for (const [name, theirs, ours, side] of [
   });
 }
 
-test('a type that was changed with USING comes where the other wrote nothing there, and a plain cast where it did', async () => {
+test('a USING type change merges if the column is unwritten, and a plain cast always does', async () => {
   await sidesOf(
     'cast',
     `ALTER TABLE written ALTER price TYPE int USING price * 100; ALTER TABLE added ALTER price TYPE int;
@@ -362,12 +362,12 @@ test('a type that was changed with USING comes where the other wrote nothing the
   ]);
 });
 
-test('a column that ours dropped and theirs wrote is missing', async () => {
+test('source writes to a column that the target dropped are a column_missing conflict', async () => {
   await sidesOf('missing', 'UPDATE written SET price = 7', 'ALTER TABLE written DROP price', PRICES);
   assert.deepEqual(kinds(await merge('missing')), ['column_missing written.price ours']);
 });
 
-test('what ours has renamed is known at later merges too', async () => {
+test("later merges still follow the target's renames", async () => {
   await sidesOf(
     'later',
     'CREATE TABLE tags (id int PRIMARY KEY, gone int, tag text); ALTER TABLE tags DROP gone',
@@ -386,7 +386,7 @@ test('what ours has renamed is known at later merges too', async () => {
   assert.deepEqual(await run('later_ours', written), [{ title: 'theirs', total: 0, label: 'new' }]);
 });
 
-test('what one side or both have moved to another schema gets the other’s rows', async () => {
+test("a table that moved to another schema still gets the other side's rows", async () => {
   const move = (table: string, schema: string): string =>
     `CREATE SCHEMA ${schema} AUTHORIZATION postgres; ALTER TABLE ${table} SET SCHEMA ${schema}`;
   await sidesOf(
@@ -417,7 +417,7 @@ for (const [name, theirs, ours] of [
   ['theirs', REPARTITIONED, IN_PARTITIONS],
   ['ours', IN_PARTITIONS, REPARTITIONED],
 ] as const) {
-  test(`${name} attached and detached partitions: the other’s rows go with them`, async () => {
+  test(`rows follow the partitions that ${name} attached and detached`, async () => {
     await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
     assert.deepEqual(told(await merge(`partitions_${name}`)), []);
     assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
@@ -425,13 +425,13 @@ for (const [name, theirs, ours] of [
   });
 }
 
-test('theirs attached a table in which ours has a row beyond its bounds: a conflict', async () => {
+test('attaching a partition conflicts with a target row outside its bounds', async () => {
   await sidesOf('bounds', REPARTITIONED, 'INSERT INTO high VALUES (99)', PARTS);
   assert.deepEqual(kinds(await merge('bounds')), ['check high.']);
   assert.equal(await rowsOf('bounds_ours', 't'), '(1,,) (11,,) (12,,) (31,,)');
 });
 
-test('foreign tables come without rows and are named, a partition too', async () => {
+test('foreign tables and foreign partitions are merged without rows, with a note', async () => {
   await sidesOf(
     'foreign',
     `CREATE FOREIGN TABLE mapped (n int OPTIONS (column_name 'other')) SERVER far;
@@ -449,7 +449,7 @@ test('foreign tables come without rows and are named, a partition too', async ()
   assert.equal(await rowsOf('foreign_ours', '(SELECT inhrelid::regclass FROM pg_inherits)'), '(archive)');
 });
 
-test('temporary tables neither come nor are touched', async () => {
+test('temporary tables are neither merged nor modified', async () => {
   await sidesOf('temporary', 'CREATE TABLE kept (n int)', '', '');
   const [theirs, ours] = await Promise.all(['theirs', 'ours'].map((side) => postgres.connect(`temporary_${side}`)));
   await theirs!.query(
@@ -465,7 +465,7 @@ test('temporary tables neither come nor are touched', async () => {
   await Promise.all([theirs!.end(), ours!.end()]);
 });
 
-test('an extension from whose version nothing leads to the other’s is a conflict', async () => {
+test('an extension with no update path between the two versions is a conflict', async () => {
   const base = "CREATE EXTENSION pg_trgm VERSION '1.5'";
   const unknown = "UPDATE pg_extension SET extversion = '0.1' WHERE extname = 'pg_trgm'";
   await sidesOf('versions', "ALTER EXTENSION pg_trgm UPDATE TO '1.6'", unknown, base);
@@ -476,7 +476,7 @@ test('an extension from whose version nothing leads to the other’s is a confli
   );
 });
 
-test('a materialized view is refreshed if theirs was, with CONCURRENTLY too, and named if only its tables have changed', async () => {
+test('a materialized view is refreshed if the source refreshed it, or else noted as stale', async () => {
   await sidesOf(
     'views',
     'UPDATE t SET a = 2; REFRESH MATERIALIZED VIEW CONCURRENTLY fresh; REFRESH MATERIALIZED VIEW late',
@@ -518,7 +518,7 @@ for (const [name, theirs, ours] of [
   ['theirs', ADDING, WRITING],
   ['ours', WRITING, ADDING],
 ] as const) {
-  test(`${name} added columns: the other’s rows have what old rows have there, whatever became of the default and the file`, async () => {
+  test(`columns added in ${name} give the other side's rows the same value as old rows`, async () => {
     await sidesOf(`added_${name}`, theirs, ours, OLDER);
     assert.deepEqual(told(await merge(`added_${name}`)), []);
     assert.deepEqual(await Promise.all(Object.keys(YOUNGER).map((table) => rowsOf(`added_${name}_ours`, table))), [
@@ -528,7 +528,7 @@ for (const [name, theirs, ours] of [
   });
 }
 
-test('old rows keep what a default gave them that was dropped since, and get nothing from one that came later', async () => {
+test("old rows retain a new column's original default, even if the default changed later", async () => {
   const adding = (table: string, type = 'int', also = 'DROP DEFAULT'): string =>
     `ALTER TABLE ${table} ADD c ${type} DEFAULT 5; ALTER TABLE ${table} ALTER c ${also}`;
   const changes = {
@@ -562,13 +562,13 @@ test('old rows keep what a default gave them that was dropped since, and get not
   assert.deepEqual(await run('dropped_default_ours', OBJECTS), await run('dropped_default_theirs', OBJECTS));
 });
 
-test('theirs deleted a row in which ours has written a new column: a conflict', async () => {
+test('deleting a row conflicts with a target write to a newly added column', async () => {
   const ours = 'ALTER TABLE written ADD c int DEFAULT 1; UPDATE written SET c = 2 WHERE id = 2';
   await sidesOf('younger', 'DELETE FROM written', ours, PRICES);
   assert.deepEqual(kinds(await merge('younger')), ['delete_update written. ours,theirs']);
 });
 
-test('a row that both have made is settled for theirs: a column that only ours has stays', async () => {
+test('resolving an insert conflict for the source preserves a target-only column', async () => {
   await sidesOf(
     'own',
     "INSERT INTO t VALUES (7, 'theirs')",
@@ -581,7 +581,7 @@ test('a row that both have made is settled for theirs: a column that only ours h
   assert.equal(await rowsOf('own_ours', 't'), '(7,theirs,40)');
 });
 
-test('a partitioned table with another name is the same table', async () => {
+test('a renamed partitioned table is recognized as the same table', async () => {
   await sidesOf(
     'root',
     'ALTER TABLE t RENAME TO events',
@@ -591,7 +591,7 @@ test('a partitioned table with another name is the same table', async () => {
   assert.deepEqual((await merge('root')).statements, ['ALTER TABLE t RENAME TO events']);
 });
 
-test('rows without a key come once, though ours has dropped a column since they came', async () => {
+test('rows without a key are not merged twice, even if the target dropped a column since', async () => {
   await sidesOf(
     'once',
     'INSERT INTO keyless VALUES (3)',

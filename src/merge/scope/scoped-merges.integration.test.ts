@@ -174,7 +174,7 @@ function inLinkedSchema(database: string, source: string, target: string, prefer
   return { database, prefer, base: LINKED_SCHEMA, source: [[path, source]], target: [[path, target]] };
 }
 
-test(`scoped and whole merges agree: a merge, the next merge and the merge back (seeds from ${SEED})`, async () => {
+test(`scoped and full merges agree over repeated and reverse merges (seeds from ${SEED})`, async () => {
   await compareMerges(Array.from({ length: RUNS }, (_, at) => historyOf(SEED + at)));
 });
 
@@ -197,7 +197,7 @@ test('a foreign key is in scope if it is new in the target, and other referencin
   assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
 });
 
-test('scoped and whole merges agree on the migrations of tools', { skip: unlessAll }, async () => {
+test('scoped and full merges agree on the migrations of common tools', { skip: unlessAll }, async () => {
   await compareMerges(
     Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
       ...{ database: `tool${at}`, prefer: undefined, base: [TABLES, base], source: [[theirs]], target: [[ours]] },

@@ -36,7 +36,7 @@ async function merge(base: string, theirs: string, ours: string, options?: Parti
   return (await mergeDatabases(side(ours), [all], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-test('a schema that differs from the expected one is rolled back, unless each difference is accepted', async () => {
+test('an unexpected merged schema is rolled back unless each difference is accepted', async () => {
   await create(
     'base',
     'template0',
@@ -81,7 +81,7 @@ test('a schema that differs from the expected one is rolled back, unless each di
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
 });
 
-test('a cast that changes the meaning is a conflict, and a cast that a new column type needs is not', async () => {
+test('a cast that changes the meaning is a conflict, but one that a new type needs is not', async () => {
   const objects = (half: (value: string) => string): string =>
     `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
      CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t WHERE ${half('n')} > 1;
@@ -123,7 +123,7 @@ test('a cast that changes the meaning is a conflict, and a cast that a new colum
   assert.deepEqual(notes, ['function "public"."f"(integer) has different casts after the merge: check its definition']);
 });
 
-test('a definition that Postgres prints differently in the target is no change in later merges', async () => {
+test('a definition that prints differently in the target is not a change in later merges', async () => {
   const objects = (condition: string): string =>
     `ALTER TABLE t ADD CONSTRAINT c CHECK (${condition}); CREATE INDEX i ON t (id) WHERE ${condition};
      CREATE VIEW v AS SELECT id FROM t WHERE ${condition}; CREATE POLICY p ON t USING (${condition})`;
