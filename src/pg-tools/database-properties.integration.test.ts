@@ -1,4 +1,4 @@
-/** On stock servers, of which each is the source and the target. */
+/** Tests the copying of database properties on stock servers. Each server is both the source and the target. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Client } from 'pg';
@@ -59,7 +59,7 @@ test('where there is no such locale, a database is made that sorts as it did, or
   const pretended = { provider: 'libc', collate: 'tlh_AQ.UTF-8', ctype: 'tlh_AQ.UTF-8' } as const;
   const { locale: _, ...byLanguage } = await database.connect('by_language', propertiesOf);
   const cases: readonly (readonly [source: DatabaseProperties, provider: string, notes: readonly RegExp[]])[] = [
-    // As musl has it: text by its codes, whatever the locale is called.
+    // Simulates musl, which sorts by code point whatever the locale's name.
     [
       { ...(await database.connect('by_code', propertiesOf)), ...pretended },
       'libc',

@@ -1,36 +1,37 @@
 /**
- * What belongs to a database itself, not to what is in it: encoding and locale, which it must be made with, and its settings, privileges, comment, … pg_dump has
- * it only for a pg_restore that makes the database, of the same name and on a server that has all of it. So it is read from the source here, and made or named.
+ * The properties of a database itself: its encoding and locale, which are fixed at creation, and its settings,
+ * privileges and comment. pg_restore applies them only when it creates a database of the same name, on a server that
+ * supports them all. The import therefore reads them from the source, and applies or reports them itself.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import { settingStatement } from '../postgres/sql-text.ts';
 import type { RestoreError } from './restore-errors.ts';
 
-/** How a database is made. */
+/** The encoding and locale with which a database is created. */
 export interface DatabaseForm {
   readonly encoding: string;
   readonly provider: 'libc' | 'icu' | 'builtin';
-  /** The C library's locales, which every database has. */
+  /** The libc locales, which every database has whatever its provider. */
   readonly collate: string;
   readonly ctype: string;
-  /** The provider's own, unless it is libc. */
+  /** The ICU or builtin locale. Absent for the libc provider. */
   readonly locale?: string;
   readonly icuRules?: string;
 }
 
 export interface DatabaseProperties extends DatabaseForm {
-  /** Numbers of texts (`textOf`), as this database sorts them. */
+  /** The numbers of the sample strings (see `textOf`), in this database's sort order. */
   readonly order: readonly number[];
-  /** `code upper lower`, for each character. */
+  /** For each sample character, its code and the codes of its upper and lower case, separated by spaces. */
   readonly folding: readonly string[];
   readonly tablespace: string;
   readonly connectionLimit: number;
   readonly isTemplate: boolean;
   readonly comment: string | null;
-  /** `config` as pg_db_role_setting has it: `name=value`. Without a role: of everybody. */
+  /** `config` is `name=value`, as in pg_db_role_setting. A null role means all roles. */
   readonly settings: readonly { readonly role: string | null; readonly config: string }[];
   readonly labels: readonly { readonly provider: string; readonly label: string }[];
-  /** But for the owner's. Without a grantee: everybody's. */
+  /** The grants, except the owner's. A null grantee means PUBLIC. */
   readonly grants: readonly {
     readonly grantee: string | null;
     readonly privileges: string;
@@ -38,20 +39,23 @@ export interface DatabaseProperties extends DatabaseForm {
   }[];
 }
 
-/** A property that is no part of the form. */
+/** A statement that sets a database property other than the encoding or locale. */
 export interface PropertyStatement {
-  /** As pg_restore names it. */
+  /** The kind of property, in pg_restore's terms. */
   readonly kind: string;
   readonly name: string;
-  /** May hold a secret: settings do. */
+  /** The SQL may contain a secret, because settings can. */
   readonly sql: string;
 }
 
-/** Characters that sort and fold in interesting ways: Latin, Greek and Cyrillic, or what the encoding has in one byte. */
+/**
+ * The last character code of the sort and case samples. They cover Latin, Greek and Cyrillic in UTF-8, all codes in a
+ * single-byte encoding, and ASCII otherwise.
+ */
 const LAST_CHARACTER = `CASE WHEN pg_encoding_to_char(encoding) = 'UTF8' THEN 1327 WHEN pg_encoding_max_length(encoding) = 1 THEN 255 ELSE 126 END`;
 /**
- * One JSON value, of any Postgres from 9.4 on: later columns of pg_database are taken from the row as a whole. The answer comes in UTF-8, whatever the database's
- * encoding is; but bytes of SQL_ASCII are in none.
+ * Returns the properties as one JSON value, on Postgres 9.4 and later. It reads the pg_database row as a whole, because
+ * newer versions have more columns. The result is in UTF-8, except that SQL_ASCII bytes are passed unconverted.
  */
 export const PROPERTIES_QUERY = `
   SELECT json_build_object(
@@ -84,19 +88,19 @@ interface PropertiesAnswer extends Pick<
     readonly datctype: string;
     readonly datconnlimit: number;
     readonly datistemplate: boolean;
-    /** From 15 on; before there was libc only. */
+    /** Present since Postgres 15. Earlier versions have only libc. */
     readonly datlocprovider?: string;
-    /** In 15 and 16; datlocale afterwards. */
+    /** Present in Postgres 15 and 16. Later versions call it `datlocale`. */
     readonly daticulocale?: string | null;
     readonly datlocale?: string | null;
-    /** From 16 on. */
+    /** Present since Postgres 16. */
     readonly daticurules?: string | null;
   };
 }
 
 const PROVIDERS: Readonly<Record<string, DatabaseForm['provider']>> = { c: 'libc', i: 'icu', b: 'builtin' };
 
-/** `answer`: what PROPERTIES_QUERY gave. */
+/** Parses the result of `PROPERTIES_QUERY`. */
 export function readProperties(answer: unknown): DatabaseProperties {
   const { row, encoding, tablespace, comment, order, folding, settings, labels, grants } = answer as PropertiesAnswer;
   const locale = row.datlocale ?? row.daticulocale ?? undefined;
@@ -117,7 +121,10 @@ export async function propertiesOf(client: Client): Promise<DatabaseProperties> 
   return readProperties(rows[0]?.json_build_object);
 }
 
-/** What makes the other properties of a database here those of one there. */
+/**
+ * Returns the statements that give the target (`here`) the source's (`there`) properties, apart from encoding and
+ * locale.
+ */
 export function differentStatements(
   there: DatabaseProperties,
   here: DatabaseProperties,
@@ -127,7 +134,7 @@ export function differentStatements(
   return propertyStatements(there, databaseName).filter(({ sql }) => !known.has(sql));
 }
 
-/** Runs each by itself. Gives those that failed, as some need rights or roles that are not there. */
+/** Runs each statement separately and returns the failures. Some need privileges or roles that the target lacks. */
 export async function execute(client: Client, statements: readonly PropertyStatement[]): Promise<RestoreError[]> {
   const refused: RestoreError[] = [];
   for (const { kind, name, sql } of statements) {
@@ -142,8 +149,8 @@ export async function execute(client: Client, statements: readonly PropertyState
 }
 
 /**
- * What makes the other properties of a database. As pg_dump --create has them (dumpDatabase in
- * src/bin/pg_dump/pg_dump.c).
+ * Returns the statements that set a database's properties other than encoding and locale, like `pg_dump --create`
+ * (dumpDatabase in src/bin/pg_dump/pg_dump.c).
  */
 function propertyStatements(properties: DatabaseProperties, databaseName: string): PropertyStatement[] {
   const { settings, labels, grants, comment, connectionLimit, isTemplate, tablespace } = properties;

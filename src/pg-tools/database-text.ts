@@ -1,15 +1,16 @@
 /**
- * The encoding and locale of a database, with which it must be made: as another one has them, or as near to it as a server can, and what differs then.
+ * Creates a database with the encoding and locale of another, or the closest that the server supports, and reports the
+ * differences.
  *
- * Names and versions of locales do not say how text sorts (en_US is one thing to glibc, another to musl, and was another before glibc 2.28). So both databases
- * are asked to sort and fold the same text.
+ * A locale's name and version do not determine its sort order: en_US differs between glibc and musl, and changed in
+ * glibc 2.28. Both databases therefore sort and case-fold the same sample strings, and the results are compared.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import { type DatabaseForm, type DatabaseProperties, propertiesOf } from './database-properties.ts';
 
 /**
- * The form itself, then what comes near to it where a machine or version of Postgres does not have it, best first. The last one there is everywhere. The encoding
- * stays: it is what the text is.
+ * Returns the form itself, followed by fallbacks for servers that lack its locale, best first. The last fallback is
+ * available everywhere. The encoding never changes, because the data is stored in it.
  */
 export function nearestForms(form: DatabaseForm): DatabaseForm[] {
   const { encoding, provider, collate, ctype, locale, icuRules } = form;
@@ -19,7 +20,7 @@ export function nearestForms(form: DatabaseForm): DatabaseForm[] {
     ...(icuRules === undefined ? {} : { icuRules }),
   };
   const plain = { encoding, collate: 'C', ctype: encoding === 'UTF8' ? 'C.UTF-8' : 'C' };
-  // de_DE.UTF-8@euro: the C library's names begin with a language and a country.
+  // A libc locale name, such as de_DE.UTF-8@euro, begins with a language and a country.
   const language = /^[a-z]{2,3}(?:[_-][A-Z]{2})?(?![A-Za-z])/.exec(collate)?.[0].replace('_', '-');
   const icuLocale = provider === 'icu' ? locale : language;
   return [
@@ -31,7 +32,7 @@ export function nearestForms(form: DatabaseForm): DatabaseForm[] {
   ];
 }
 
-/** Template0 is what may be copied in another encoding and locale. */
+/** Builds a CREATE DATABASE from template0, the only template that can be copied with another encoding and locale. */
 export function createDatabaseSql(name: string, form: DatabaseForm): string {
   const { encoding, provider, collate, ctype, locale, icuRules } = form;
   const options = [
@@ -47,11 +48,14 @@ export function createDatabaseSql(name: string, form: DatabaseForm): string {
 
 export interface EmptyDatabase {
   readonly name: string;
-  /** To a database of that server, as the owner of `name`. */
+  /** Connects to a database on the same server, as the owner of `name`. */
   readonly connect: <T>(database: string, use: (client: Client) => Promise<T>) => Promise<T>;
 }
 
-/** Makes an empty database anew as the source is, or else one that sorts and folds as it does, or else the nearest. Gives what came of it. */
+/**
+ * Recreates an empty database with the source's encoding and locale. Falls back to a locale that sorts and folds the
+ * same way, and then to the closest one. Returns the resulting properties.
+ */
 export async function makeLike(source: DatabaseProperties, database: EmptyDatabase): Promise<DatabaseProperties> {
   const { name, connect } = database;
   const inspect = (): Promise<DatabaseProperties> => connect(name, propertiesOf);
@@ -69,7 +73,7 @@ export async function makeLike(source: DatabaseProperties, database: EmptyDataba
         await replace(form);
       } catch (error) {
         if (!(error instanceof DatabaseError)) throw error;
-        refusal = error; // no such locale or provider here, or not for this encoding
+        refusal = error; // The server lacks this locale or provider, or does not support it with this encoding.
         continue;
       }
       const made = await inspect();
@@ -82,14 +86,19 @@ export async function makeLike(source: DatabaseProperties, database: EmptyDataba
   });
 }
 
-/** For people, and to compare. What the C library sorts by matters only to databases that leave it to that. */
+/**
+ * Describes a form, for display and comparison. LC_COLLATE is included only for the libc provider, because others do
+ * not use it.
+ */
 function describeForm({ encoding, provider, collate, ctype, locale, icuRules }: DatabaseForm): string {
   const name = provider === 'libc' ? collate : `${provider} ${locale}`;
   const letters = ctype === name ? '' : ` (LC_CTYPE ${ctype})`;
   return `${encoding} with ${name}${letters}${icuRules === undefined ? '' : ` and rules ${JSON.stringify(icuRules)}`}`;
 }
 
-/** How text differs between two databases, with the consequences and the next step. */
+/**
+ * Returns notes on how sorting and case folding differ between two databases, with the consequences and the next step.
+ */
 export function textDifferences(there: DatabaseProperties, here: DatabaseProperties): string[] {
   const [formThere, formHere] = [describeForm(there), describeForm(here)];
   const swapped = firstSwapped(there, here);
@@ -120,7 +129,10 @@ function isAlike(there: DatabaseProperties, here: DatabaseProperties): boolean {
   return firstSwapped(there, here) === undefined && firstFolded(there, here) === undefined;
 }
 
-/** Two texts that sort the one way there, the other way here; such as everybody knows if there are any. */
+/**
+ * Returns two strings that the databases sort in opposite order, preferring common letters. Undefined if the order is
+ * the same.
+ */
 function firstSwapped(there: DatabaseProperties, here: DatabaseProperties): [string, string] | undefined {
   const isCommon = commonCharacters(there, here);
   const isLetter = (n: number): boolean => n % 2 === 0 && /^[A-Za-zÀ-öø-ÿ]$/.test(String.fromCodePoint(n / 2));
@@ -140,12 +152,15 @@ function firstFolded(there: DatabaseProperties, here: DatabaseProperties): strin
   return line === undefined ? undefined : textOf(there, 2 * Number.parseInt(line, 10));
 }
 
-/** Beyond ASCII a code is another character in each encoding. */
+/**
+ * Returns a predicate for the character codes that mean the same in both databases. Across encodings, that is only
+ * ASCII.
+ */
 function commonCharacters(a: DatabaseProperties, b: DatabaseProperties): (code: number) => boolean {
   return a.encoding === b.encoding ? () => true : (code) => code < 127;
 }
 
-/** What a number in `order` stands for. */
+/** Returns the sample string that a number in `order` stands for. */
 function textOf({ encoding }: DatabaseProperties, number: number): string {
   const code = Math.floor(number / 2);
   const character = encoding === 'UTF8' || code < 127 ? String.fromCodePoint(code) : `chr(${code})`;

@@ -1,17 +1,19 @@
-/** What is imported, wherever it comes from: a database of a server (source/server-source.ts) or a file (restore/file-source.ts). */
+/**
+ * The source of an import: a database on a server (source/server-source.ts) or a dump file (restore/file-source.ts).
+ */
 import type { DatabaseProperties } from './database-properties.ts';
 
 export interface ImportSource {
-  /** Of the Postgres that it was in, if that is known. */
+  /** The source's Postgres major version, if known. */
   readonly major: number | undefined;
   readonly database: string | undefined;
   readonly tables: number;
-  /** About as many as the script has. */
+  /** The approximate size of the script. */
   readonly bytes: number;
-  /** How the database itself was, if that is known. */
+  /** The source database's properties, if known. */
   readonly properties?: DatabaseProperties;
-  /** What is to be told of it at the end. */
+  /** Notes to show to the user when the import ends. */
   readonly notes: readonly string[];
-  /** Everything in the database, as a script for psql. In that encoding, where it can be chosen. */
+  /** Returns the whole database as a psql script, in the given encoding if the source can choose one. */
   readonly script: (encoding: string) => AsyncIterable<Buffer>;
 }

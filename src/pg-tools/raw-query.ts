@@ -1,16 +1,17 @@
 /**
- * What the `pg` package does not do itself: statements in bytes that may be no UTF-8, and COPY … FROM stdin. To be given to `Client.query`.
+ * Queries that the `pg` package does not support: statements in encodings other than UTF-8, and COPY … FROM stdin. They
+ * are submitted through `Client.query`.
  */
 import { once, type EventEmitter } from 'node:events';
 import type { Duplex } from 'node:stream';
 import type { Client, DatabaseError, Submittable } from 'pg';
 import { cstring, encodeMessage } from '../postgres/wire.ts';
 
-/** What lies beneath a client. */
+/** The internal connection of a `pg` client. */
 export interface ClientConnection extends EventEmitter {
-  /** Encrypted, where the session is. */
+  /** The socket, or the TLS stream if the session is encrypted. */
   readonly stream: Duplex;
-  /** Reads the server's messages from there on. */
+  /** Starts reading the server's messages from `stream`. */
   attachListeners: (stream: Duplex) => void;
 }
 
@@ -18,7 +19,7 @@ export function connectionOf(client: Client): ClientConnection {
   return (client as unknown as { connection: ClientConnection }).connection;
 }
 
-/** Resolves to the rows that came in. */
+/** Runs a statement, with optional COPY data. Resolves to the number of rows that it copied or inserted. */
 export function runRaw(client: Client, sql: Buffer, data?: AsyncIterable<Buffer>): Promise<number> {
   return new Promise((resolve, reject) => {
     client.query(new RawQuery(sql, data, resolve, reject));
@@ -32,7 +33,7 @@ class RawQuery implements Submittable {
   readonly #reject: (error: unknown) => void;
   #rows = 0;
   readonly #over = new AbortController();
-  /** What went wrong on this side. */
+  /** An error on the client side, which takes precedence over the server's error. */
   #error: unknown;
 
   constructor(

@@ -7,7 +7,7 @@ function failure(message: string, code: string): DatabaseError {
   return Object.assign(new DatabaseError(message, message.length, 'error'), { code });
 }
 
-/** A statement of pg_dump, below the comment that names `kind` and `name`. */
+/** Returns the restore error for a failed pg_dump statement whose comment names `kind` and `name`. */
 function refused(kind: string, name: string, message: string, code = '42501', sql = `CREATE ${kind} ${name}`) {
   return restoreError({ sql, entry: { kind, name, owner: 'me' }, isFromPgDump: true }, failure(message, code))!;
 }

@@ -1,6 +1,6 @@
 /**
- * Decides what a failed statement of a restore means. An owner who is not a superuser cannot restore everything, and the
- * import lists what is missing. The import fails if data is lost or violates a constraint.
+ * Decides what a failed statement of a restore means. An owner who is not a superuser cannot restore everything, and
+ * the import lists what is missing. The import fails if data is lost or violates a constraint.
  *
  * The decision uses the statement and Postgres' error code. pg_dump's comments only supply the names in the report,
  * because tools remove them and people append statements below them.
@@ -9,7 +9,7 @@ import { DatabaseError } from 'pg';
 import type { DumpEntry } from './restore-item.ts';
 
 export interface RestoreError {
-  /** pg_dump's name for it (EXTENSION, ACL, TABLE DATA), or the statement's first words. Empty if unknown. */
+  /** pg_dump's kind for the entry (EXTENSION, ACL, TABLE DATA), or the statement's first words. Empty if unknown. */
   readonly kind: string;
   readonly name: string;
   readonly message: string;
@@ -17,25 +17,31 @@ export interface RestoreError {
 }
 
 export interface RestoredStatement {
-  /** Its beginning, without leading comments. */
+  /** The beginning of the statement, without leading comments. */
   readonly sql: string;
-  /** What the last comment of pg_dump announced. */
+  /** The entry that pg_dump's last comment announced. */
   readonly entry: DumpEntry | undefined;
-  /** pg_dump's statements are valid, so a definition fails only for lack of a privilege, a role or an extension. */
+  /**
+   * True if pg_dump wrote the statement. It is then valid, so a definition fails only for lack of a privilege, a role
+   * or an extension.
+   */
   readonly isFromPgDump: boolean;
 }
 
-/** What `pg_dump --clean` writes. It replaces a view with one of NULLs to break a cycle of dependencies. */
+/**
+ * Matches the statements that `pg_dump --clean` writes. These include replacing a view with one of NULLs, to break a
+ * dependency cycle.
+ */
 const REMOVAL =
   /^(?:DROP\s|ALTER\s[^]*\sDROP (?:DEFAULT|CONSTRAINT (?:IF EXISTS )?(?:"(?:[^"]|"")+"|[^\s",]+))$|SELECT pg_catalog\.lo_unlink\(|CREATE OR REPLACE VIEW .* AS\s+SELECT\n {4}NULL::)/i;
-/** May fail in any script. */
+/** Statements whose failure is not fatal in any script. */
 const OPTIONAL =
   /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|COMMENT|SECURITY LABEL|CREATE EXTENSION|CREATE EVENT TRIGGER|CREATE PUBLICATION)(?=\s)/i;
-/** May fail in a dump, like the settings and statistics below. */
+/** Statements whose failure is not fatal if pg_dump wrote them, like the storage settings and statistics below. */
 const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOGGED|MATERIALIZED|FOREIGN))* \w+/i;
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;
 const STATISTICS = /^SELECT \* FROM pg_catalog\.pg_restore_\w+_stats\(/;
-/** If these fail, the rows that follow are added to old rows, or are changed by triggers. */
+/** If these statements failed, the rows that follow would be added to old rows, or be changed by triggers. */
 const PREPARES_FOR_DATA = /^(?:DROP TABLE\s|ALTER TABLE .* (?:DIS|EN)ABLE TRIGGER ALL$)/i;
 const PUBLIC_SCHEMA = /^CREATE SCHEMA "?public"?$/i;
 const SETTING = /^SET\s+(?!transaction_(?:isolation|read_only|deferrable)\b)\w+\s*(?:=|TO\b)/i;
@@ -44,14 +50,20 @@ const DATA = /^(?:COPY|INSERT INTO)\s+((?:"(?:[^"]|"")+"|[^\s"(])+)/i;
 /** SQLSTATEs of a missing table, schema, function, column or other object. */
 const UNDEFINED_OBJECT = /^(?:42P01|3F000|42883|42703|42704)$/;
 const DUPLICATE_SCHEMA = '42P06';
-/** Connection, integrity, aborted transaction, rollback, resources, lock, operator, I/O and internal errors. */
+/**
+ * SQLSTATEs that are always fatal: connection, integrity, aborted transaction, rollback, resource, lock, operator, I/O
+ * and internal errors.
+ */
 const ALWAYS_FATAL = /^(?:08|23|25P02|40|53|55P03|57|58030|XX00[12])/;
 const CAUSES_MAX = 3;
 const QUOTED_MAX = 60;
-/** A message can quote a whole value. */
+/** Error messages are truncated to this length, because one can quote a whole value. */
 const MESSAGE_MAX = 1_000;
 
-/** Returns undefined if the database already is as the statement wants it. */
+/**
+ * Classifies a statement's error. Returns undefined if the error is harmless, such as dropping an object that does not
+ * exist.
+ */
 export function restoreError(statement: RestoredStatement, error: Error): RestoreError | undefined {
   const code = error instanceof DatabaseError ? error.code : undefined;
   if (code !== undefined && isHarmless(statement.sql, code)) return undefined;
@@ -61,18 +73,21 @@ export function restoreError(statement: RestoredStatement, error: Error): Restor
   return { ...describe(statement), message, isFatal };
 }
 
-/** Whether some error of this statement would not end the restore. */
+/** Returns true if the restore can continue after at least some errors of this statement. */
 export function canContinueAfter(statement: RestoredStatement): boolean {
   const { sql } = statement;
   return mayFail(statement) || REMOVAL.test(sql) || PUBLIC_SCHEMA.test(sql) || SETTING.test(sql);
 }
 
-/** The table that a COPY or INSERT fills, as the statement spells it. */
+/** Returns the table that a COPY or INSERT fills, as the statement spells it. */
 export function tableOf(sql: string): string | undefined {
   return DATA.exec(sql)?.[1];
 }
 
-/** Whether an ALTER has several actions, or a DROP several objects: it has a comma outside names and parentheses. */
+/**
+ * Returns true if an ALTER has several actions, or a DROP several objects: that is, a comma outside names and
+ * parentheses.
+ */
 export function hasSeveralParts(sql: string): boolean {
   let depth = 0;
   for (const [token] of sql.matchAll(/"[^"]*"|'[^']*'|[(),]/g)) {
@@ -84,7 +99,7 @@ export function hasSeveralParts(sql: string): boolean {
 }
 
 function isHarmless(sql: string, code: string): boolean {
-  // The other parts of a failed statement are not applied either.
+  // A failed statement with several parts is not harmless, because its other parts are not applied either.
   if (UNDEFINED_OBJECT.test(code) && REMOVAL.test(sql)) return /^CREATE/i.test(sql) || !hasSeveralParts(sql);
   // Postgres before 18 cannot restore statistics. The import runs ANALYZE anyway.
   if (UNDEFINED_OBJECT.test(code) && STATISTICS.test(sql)) return true;
@@ -101,7 +116,7 @@ function mayFail({ sql, isFromPgDump }: RestoredStatement): boolean {
 
 function describe({ sql, entry }: RestoredStatement): Pick<RestoreError, 'kind' | 'name'> {
   const name = sql.split('\n', 1)[0]!.trim().slice(0, QUOTED_MAX);
-  // pg_dump writes the settings for an entry before that entry's comment.
+  // A SET belongs to no entry, because pg_dump writes an entry's settings before that entry's comment.
   if (SETTING.test(sql)) return { kind: 'SET', name };
   if (entry !== undefined) return { kind: entry.kind, name: entry.name };
   const table = tableOf(sql);
@@ -109,7 +124,7 @@ function describe({ sql, entry }: RestoredStatement): Pick<RestoreError, 'kind' 
   return { kind: (OPTIONAL.exec(sql) ?? DEFINITION.exec(sql))?.[0].toUpperCase() ?? '', name };
 }
 
-/** The object or statement that an error is about, for people. */
+/** Returns a readable name for the object or statement that an error is about. */
 export function subjectOf({ kind, name }: Pick<RestoreError, 'kind' | 'name'>): string {
   return name.toUpperCase().startsWith(`${kind} `) || kind === '' ? name : `${kind} ${name}`;
 }
@@ -132,12 +147,12 @@ function causesOf(error: RestoreError, earlier: readonly RestoreError[]): Restor
   const missing = missingName(error);
   if (missing === undefined) return [];
   const index = earlier.findIndex(({ name }) => name.split(/[\s."(]+/).includes(missing));
-  // The name of a type or function does not tell which extension has it.
+  // Blame the failed extensions, because the name of a type or function does not tell which extension provides it.
   if (index < 0) return earlier.filter(({ kind }) => kind.endsWith('EXTENSION')).slice(0, CAUSES_MAX);
   return [...causesOf(earlier[index]!, earlier.slice(0, index)), earlier[index]!];
 }
 
-/** The last word of the name, without its schema. */
+/** Returns the unqualified name of the object in a "does not exist" error. */
 function missingName({ message }: RestoreError): string | undefined {
   const name = /^\D+? (?:"([^"]+)"|([^\s(]+)\().* does not exist$/.exec(message.slice(0, MESSAGE_MAX));
   return (name?.[1] ?? name?.[2])?.split(/[\s.]/).at(-1);

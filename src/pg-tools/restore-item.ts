@@ -1,21 +1,21 @@
-/** What a dump consists of: read by sql-script.ts, carried out by restore.ts. */
+/** The items of a dump. sql-script.ts parses them, and restore.ts runs them. */
 
-/** What pg_dump calls the things in a database: `TABLE`, `TABLE DATA`, `ACL`, … with the name that it has for each. */
+/** An entry of a dump, with pg_dump's kind (such as `TABLE`, `TABLE DATA` or `ACL`) and name. */
 export interface DumpEntry {
   readonly kind: string;
   readonly name: string;
-  /** Empty where there is none, or none is told. */
+  /** Empty if the object has no owner or the dump omits it. */
   readonly owner: string;
 }
 
 export type RestoreItem =
-  /** What follows belongs to it. Before the first, and in scripts that pg_dump did not write, nothing does. */
+  /** The items that follow belong to this entry. A script that pg_dump did not write has no entries. */
   | { readonly kind: 'entry'; readonly entry: DumpEntry }
-  /** pg_dump's output ends here. Somebody else wrote what follows. */
+  /** The end of pg_dump's output. Anything that follows was appended to the dump. */
   | { readonly kind: 'end' }
-  /** In the encoding of the dump. */
+  /** One statement, in the dump's encoding. */
   | { readonly kind: 'statement'; readonly sql: Buffer }
-  /** `COPY … FROM stdin`, and what it is given. What nobody reads of that is skipped. */
+  /** A `COPY … FROM stdin` with its data. Data that the caller does not read is skipped. */
   | { readonly kind: 'copy'; readonly sql: Buffer; readonly data: AsyncIterable<Buffer> }
-  /** What follows is of that database. */
+  /** The items that follow belong to this database. */
   | { readonly kind: 'connect'; readonly database: string };

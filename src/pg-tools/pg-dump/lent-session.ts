@@ -1,8 +1,8 @@
 /**
- * Lends pg_dump a session that is open already. It need not know a password, nor reach the server, nor have TLS: it believes to connect without any of that, and
- * gets what the server said at the beginning of the session.
+ * Lends an open session to pg_dump, which then needs no password, network access or TLS. pg_dump goes through a
+ * simulated startup without authentication, and receives the server's reported settings.
  *
- * To be lent, a session must be idle; afterwards it is the program's, and ends with it.
+ * The session must be idle. It then belongs to pg_dump, and is closed when pg_dump ends.
  */
 import type { Duplex } from 'node:stream';
 import type { Client } from 'pg';
@@ -21,9 +21,9 @@ const REPORTED_SETTINGS = [
   'TimeZone integer_datetimes standard_conforming_strings in_hot_standby default_transaction_read_only',
 ].flatMap((names) => names.split(' '));
 
-/** Relays until either side ends. */
+/** Relays between pg_dump and the session until either side closes. */
 export async function lendSession(client: Client, program: Duplex): Promise<void> {
-  program.on('error', () => {}); // it says itself why it ends
+  program.on('error', () => {}); // pg_dump reports its own errors.
   const greeting = await greetingOf(client);
   if (!(await startupOf(program))) {
     await client.end();
@@ -44,7 +44,10 @@ export async function lendSession(client: Client, program: Duplex): Promise<void
   });
 }
 
-/** Answers what comes before the startup message. False when it is no session that is wanted. */
+/**
+ * Reads up to the startup message, and declines encryption requests. Returns false for a cancel request or a closed
+ * connection.
+ */
 async function startupOf(program: Duplex): Promise<boolean> {
   let buffered: Buffer = Buffer.alloc(0);
   return new Promise((resolve) => {
@@ -68,9 +71,9 @@ async function startupOf(program: Duplex): Promise<boolean> {
   });
 }
 
-/** AuthenticationOk, the settings that a server reports, BackendKeyData, ReadyForQuery. */
+/** Builds the startup response: AuthenticationOk, the reported settings, BackendKeyData and ReadyForQuery. */
 async function greetingOf(client: Client): Promise<Buffer> {
-  // What a session of libpq begins with; the `pg` package asks for UTF-8.
+  // Use the database's encoding, as a new libpq session does. The `pg` package had requested UTF-8.
   await client.query("SELECT set_config('client_encoding', getdatabaseencoding(), false)");
   const { rows } = await client.query<{ name: string; setting: string }>(
     // pg_settings omits is_superuser, without which pg_dump skips subscriptions.

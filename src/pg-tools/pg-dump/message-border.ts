@@ -1,4 +1,7 @@
-/** Follows a server's messages (a byte for the kind, four for the length with themselves, and the rest), to know whether what was read ends with one. */
+/**
+ * Tracks the boundaries of a server's messages, to know whether the data read so far ends with a whole message. A
+ * message is a type byte, a four-byte length that includes itself, and the body.
+ */
 export class MessageBorder {
   readonly #header = Buffer.alloc(5);
   #headerLength = 0;

@@ -1,4 +1,4 @@
-/** Runs pg_dump, as a rule on a session that is lent to it, so that it needs no password and no way to the server. */
+/** Runs pg_dump, usually over a session that is lent to it, so that it needs neither a password nor network access. */
 import { type ChildProcess, spawn, type SpawnOptions } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -15,25 +15,25 @@ const COMPLAINTS_MAX = 4_000;
 
 export interface DumpRequest {
   readonly program: PgDumpProgram;
-  /** Options of pg_dump but for those that say where to connect. */
+  /** The options of pg_dump, except the connection options. */
   readonly options: readonly string[];
   readonly session: LentSession | ConnectingProcess;
-  /** Is given what pg_dump says besides the dump. Without it, that is in the error when it fails. */
+  /** Receives pg_dump's stderr. If absent, that output is included in the error when pg_dump fails. */
   readonly onMessage?: (text: string) => void;
   readonly signal?: AbortSignal;
 }
 
 export interface LentSession {
   readonly database: string;
-  /** Opens a session on that database, for each that pg_dump wants; it ends them. */
+  /** Opens a session on the database. Called for each connection that pg_dump makes, and pg_dump closes the session. */
   readonly open: () => Promise<Client>;
   readonly environment: NodeJS.ProcessEnv;
 }
 
-/** In which an installed pg_dump finds by itself where to connect. */
+/** The process options with which an installed pg_dump connects to the server itself. */
 export type ConnectingProcess = Pick<SpawnOptions, 'env' | 'stdio'>;
 
-/** What pg_dump writes to its standard output. Throws with its complaints when it fails; ends it when nobody reads on. */
+/** Yields pg_dump's stdout. Throws with its stderr if it fails, and kills it if the caller stops reading. */
 export async function* runPgDump(request: DumpRequest): AsyncGenerator<Buffer> {
   let failure: unknown;
   const { child, clean } = await start(request, (error) => (failure = error));
@@ -65,7 +65,7 @@ interface StartedDump {
   readonly clean: () => void;
 }
 
-/** In a process group of its own: Ctrl-C is for us, who end it. */
+/** Run pg_dump in its own process group, so that Ctrl-C reaches only this process, which then stops it. */
 const SPAWN_OPTIONS = { detached: true } as const;
 
 async function start(
@@ -105,7 +105,9 @@ function startOwn(
   return { child, clean: () => {} };
 }
 
-/** libpq connects to a Unix socket, in a folder that only this user can enter; with --jobs several times. */
+/**
+ * Starts an installed pg_dump. It connects to a Unix socket in a private directory, several times if `--jobs` is given.
+ */
 async function startInstalled(
   path: string,
   options: readonly string[],

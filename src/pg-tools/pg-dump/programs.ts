@@ -1,6 +1,6 @@
 /**
- * Which pg_dump reads a server. One reads servers of its own version and older ones, and what it writes fits its own version best: so the machine's own is taken where it
- * is of the server's version, and else the one that Strata brings.
+ * Chooses the pg_dump for a server. A pg_dump can read servers up to its own version, and its output suits its own
+ * version best. An installed pg_dump of the server's version is therefore preferred to the bundled one.
  */
 import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, statSync } from 'node:fs';
@@ -10,13 +10,13 @@ import { CliError } from '../../base/cli-error.ts';
 
 export interface PgDumpProgram {
   readonly major: number;
-  /** Without one it is Strata's own (wasm-program.ts). */
+  /** Absent for the bundled pg_dump (wasm-program.ts). */
   readonly path?: string;
 }
 
-/** Strata's own. */
+/** The bundled pg_dump. */
 export const OWN: PgDumpProgram = { major: 19 };
-/** Where distributions and installers put each version by itself. */
+/** The directories in which distributions and installers put each Postgres version. */
 const VERSION_FOLDERS = [
   { parent: '/usr/lib/postgresql', name: /^\d+$/ }, // Debian
   { parent: '/usr', name: /^pgsql-\d+$/ }, // Red Hat
@@ -26,7 +26,7 @@ const VERSION_FOLDERS = [
 ];
 const run = promisify(execFile);
 
-/** `named`: a pg_dump, or its folder; then no other is taken. */
+/** `named` is the path of a pg_dump or of its directory. If it is given, no other pg_dump is considered. */
 export async function findPgDump(
   named: string | undefined,
   path: string | undefined,
@@ -35,7 +35,7 @@ export async function findPgDump(
   return choosePgDump(await installedPgDumps(named, path), serverMajor, named === undefined ? OWN : undefined);
 }
 
-/** `own`: Strata's, where that will do. */
+/** `own` is the bundled pg_dump, or undefined if it cannot be used. */
 export function choosePgDump(
   installed: readonly PgDumpProgram[],
   serverMajor: number,
@@ -52,7 +52,7 @@ export function choosePgDump(
   );
 }
 
-/** Those of `path` first. */
+/** Returns the installed pg_dump programs, starting with those on `path`. */
 export async function installedPgDumps(
   named: string | undefined,
   path: string | undefined,
@@ -80,7 +80,7 @@ function nameOf({ major, path }: PgDumpProgram): string {
   return `${major} in ${path}`;
 }
 
-/** Undefined for what is none. */
+/** Reads a pg_dump's version. Returns undefined if the file is not a working pg_dump. */
 async function inspect(path: string): Promise<PgDumpProgram | undefined> {
   const { stdout } = await run(path, ['--version']).catch(() => ({ stdout: '' }));
   const major = Number(/^pg_dump \(PostgreSQL\) (\d+)/.exec(stdout)?.[1]);

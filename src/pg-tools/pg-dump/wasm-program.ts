@@ -1,11 +1,11 @@
 /**
- * Runs pg_dump.wasm: Postgres' own pg_dump, compiled to WebAssembly by the PGlite project (README.md beside this). A process of its own, as the program waits for
- * its server by blocking.
+ * Runs pg_dump.wasm, which is Postgres' pg_dump compiled to WebAssembly by the PGlite project (see README.md in this
+ * directory). It needs its own process, because it blocks while it waits for the server.
  *
- * Its session is the socket that is file 3 here, lent by the parent (lent-session.ts). The dump goes to standard output, complaints to standard error. There is no file
- * system beneath it but for what it must find: itself, and random bytes.
+ * Its session is the socket on file descriptor 3, which the parent lends to it (lent-session.ts). The dump goes to
+ * stdout, and errors go to stderr. The only files that it sees are its own executable and /dev/urandom.
  *
- * What the program imports is Emscripten's ABI for a main module: its memory and its system calls.
+ * The program's imports are Emscripten's ABI for a main module: its memory and its system calls.
  */
 import { randomFillSync } from 'node:crypto';
 import { readFileSync, readSync, writeSync } from 'node:fs';
@@ -18,14 +18,17 @@ const PATH = '/pg_dump';
 const ENVIRONMENT = ['HOME=/', 'LC_ALL=C', `PGDATABASE=${process.env['PGDATABASE'] ?? ''}`, 'PGUSER=strata'];
 const PAGE_SIZE = 65_536;
 const OUTPUT_SIZE = 1 << 16;
-/** Numbers of errors, as WASI has them. */
+/** WASI error numbers. */
 const NO_ENTRY = 44;
 const INVALID = 28;
 const NOT_SUPPORTED = 52;
 const O_CREAT = 0o100;
 const NO_FILES =
   'the bundled pg_dump writes only plain and custom format, to standard output: use "strata dump --file" for a file, or --pg-dump with an installed pg_dump for tar and directory format\n';
-/** A module that imports a function of two numbers to a number, and exports it: only such a one can stand in a table. */
+/**
+ * A module that imports a function of type (i32, i32) -> i32 and exports it again, because only a WebAssembly function
+ * can be stored in a table.
+ */
 const CALLBACK = new WebAssembly.Module(
   Buffer.from('0061736d0100000001070160027f7f017f02070101610166000007050101660000', 'hex'),
 );
@@ -91,8 +94,9 @@ function run(values: readonly string[]): number {
 }
 
 /**
- * After a long message libpq reads on for as long as something comes at once, and only then looks at what it has. A socket that blocks must not do so there: where a
- * message ends, it first says that nothing has come, and waits when it is asked again.
+ * Reads from the session. After a long message, libpq keeps reading for as long as data is available before it parses
+ * anything, which would hang on a blocking socket. At a message boundary, the first read therefore reports no data, and
+ * only the next one blocks.
  */
 function receive(at: number, size: number): number {
   if (border.isReached && !hasPaused) {
@@ -105,7 +109,7 @@ function receive(at: number, size: number): number {
   return length;
 }
 
-/** Memory moves when it grows. */
+/** Returns a new view of the memory each time, because growing the memory replaces its buffer. */
 function bytes(): Buffer {
   return Buffer.from(memory.buffer);
 }
@@ -124,7 +128,10 @@ function flush(): void {
   outputLength = 0;
 }
 
-/** pg_dump's own message would blame a missing file or directory. */
+/**
+ * Fails with a clear message when pg_dump tries to create a file. Its own message would blame a missing file or
+ * directory.
+ */
 function rejectNewFile(): never {
   writeAll(2, Buffer.from(NO_FILES));
   throw new Exit(1);
@@ -138,7 +145,7 @@ function callback(call: (at: number, size: number) => number): number {
 }
 
 function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
-  /** setjmp and longjmp: what is called through these may end by a jump. */
+  /** Implements setjmp and longjmp: a function that is called through `invoke` may end with a jump. */
   const invoke = (index: number, ...values: number[]): number => {
     const stack = program.emscripten_stack_get_current();
     try {
@@ -153,7 +160,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
   const exit = (code: number): never => {
     throw new Exit(code);
   };
-  /** Of a list of pieces of memory: `each` is given one after the other. */
+  /** Calls `each` for every buffer of an iovec array, and stores the total size at `total`. */
   const vector = (list: number, count: number, total: number, each: (piece: Buffer) => void): number => {
     const all = bytes();
     let size = 0;
@@ -180,7 +187,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
         memory.grow(Math.ceil(((size >>> 0) - memory.buffer.byteLength) / PAGE_SIZE));
         return 1;
       } catch {
-        return 0; // malloc says so
+        return 0; // malloc then reports the failure.
       }
     },
     environ_sizes_get: (count: number, size: number) => {
@@ -205,7 +212,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
       if (textAt(path) !== PATH) return -NO_ENTRY;
       bytes()
         .fill(0, at, at + 88)
-        .writeUInt32LE(0o100755, at + 4); // an executable file
+        .writeUInt32LE(0o100755, at + 4); // The mode of an executable file.
       return 0;
     },
     __syscall_faccessat: () => 0,

@@ -1,10 +1,12 @@
 /**
- * The table of contents of an archive that pg_dump made, as ReadHead and ReadToc in src/bin/pg_dump/pg_backup_archiver.c read it:
+ * Reads the table of contents of a pg_dump archive, like ReadHead and ReadToc in src/bin/pg_dump/pg_backup_archiver.c.
+ * The layout is:
  *
- *   PGDMP, version in three bytes (1.12 is of Postgres 9.0, 1.16 of 17), size of a number, size of an offset, format, compression,
- *   seven numbers of a time, database, version of the server, version of pg_dump, count, and that many entries.
+ *   "PGDMP", version in 3 bytes (1.12 is Postgres 9.0, 1.16 is 17), integer size, offset size, format,
+ *   compression, 7 integers for the time, database, server version, pg_dump version, entry count, entries
  *
- * A number is a byte for its sign and the bytes of its size, lowest first. A text is a number for its length, negative when there is none, and its bytes.
+ * An integer is a sign byte followed by its bytes in little-endian order. A string is an integer length, negative for
+ * NULL, followed by its bytes.
  */
 import { CliError } from '../../base/cli-error.ts';
 import type { ByteReader } from './byte-reader.ts';
@@ -12,23 +14,26 @@ import type { ByteReader } from './byte-reader.ts';
 export const ARCHIVE_MAGIC = 'PGDMP';
 const OLDEST = 112;
 const NEWEST = 116;
-/** The format's number of a custom archive, whose data follows the contents; that of others is in files beside them. */
+/**
+ * The format number of a custom archive, whose data follows the table of contents. Other formats have separate data
+ * files.
+ */
 const CUSTOM = 1;
 const COMPRESSIONS = ['none', 'gzip', 'lz4', 'zstd'] as const;
 
 export interface ArchiveEntry {
   readonly id: number;
   readonly name: string;
-  /** What pg_dump calls it: `TABLE DATA`. */
+  /** pg_dump's kind for the entry, such as `TABLE DATA`. */
   readonly kind: string;
   readonly definition: string;
-  /** `COPY … FROM stdin`; empty where the data are statements. */
+  /** The `COPY … FROM stdin` statement. Empty if the data consists of INSERT statements. */
   readonly copyStatement: string;
   readonly schema: string;
   readonly tableAccessMethod: string;
   readonly owner: string;
   readonly hasData: boolean;
-  /** In which its data is. Of a custom archive: none. */
+  /** The file that has the entry's data. Empty in a custom archive. */
   readonly fileName: string;
 }
 
@@ -37,11 +42,11 @@ export interface ArchiveContents {
   readonly database: string;
   readonly serverVersion: string;
   readonly entries: readonly ArchiveEntry[];
-  /** Reads a number that comes later. */
+  /** Reads the next integer in the archive's format, for the data that follows the table of contents. */
   readonly readNumber: () => Promise<number>;
 }
 
-/** `head`: the first bytes of a file with ARCHIVE_MAGIC. */
+/** `head` has the first bytes of a file that starts with `ARCHIVE_MAGIC`. */
 export function isCustomArchive(head: Buffer): boolean {
   return head[10] === CUSTOM;
 }
@@ -78,21 +83,21 @@ export async function readContents(reader: ByteReader): Promise<ArchiveContents>
   for (let count = await readNumber(); count > 0; count--) {
     const id = await readNumber();
     const hasData = (await readNumber()) !== 0;
-    await readText(); // OID of the catalog
-    await readText(); // OID
+    await readText(); // Skip the catalog's OID.
+    await readText(); // Skip the object's OID.
     const name = await readText();
     const kind = await readText();
-    await readNumber(); // section
+    await readNumber(); // Skip the section.
     const definition = await readText();
-    await readText(); // DROP …
+    await readText(); // Skip the DROP statement.
     const copyStatement = await readText();
     const schema = await readText();
-    await readText(); // tablespace
+    await readText(); // Skip the tablespace.
     const tableAccessMethod = version >= 114 ? await readText() : '';
-    if (version >= 116) await readNumber(); // kind of relation
+    if (version >= 116) await readNumber(); // Skip the relkind.
     const owner = await readText();
-    await readText(); // whether rows have OIDs
-    while ((await readText()) !== ''); // what it depends on
+    await readText(); // Skip the WITH OIDS flag.
+    while ((await readText()) !== ''); // Skip the entry's dependencies.
     if (isCustom) await reader.read(1 + offsetSize);
     const fileName = isCustom ? '' : await readText();
     entries.push({ id, name, kind, definition, copyStatement, schema, tableAccessMethod, owner, hasData, fileName });

@@ -1,4 +1,7 @@
-/** Where the data of an archive is: behind its contents in a custom one, in files of a directory, or in members of a tar file. */
+/**
+ * Reads an archive's data: after the table of contents in a custom archive, from the files of a directory, or from the
+ * members of a tar file.
+ */
 import { closeSync, createReadStream, existsSync, fstatSync, openSync, readSync } from 'node:fs';
 import { join } from 'node:path';
 import { pipeline, Readable, type Transform } from 'node:stream';
@@ -11,7 +14,10 @@ import type { ByteReader } from './byte-reader.ts';
 const LARGE_OBJECTS_BLOCK = 3;
 const TAR_BLOCK = 512;
 
-/** Blocks in the order of the entries: a byte for the kind, the entry's number, and pieces with their lengths, up to one of none. */
+/**
+ * Reads the data blocks of a custom archive, which are in entry order. Each has a type byte, the entry's ID, and
+ * length-prefixed chunks that end with a length of 0.
+ */
 export function customData({ compression, readNumber }: ArchiveContents, reader: ByteReader): ArchiveData {
   const pieces = async function* (): AsyncGenerator<Buffer> {
     for (let size = await readNumber(); size > 0; size = await readNumber()) yield* reader.readPieces(size);
@@ -41,7 +47,7 @@ export function customData({ compression, readNumber }: ArchiveContents, reader:
 
 export type OpenFile = (name: string) => Readable | undefined;
 
-/** Files by the names that entries have, perhaps with an ending for their compression. */
+/** Reads the data files that the entries name. A file may have a suffix for its compression. */
 export function filesData(open: OpenFile): ArchiveData {
   const read = (name: string): AsyncIterable<Buffer> => {
     const plain = open(name);
@@ -57,7 +63,7 @@ export function filesData(open: OpenFile): ArchiveData {
   return {
     read: ({ fileName }) => read(fileName),
     async *readLargeObjects({ id, fileName }): AsyncGenerator<LargeObject> {
-      // In a tar file the entry names another, which is not there.
+      // In a tar archive, the entry's file name does not match the file that lists the large objects.
       const name = [`blobs_${id}.toc`, 'blobs.toc'].find((each) => open(each)?.destroy() !== undefined) ?? fileName;
       const list: Buffer[] = [];
       for await (const chunk of read(name)) list.push(chunk);
@@ -73,7 +79,7 @@ export function directoryFiles(folder: string): OpenFile {
   return (name) => (existsSync(join(folder, name)) ? createReadStream(join(folder, name)) : undefined);
 }
 
-/** Members are found by their headers, whatever folder they were packed from. */
+/** Indexes the members of a tar file by base name, ignoring the directory that they were packed from. */
 export function tarFiles(path: string): OpenFile {
   const members = new Map<string, { start: number; size: number }>();
   const file = openSync(path, 'r');
@@ -82,7 +88,7 @@ export function tarFiles(path: string): OpenFile {
     let at = 0;
     while (readSync(file, header, 0, TAR_BLOCK, at) === TAR_BLOCK && header[0] !== 0) {
       const name = header.toString('utf8', 0, header.indexOf(0)).replace(/^.*\//, '');
-      // Octal digits, or in GNU's way a number that begins with a byte of 0x80.
+      // The size is in octal digits, or in GNU's binary format if its first byte has the 0x80 bit.
       const size =
         header[124]! & 0x80 ? header.readUIntBE(130, 6) : Number.parseInt(header.toString('latin1', 124, 136), 8);
       const start = at + TAR_BLOCK;
@@ -102,7 +108,7 @@ export function tarFiles(path: string): OpenFile {
   };
 }
 
-/** Of a stream that is cut or damaged an error for people. */
+/** Decompresses a stream. Throws a user-facing error if it is truncated or corrupt. */
 export async function* decompressed(
   compressed: AsyncIterable<Buffer>,
   decompressor: Transform & Zlib,
@@ -116,7 +122,7 @@ export async function* decompressed(
     }
     isEmpty = readBytes === 0;
   };
-  pipeline(counted(), decompressor, () => {}); // who reads is told of an error
+  pipeline(counted(), decompressor, () => {}); // The loop below receives any error.
   try {
     for await (const chunk of decompressor) yield chunk as Buffer;
     // Node stops after the first zstd frame, without an error.

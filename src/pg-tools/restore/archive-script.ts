@@ -1,10 +1,13 @@
-/** Makes a script for psql of an archive, as `pg_restore -f -` does (RestoreArchive in src/bin/pg_dump/pg_backup_archiver.c). */
+/**
+ * Converts an archive to a psql script, like `pg_restore -f -` (RestoreArchive in
+ * src/bin/pg_dump/pg_backup_archiver.c).
+ */
 import { escapeIdentifier } from 'pg';
 import { CliError } from '../../base/cli-error.ts';
 import type { ArchiveContents, ArchiveEntry } from './archive-contents.ts';
 
 export interface ArchiveData {
-  /** Of entries that have data, in their order. */
+  /** Reads an entry's data. Must be called in the order of the entries that have data. */
   readonly read: (entry: ArchiveEntry) => AsyncIterable<Buffer>;
   readonly readLargeObjects: (entry: ArchiveEntry) => AsyncIterable<LargeObject>;
 }
@@ -14,11 +17,11 @@ export interface LargeObject {
   readonly data: AsyncIterable<Buffer>;
 }
 
-/** They are about the session, and are there before everything else. */
+/** These entries configure the session, and are emitted before all others. */
 const SESSION_KINDS = new Set(['ENCODING', 'STDSTRINGS', 'SEARCHPATH']);
 const SESSION_SETTINGS =
   'SET lock_timeout = 0;\nSET check_function_bodies = false;\nSET xmloption = content;\nSET client_min_messages = warning;\nSET row_security = off;\n';
-/** Flag of lo_open: to write. */
+/** The write mode flag of `lo_open()`. */
 const INV_WRITE = 0x20000;
 const LARGE_OBJECT_PIECE = 1 << 18;
 /** How pg_dump ends the data of a table (dumpTableData_copy and dumpTableData_insert in src/bin/pg_dump/pg_dump.c). */
@@ -29,7 +32,7 @@ const TAIL_SIZE = 8;
 export async function* archiveScript({ entries }: ArchiveContents, data: ArchiveData): AsyncGenerator<Buffer> {
   for (const { kind, definition } of entries) if (SESSION_KINDS.has(kind)) yield toBytes(definition);
   yield toBytes(SESSION_SETTINGS);
-  // Older dumps name nothing with its schema.
+  // Older dumps do not qualify names with their schema, so they need a search path for each entry.
   const isQualified = entries.some(({ kind }) => kind === 'SEARCHPATH');
   const wanted = entries.filter((entry) => !SESSION_KINDS.has(entry.kind) && !isOfDatabase(entry));
   let schema = '';
@@ -57,7 +60,10 @@ export async function* archiveScript({ entries }: ArchiveContents, data: Archive
   }
 }
 
-/** An uncompressed data file has no length or checksum. If it were cut, the next entry would be read as its rows. */
+/**
+ * Checks that the data has its end marker. An uncompressed data file has no length or checksum, so after a truncation
+ * the next entry would be read as its rows.
+ */
 async function* completeData(entry: ArchiveEntry, chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   let tail = '\n';
   for await (const chunk of chunks) {
@@ -68,13 +74,18 @@ async function* completeData(entry: ArchiveEntry, chunks: AsyncIterable<Buffer>)
   throw new CliError(`the dump is incomplete: unexpected end of file in the data of ${entry.name}`);
 }
 
-/** What belongs to the database itself; that one is there. */
+/**
+ * Returns true for an entry that describes the database itself. These are skipped, because the database already exists.
+ */
 function isOfDatabase({ kind, name }: ArchiveEntry): boolean {
   if (kind === 'DATABASE' || kind === 'DATABASE PROPERTIES') return true;
   return /^(?:ACL|COMMENT|SECURITY LABEL)$/.test(kind) && name.startsWith('DATABASE ');
 }
 
-/** Privileges come after all data, what reacts to changes after them. */
+/**
+ * Returns the pass in which an entry is restored: privileges after all data, and event triggers, view refreshes and
+ * statistics last.
+ */
 function passOf({ kind, name }: ArchiveEntry): number {
   if (/^(?:DEFAULT )?ACL$/.test(kind)) return 1;
   const isLast = /^(?:EVENT TRIGGER|MATERIALIZED VIEW DATA|STATISTICS DATA)$/.test(kind);
@@ -82,8 +93,9 @@ function passOf({ kind, name }: ArchiveEntry): number {
 }
 
 function definitionOf({ kind, name, definition }: ArchiveEntry, entries: readonly ArchiveEntry[]): string {
-  if (kind === 'SCHEMA' && name === 'public' && definition.startsWith('CREATE')) return ''; // every database has it
-  // From 17 on, one entry is for many large objects: their numbers, and what is granted on the first of them.
+  // Every database already has this schema.
+  if (kind === 'SCHEMA' && name === 'public' && definition.startsWith('CREATE')) return '';
+  // Since Postgres 17, one entry covers many large objects. It lists their OIDs, and has the grants of only the first.
   const numbers = (of: string): string[] => of.match(/\d+/g) ?? [];
   if (kind === 'BLOB METADATA' && !definition.includes('lo_create')) {
     return numbers(definition)
@@ -113,7 +125,7 @@ async function* largeObjectsScript(objects: AsyncIterable<LargeObject>): AsyncGe
   yield toBytes('COMMIT;\n');
 }
 
-/** Texts of an archive have a character for each byte. */
+/** Strings from an archive are decoded as latin1, with one character per byte. */
 function toBytes(text: string): Buffer {
   return Buffer.from(text, 'latin1');
 }

@@ -1,4 +1,4 @@
-/** Reads a stream of bytes in pieces of wanted sizes. */
+/** Reads exact numbers of bytes from a stream of chunks. */
 import { CliError } from '../../base/cli-error.ts';
 
 export class ByteReader {
@@ -16,7 +16,7 @@ export class ByteReader {
     return bytes;
   }
 
-  /** Also those of which not all is there yet. */
+  /** Yields the next `size` bytes as they arrive, without buffering all of them. */
   async *readPieces(size: number): AsyncGenerator<Buffer> {
     for (let left = size; left > 0;) {
       if (this.#bytes.length === 0) await this.#fill(1);

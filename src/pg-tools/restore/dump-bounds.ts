@@ -31,15 +31,15 @@ export class DumpBounds {
     if (name === 'restrict' || name === 'unrestrict') this.#isRestricted = name === 'restrict';
   }
 
-  /** `isTerminated`: the statement ends with a semicolon. pg_dump always writes one. */
+  /** `isTerminated` says whether the statement ends with a semicolon. pg_dump always writes one. */
   noteStatement(beginning: string, isTerminated: boolean, line: number): void {
-    // With a header, `assertComplete` has the clearer message.
+    // If the dump has a header, leave the error to `assertComplete`, which has the clearer message.
     if (!isTerminated && this.#isInDump && !this.#isHeaderOpen)
       throw incomplete(`unexpected end of file in the statement at line ${line}`);
     this.#isInDump ||= PG_DUMP_PREAMBLE.test(beginning);
   }
 
-  /** Called at the end of the script. */
+  /** Throws if the dump is truncated. Call it at the end of the script. */
   assertComplete(): void {
     if (this.#isHeaderOpen) throw incomplete(`the final line "${TRAILER}" is missing`);
     if (this.#isRestricted) throw incomplete('the final line "\\unrestrict" is missing');

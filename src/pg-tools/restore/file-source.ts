@@ -1,6 +1,6 @@
 /**
- * A file or folder that pg_dump wrote, as an import reads it. What it is, its content says, not its name. It is read twice: the first time only to see that it is whole
- * and can be carried out.
+ * An import source for a file or directory that pg_dump wrote. The format is detected from the content, not the name.
+ * The dump is read twice: the first pass only checks that it is complete and can be run.
  */
 import { createReadStream, createWriteStream, existsSync, mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -27,7 +27,7 @@ interface DumpScript {
 const HEAD_SIZE = 4096;
 const READ_SIZE = 1 << 18;
 const CONTENTS = 'toc.dat';
-/** Of files in other clothes: how they begin, and what makes a dump of them. */
+/** Unsupported file formats, with their magic bytes and a hint for the user. */
 const OTHERS: readonly (readonly [beginning: string, name: string, remedy: string])[] = [
   ['BZh', 'compressed with bzip2', 'decompress it first: bunzip2'],
   ['\xfd7zXZ', 'compressed with xz', 'decompress it first: unxz'],
@@ -89,14 +89,14 @@ async function openDump(path: string): Promise<DumpScript> {
   const other = OTHERS.find(([start]) => beginning.startsWith(start));
   if (other !== undefined) throw new CliError(`${path} is ${other[1]}: ${other[2]}`);
   if (beginning.startsWith(ARCHIVE_MAGIC)) {
-    // Of a directory the table of contents may have been named.
+    // The path may be the toc.dat file of a directory archive.
     return isCustomArchive(head) ? openCustom(chunks) : openDirectory(dirname(path));
   }
   if (beginning.slice(257, 262) === 'ustar') return openFiles(tarFiles(isCompressed ? await unpacked(chunks()) : path));
   return openScript(path, chunks, head);
 }
 
-/** Whatever it was compressed with, and its first bytes. */
+/** Opens a file, removing any layers of gzip and zstd compression. Also returns its first uncompressed bytes. */
 async function uncompressed(path: string): Promise<{ chunks: Chunks; head: Buffer; isCompressed: boolean }> {
   const plain: Chunks = () => createReadStream(path, { highWaterMark: READ_SIZE });
   let chunks = plain;
@@ -152,7 +152,10 @@ async function openFiles(open: OpenFile): Promise<DumpScript> {
   return { database, serverVersion, script: () => archiveScript(contents, filesData(open)) };
 }
 
-/** For files that are read here and there. Gone when this process ends. */
+/**
+ * Writes a decompressed tar file to a temporary file, because it needs random access. The file is removed when the
+ * process exits.
+ */
 async function unpacked(chunks: AsyncIterable<Buffer>): Promise<string> {
   const folder = mkdtempSync(join(tmpdir(), 'strata-dump-'));
   process.once('exit', () => rmSync(folder, { recursive: true, force: true }));

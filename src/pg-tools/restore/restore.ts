@@ -19,20 +19,23 @@ import { beginningOf } from './sql-script.ts';
 export interface Restored {
   readonly tableCount: number;
   readonly rowCount: number;
-  /** Those that there are now. pg_dump leaves them disabled. */
+  /** The subscriptions that were restored. pg_dump creates them disabled. */
   readonly subscriptions: readonly string[];
-  /** To whom something belonged. */
+  /** The roles that owned objects in the source. */
   readonly owners: readonly string[];
-  /** None is fatal. */
+  /** The non-fatal errors. */
   readonly errors: readonly RestoreError[];
 }
 
 type OnTable = (name: string, tableCount: number) => void;
 
-/** Whatever the database's own settings are. Amounts are read as they were written: `1.234,50` is another one elsewhere. */
+/**
+ * Overrides the database's own settings. `lc_monetary` is fixed because a money value such as `1.234,50` means a
+ * different amount in another locale.
+ */
 const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0; SET lc_monetary = 'C'`;
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
-/** The database exists already, and its owner owns everything. */
+/** Statements that are skipped, because the database already exists and its owner owns everything. */
 const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;
 const CHANGES_OWNER = new RegExp(`^ALTER ([^]*)\\sOWNER TO ${NAME}$`, 'i');
 const ON_DATABASE = new RegExp(
@@ -42,7 +45,9 @@ const DISABLED_SUBSCRIPTION = new RegExp(`^CREATE SUBSCRIPTION ${NAME}[^]*\\(con
 const SWITCHES_TRIGGERS = /^(ALTER TABLE .* (DIS|EN)ABLE TRIGGER) ALL$/;
 const JOINED_SIZE = 1 << 16;
 
-/** Throws at the first error that means a loss. `onTable` is told each table whose data begins. */
+/**
+ * Restores the items. Throws at the first error that would lose data. `onTable` is called when a table's data begins.
+ */
 export async function restore(client: Client, items: AsyncIterable<RestoreItem>, onTable: OnTable): Promise<Restored> {
   await client.query(SETTINGS);
   const { rows } = await client.query<{ name: string }>('SELECT current_database() AS name');
@@ -72,7 +77,7 @@ class Restoration {
   #entry: DumpEntry | undefined;
   #isFromPgDump = false;
   #hasDefinitions = false;
-  /** Of a dump made with --create. */
+  /** The source database's name, in a dump made with `--create`. */
   #sourceDatabase: string | undefined;
 
   constructor(client: Client, database: string, canSetReplicationRole: boolean, onTable: OnTable) {
@@ -128,7 +133,7 @@ class Restoration {
       this.#tables.add(table ?? '');
       this.#onTable(this.#entry?.name ?? table ?? '', ++this.#tableCount);
     }
-    // Without a savepoint, an error that is only listed would roll back the script's whole transaction.
+    // Use a savepoint, or a non-fatal error would roll back the script's whole transaction.
     const isGuarded = this.#client.getTransactionStatus() === 'T' && canContinueAfter(statement);
     if (isGuarded) await this.#client.query('SAVEPOINT strata_import');
     try {
@@ -143,7 +148,10 @@ class Restoration {
     if (isGuarded) await this.#client.query('RELEASE SAVEPOINT strata_import');
   }
 
-  /** If the target has another name, the branch may have a different database with the source's name. */
+  /**
+   * Skips statements on the source database if the target has another name, because the branch may have a different
+   * database with the source's name.
+   */
   #skipsSourceDatabase(sql: string): boolean {
     const name = ON_DATABASE.exec(sql)?.[1];
     if (name === undefined || unquote(name) !== this.#sourceDatabase || unquote(name) === this.#database) return false;
@@ -153,7 +161,7 @@ class Restoration {
   }
 
   #noteError(statement: RestoredStatement, error: unknown): void {
-    if (error instanceof CliError || !(error instanceof Error)) throw error; // of the dump itself
+    if (error instanceof CliError || !(error instanceof Error)) throw error; // An error in reading the dump itself.
     const failure = restoreError(statement, error);
     if (failure === undefined) return;
     this.#errors.push(failure);
@@ -162,15 +170,15 @@ class Restoration {
   }
 }
 
-/** Undefined unless the statement does nothing but change an owner. A comma would separate two actions. */
+/** Returns the new owner if the statement does nothing but change an owner. A comma would indicate a second action. */
 function newOwnerOf(sql: string): string | undefined {
   const [, object = '', owner] = CHANGES_OWNER.exec(sql) ?? [];
   return owner === undefined || hasSeveralParts(object) ? undefined : unquote(owner);
 }
 
 /**
- * `pg_dump --disable-triggers` also disables the triggers of foreign keys, which only a superuser may do. The
- * replication role has the same effect on them.
+ * Rewrites the statements of `pg_dump --disable-triggers`. They also disable foreign key triggers, which only a
+ * superuser may do. Setting `session_replication_role` has the same effect on those.
  */
 function triggerSwitchForOwner(bytes: Buffer): Buffer {
   const sql = bytes
@@ -186,7 +194,7 @@ function unquote(name: string): string {
   return name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name;
 }
 
-/** One round trip for many rows of a table. An error in any of them is the end anyway. */
+/** Batches a table's INSERT statements into one round trip. An error in any of them is fatal anyway. */
 async function* joinInserts(items: AsyncIterable<RestoreItem>): AsyncGenerator<RestoreItem> {
   let inserts: Buffer[] = [];
   let insertsTable: string | undefined;
@@ -201,7 +209,7 @@ async function* joinInserts(items: AsyncIterable<RestoreItem>): AsyncGenerator<R
     const table = item.kind === 'statement' ? tableOf(item.sql.toString('latin1', 0, 300)) : undefined;
     if (inserts.length > 0 && (table !== insertsTable || size > JOINED_SIZE)) yield joined();
     if (item.kind === 'statement' && table !== undefined) {
-      // A statement can end in a comment.
+      // Put the semicolon on a new line, because a statement can end in a comment.
       inserts.push(item.sql, Buffer.from('\n;'));
       insertsTable = table;
       size += item.sql.length;

@@ -6,12 +6,12 @@ type ScriptEncoding = 'utf-8' | 'utf-16le' | 'utf-16be';
 const ADDED_RETURNS = /^SET check_function_bodies = false;(\r*)\n/m;
 const CR = 13;
 
-/** The start of a script as text. */
+/** Decodes the start of a script as text. */
 export function decodeHead(head: Buffer): string {
   return new TextDecoder(encodingOf(head)).decode(head);
 }
 
-/** The script as pg_dump wrote it. `head`: its first bytes. */
+/** Returns the script as pg_dump wrote it. `head` has its first bytes. */
 export function asWritten(chunks: AsyncIterable<Buffer>, head: Buffer): AsyncIterable<Buffer> {
   const decoded = withoutByteOrderMark(chunks, encodingOf(head));
   const addedCount = ADDED_RETURNS.exec(decodeHead(head))?.[1]?.length ?? 0;
@@ -33,7 +33,9 @@ async function* withoutByteOrderMark(chunks: AsyncIterable<Buffer>, encoding: Sc
   }
 }
 
-/** Without this, every string literal and function body of several lines would be restored with CRs in it. */
+/**
+ * Removes the added CRs. Otherwise every multi-line string literal and function body would be restored with CRs in it.
+ */
 async function* withoutReturns(chunks: AsyncIterable<Buffer>, count: number): AsyncGenerator<Buffer> {
   const lineEnd = new RegExp(`\\r{1,${count}}\\n`, 'g');
   let held = '';

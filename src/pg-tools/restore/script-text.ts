@@ -1,4 +1,4 @@
-/** The part of a long script that is being read, as bytes and as text with a character for each byte. */
+/** A buffer for the current part of a long script, as bytes and as latin1 text with one character per byte. */
 
 const READ_SIZE_MIN = 1 << 16;
 
@@ -6,9 +6,9 @@ export class ScriptText {
   readonly #chunks: AsyncIterator<Buffer>;
   bytes: Buffer = Buffer.alloc(0);
   #text: string | undefined;
-  /** Nothing follows `bytes`. */
+  /** True once `bytes` extends to the end of the script. */
   isWhole = false;
-  /** Of the first of `bytes`. */
+  /** The line number of the first byte in `bytes`. */
   line = 1;
 
   constructor(chunks: AsyncIterable<Buffer>) {
@@ -25,7 +25,7 @@ export class ScriptText {
     this.#text = this.#text?.slice(length);
   }
 
-  /** Twice as much as before, so that reading what is long takes time by its length, not by the square of that. */
+  /** Doubles the buffer, so that reading a long statement takes linear rather than quadratic time. */
   async more(): Promise<void> {
     const parts = [this.bytes];
     for (let wanted = Math.max(this.bytes.length, READ_SIZE_MIN); wanted > 0 && !this.isWhole;) {

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { readScript } from './sql-script.ts';
 
-/** Items as text, from a script that comes in pieces of `size` bytes. */
+/** Parses a script that arrives in chunks of `size` bytes, and returns its items as text. */
 async function read(script: string, size = 1 << 20): Promise<string[]> {
   const bytes = Buffer.from(script);
   const chunks = async function* (): AsyncGenerator<Buffer> {

@@ -1,7 +1,9 @@
 /**
- * Cuts a script for psql into what a server takes one by one: statements, and COPY with its data. It reads bytes, as a dump may be in any encoding of a server.
+ * Splits a psql script into the units that a server runs: statements, and COPY with its data. It works on bytes,
+ * because a dump may be in any server encoding.
  *
- * Of psql's own commands those are carried out that dumps have. Others could run programs, read files or change what is restored: they are refused.
+ * Only the psql meta-commands that occur in dumps are supported. Others could run programs, read files or change what
+ * is restored, so they are rejected.
  */
 import { CliError } from '../../base/cli-error.ts';
 import { StatementScanner } from '../../postgres/statement-scanner.ts';
@@ -9,17 +11,19 @@ import type { RestoreItem } from '../restore-item.ts';
 import { DumpBounds } from './dump-bounds.ts';
 import { ScriptText } from './script-text.ts';
 
-/** As pg_dump writes it before each entry (_printTocEntry in src/bin/pg_dump/pg_backup_archiver.c). */
+/**
+ * Matches the comment that pg_dump writes before each entry (_printTocEntry in src/bin/pg_dump/pg_backup_archiver.c).
+ */
 const ENTRY =
   /^-- (?:Data for |Statistics for )?Name: (.*?); Type: ([A-Z ]+); Schema: .*?; Owner: (.*?)(?:; Tablespace: .*)?\r?$/;
 const COPY_FROM_STDIN = /^\s*COPY\s[^]*?\sFROM\s+STDIN\b/i;
 const STANDARD_STRINGS = /^\s*SET\s+standard_conforming_strings\s*(?:=|TO)\s*'?(\w+)/i;
-/** They say how psql prints and behaves. */
+/** Meta-commands that affect only psql's own output and behaviour, and are ignored. */
 const HARMLESS_COMMANDS =
   /^(?:restrict|unrestrict|echo|qecho|warn|set|unset|pset|timing|x|a|t|f|H|C|T|errverbose|r|reset)$/;
 const LONGEST_COMMAND = 100;
 const LEADING_COMMENTS = /^(?:\s|--[^\n]*|\/\*[^]*?\*\/)*/;
-/** Enough for the column list of a COPY from the widest table. */
+/** How much of a statement's beginning is examined: enough for the column list of a COPY for the widest table. */
 const BEGINNING_MAX = 120_000;
 
 export async function* readScript(chunks: AsyncIterable<Buffer>): AsyncGenerator<RestoreItem> {
@@ -38,7 +42,7 @@ class ScriptReader {
   readonly #bounds = new DumpBounds();
   #isCopying = false;
   #isLineStart = true;
-  /** Whether quotes without an E have escapes, as in dumps of old servers. */
+  /** True if plain string literals have backslash escapes, as in dumps of old servers. */
   #hasEscapes = false;
 
   constructor(chunks: AsyncIterable<Buffer>) {
@@ -51,7 +55,7 @@ class ScriptReader {
 
   async next(): Promise<RestoreItem | undefined> {
     const script = this.#script;
-    for await (const _ of this.#copyData()); // what nobody has read of it
+    for await (const _ of this.#copyData()); // Skip any COPY data that the caller has not read.
     for (;;) {
       await this.#skipSpace();
       if (script.bytes.length === 0) return undefined;
@@ -86,7 +90,7 @@ class ScriptReader {
     }
   }
 
-  /** Up to the line `\.`, without it. */
+  /** Yields the COPY data up to, but excluding, the line `\.`. */
   async *#copyData(): AsyncGenerator<Buffer> {
     const script = this.#script;
     while (this.#isCopying) {
@@ -103,7 +107,7 @@ class ScriptReader {
     }
   }
 
-  /** Of what there is: up to the mark, or to where one may begin. */
+  /** Returns the end of the buffered COPY data: the end marker, or the position where a marker may begin. */
   #endOfData(): { at: number; markLength: number } {
     const { bytes, isWhole } = this.#script;
     let line = this.#isLineStart ? 0 : bytes.indexOf(10) + 1;
@@ -138,7 +142,7 @@ class ScriptReader {
     return line;
   }
 
-  /** Without its semicolon; undefined when there is only a comment. */
+  /** Reads the next statement, without its semicolon. `sql` is undefined if there was only a comment. */
   async #takeStatement(): Promise<{ sql: Buffer | undefined; isTerminated: boolean }> {
     const script = this.#script;
     const scanner = new StatementScanner({ hasEscapes: this.#hasEscapes });
@@ -167,7 +171,10 @@ function readCommand(name: string, rest: string, line: number): RestoreItem | 'e
   throw refusal(`\\${name}`, line);
 }
 
-/** As pg_dump writes it: `shop`, `"my shop"`, or `-reuse-previous=on "dbname='my shop'"`. */
+/**
+ * Parses the argument of `\connect` as pg_dump writes it: `shop`, `"my shop"`, or `-reuse-previous=on "dbname='my
+ * shop'"`.
+ */
 function databaseOf(text: string): string {
   const word = text
     .replace(/^-reuse-previous=\S+\s+/, '')

@@ -1,5 +1,6 @@
 /**
- * What a connection string leaves out, from where libpq takes it: the service file, the environment, the password file, and the defaults.
+ * Fills in what a connection string omits, from the same sources as libpq: the service file, the environment, the
+ * password file and the built-in defaults.
  */
 import { existsSync, readFileSync, statSync } from 'node:fs';
 import { homedir, userInfo } from 'node:os';
@@ -7,10 +8,13 @@ import { join } from 'node:path';
 import { type ConnectionParameters, parameterOfVariable, readParameters } from './connection-parameters.ts';
 import { CliError } from '../../base/cli-error.ts';
 
-/** Where servers of distributions and Postgres' own builds have their sockets. */
+/** The default socket directories of distribution packages and of Postgres' own builds. */
 const SOCKET_FOLDERS = ['/var/run/postgresql', '/tmp'];
 
-/** `given`, and what else there is to know. Has a host, a port and a user, but a database only if somebody named one. */
+/**
+ * Returns `given` with the defaults applied. The result has a host, a port and a user, but a database only if one was
+ * specified.
+ */
 export function withDefaults(given: ConnectionParameters, environment: NodeJS.ProcessEnv): ConnectionParameters {
   const ofEnvironment = Object.entries(environment).flatMap(([variable, value = '']) => {
     const name = parameterOfVariable(variable);
@@ -22,7 +26,7 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
     ...(service === undefined ? {} : readService(service, given['servicefile'], environment)),
     ...given,
   };
-  // An address of the environment is not that of another host.
+  // A default `hostaddr` does not apply if the connection string names its own host.
   if (given['host'] !== undefined && given['hostaddr'] === undefined) delete all['hostaddr'];
   all['port'] ??= '5432';
   const { port } = all;
@@ -32,7 +36,10 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
   return all;
 }
 
-/** `host:port:database:user:password` a line, where * stands for any (https://www.postgresql.org/docs/current/libpq-pgpass.html). */
+/**
+ * Looks up a password in the password file. Each line is `host:port:database:user:password`, and * matches anything
+ * (https://www.postgresql.org/docs/current/libpq-pgpass.html).
+ */
 export function passwordFromFile(
   parameters: ConnectionParameters,
   server: { readonly host: string; readonly port: string },

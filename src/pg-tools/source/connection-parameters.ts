@@ -1,21 +1,24 @@
 /**
- * What the parameters of connection strings mean to a program that reads a server: those of libpq, and the names that other drivers and tools have for the
- * same. `ApplicationName`, `application_name` and `Application Name` are one.
+ * Maps the parameters of connection strings to libpq's, including the names that other drivers and tools use. Case,
+ * spaces and underscores are ignored, so `ApplicationName`, `application_name` and `Application Name` are the same.
  */
 import { CliError } from '../../base/cli-error.ts';
 
-/** By libpq's names (https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS). */
+/**
+ * Connection parameters under libpq's names
+ * (https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS).
+ */
 export type ConnectionParameters = Readonly<Record<string, string>>;
 
 const SSL_MODES = ['disable', 'allow', 'prefer', 'require', 'verify-ca', 'verify-full'];
-/** What is handed on as it is. */
+/** The libpq parameters that are passed on unchanged. */
 const OWN_NAMES = words(
   'host hostaddr port dbname user password passfile service servicefile options application_name connect_timeout target_session_attrs',
   'sslcert sslcertmode sslkey sslpassword sslrootcert sslcrl sslcrldir sslsni sslnegotiation ssl_min_protocol_version ssl_max_protocol_version',
   'channel_binding require_auth requirepeer gssencmode gssdelegation gsslib krbsrvname min_protocol_version',
   'scram_client_key scram_server_key oauth_issuer oauth_client_id oauth_client_secret oauth_scope',
 );
-/** Where libpq calls a variable of the environment otherwise than the parameter. */
+/** The environment variables whose names differ from those of their libpq parameters. */
 const VARIABLES: Readonly<Record<string, string>> = {
   PGDATABASE: 'dbname',
   PGAPPNAME: 'application_name',
@@ -27,23 +30,26 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
   ...{ timeout: 'connect_timeout', logintimeout: 'connect_timeout', rootcertificate: 'sslrootcert' },
   ...{ kerberosservername: 'krbsrvname', kerberosservicename: 'krbsrvname' },
 };
-/** About how an application works with its connections, where it looks for its tables, or what an import does in its own way. */
+/**
+ * Parameters that are ignored. They configure an application's connection handling or search path, or something that
+ * the import sets itself.
+ */
 const WITHOUT_MEANING = new Set(
   words(
-    // libpq
+    // Parameters of libpq.
     'fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout client_encoding sslcompression',
     'load_balance_hosts max_protocol_version sslkeylogfile replication',
-    // Prisma, Rails, Django, SQLAlchemy, GORM, pgx, node-postgres, asyncpg, Vercel
+    // Parameters of Prisma, Rails, Django, SQLAlchemy, GORM, pgx, node-postgres, asyncpg and Vercel.
     'schema search_path pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size max_idle_connection_lifetime single_use_connections pool',
     'pool_size max_overflow pool_recycle conn_max_age pool_max_conns pool_min_conns pool_max_conn_lifetime pool_max_conn_idle_time pool_health_check_period max min',
     'prepared_statements prepared_statement_cache_size default_query_exec_mode statement_cache_capacity description_cache_capacity timezone',
     'uselibpqcompat encoding charset keepalive command_timeout query_timeout statement_timeout lock_timeout idle_in_transaction_session_timeout supa workaround async_fallback',
-    // pgjdbc
+    // Parameters of pgjdbc.
     'current_schema tcp_keep_alive tcp_no_delay prepare_threshold rewrite_batched_inserts stringtype default_row_fetch_size binary_transfer autosave',
     'assume_min_server_version prefer_query_mode prepared_statement_cache_queries prepared_statement_cache_size_mib read_only read_only_mode log_level',
     'logger_level logger_file protocol_version allow_encoding_changes use_unicode character_encoding cleanup_savepoints cancel_signal_timeout ssl_factory',
     'host_recheck_seconds log_unclosed_connections escape_syntax_call_mode hide_unprivileged_objects log_server_error_detail max_result_buffer',
-    // Npgsql
+    // Parameters of Npgsql.
     'pooling minimum_pool_size maximum_pool_size min_pool_size max_pool_size connection_idle_lifetime connection_lifetime max_auto_prepare enlist',
     'include_error_detail no_reset_on_close multiplexing persist_security_info integrated_security trust_server_certificate',
   ).map(plain),
@@ -53,19 +59,22 @@ const SERVER_TYPES: Readonly<Record<string, string>> = {
   ...{ preferprimary: 'any', prefersecondary: 'prefer-standby', preferslave: 'prefer-standby' },
 };
 
-/** Whether a string can have a parameter of that name. */
+/** Returns true if a connection string may have a parameter of this name. */
 export function isKnownParameter(name: string): boolean {
   return meaningOf(name) !== undefined;
 }
 
-/** What a variable of the environment sets, if libpq reads it. */
+/** Returns the parameter that an environment variable sets, or undefined if libpq does not read it. */
 export function parameterOfVariable(variable: string): string | undefined {
   if (Object.hasOwn(VARIABLES, variable)) return VARIABLES[variable];
   const wanted = /^PG([A-Z_]+)$/.exec(variable)?.[1];
   return wanted === undefined ? undefined : ['sslmode', ...OWN_NAMES].find((name) => plain(name) === plain(wanted));
 }
 
-/** Puts them together; later ones take the place of earlier ones. Throws with the name of what cannot be honoured, never with a value that may be secret. */
+/**
+ * Normalizes the parameters; later ones override earlier ones. An error names the unsupported parameter, but never
+ * includes a value that may be secret.
+ */
 export function readParameters(given: Iterable<readonly [name: string, value: string]>): ConnectionParameters {
   const parameters: Record<string, string> = {};
   let certificateCheck: string | undefined;
@@ -87,7 +96,8 @@ export function readParameters(given: Iterable<readonly [name: string, value: st
   }
   if (ssl !== undefined) parameters['sslmode'] ??= ssl;
   if (certificateCheck === 'strict') {
-    // Prisma checks by the system's authorities, and calls a file with others `sslcert`.
+    // Prisma verifies against the system's certificate authorities, and uses `sslcert` for a file with other
+    // authorities.
     parameters['sslmode'] = 'verify-full';
     parameters['sslrootcert'] ??= parameters['sslcert'] ?? 'system';
   }
@@ -104,7 +114,7 @@ function meaningOf(name: string): string | undefined {
   return WITHOUT_MEANING.has(wanted) ? 'nothing' : undefined;
 }
 
-/** Prisma's: certificate and key in one file, which libpq has as two. */
+/** Rejects Prisma's `sslidentity`, a file with both the certificate and the key. libpq needs them as two files. */
 function refuseIdentity(name: string, value: string): void {
   if (value === '') return;
   throw new CliError(
@@ -121,7 +131,7 @@ function readSslMode(name: string, value: string): string {
   throw new CliError(`${name} must be one of ${SSL_MODES.join(', ')}, not ${JSON.stringify(value)}`, 2);
 }
 
-/** libpq takes `ssl=true` for `sslmode=require`; others also name a mode there. */
+/** libpq treats `ssl=true` as `sslmode=require`. Other drivers also accept a mode as the value. */
 function readSsl(name: string, value: string): string | undefined {
   if (/^(?:|true|1|yes|on)$/i.test(value)) return 'require';
   return /^(?:false|0|no|off)$/i.test(value) ? undefined : readSslMode(name, value);

@@ -1,8 +1,9 @@
 /**
- * Reads where a server is from what people have copied: a URL of libpq, JDBC, SQLAlchemy or Prisma, keywords and values, what .NET calls a connection string, and
- * whole lines with one of them in it (`DATABASE_URL="…"`, `psql …`).
+ * Parses a connection string in the forms that people paste: a libpq, JDBC, SQLAlchemy or Prisma URL, keywords and
+ * values, a .NET connection string, or a whole line that contains one (`DATABASE_URL="…"`, `psql …`).
  *
- * A string is read in one way or not at all. What it cannot be read for is named; its text is not shown, as there may be a password in it.
+ * An ambiguous string is rejected rather than guessed. An error names the invalid part, but never shows the string,
+ * which may contain a password.
  */
 import { type ConnectionParameters, isKnownParameter, readParameters } from './connection-parameters.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -11,19 +12,25 @@ import { readPsqlLine } from './psql-line.ts';
 type Parameters = (readonly [name: string, value: string])[];
 
 const QUOTES = /^(?:"([^"]*)"|'([^']*)'|`([^`]*)`|“([^”]*)”|„([^“”]*)[“”]|‘([^’]*)’|«([^»]*)»|<([^>]*)>)$/;
-/** `DATABASE_URL=`, `export PG_DSN=`, `$env:DATABASE_URL = `, `"url": `, `spring.datasource.url=`. */
+/**
+ * Matches an assignment, such as `DATABASE_URL=`, `export PG_DSN=`, `$env:DATABASE_URL = `, `"url": ` or
+ * `spring.datasource.url=`.
+ */
 const ASSIGNMENT = /^(?:export\s+|set\s+|setx\s+|\$env:)?["']?([A-Za-z_][\w.-]*)["']?\s*[=:]\s*(.*)$/s;
-/** Django and PHP have names of their own, SQLAlchemy adds the driver's. */
+/** Matches the URL schemes for Postgres. Django and PHP have their own, and SQLAlchemy appends the driver's name. */
 const POSTGRES_SCHEME =
   /^(?:jdbc:(?:[a-z-]+:)?postgresql:|(?:postgres|postgresql|postgis|pgsql)(?:\+[a-z0-9_]+)?:(?=\/\/))/i;
-/** One of several in a URL: a name, an address, a folder with its slashes as %2F; and a port. */
+/**
+ * Matches one host of a URL, with an optional port: a name, an IP address, or a socket directory with %2F for its
+ * slashes.
+ */
 const HOST = /^(?:\[[0-9a-f:.%]+\]|[^\s/?#@:[\],]*)(?::\d*)?$/i;
 
 export function readConnectionString(text: string): ConnectionParameters {
   return readParameters(parametersOf(unwrap(text)));
 }
 
-/** Whether a text is meant for one, be it right or wrong; otherwise it may name a file. */
+/** Returns true if the text seems meant as a connection string, valid or not. Otherwise it may be a file name. */
 export function looksLikeConnectionString(text: string): boolean {
   const string = unwrap(text);
   if (/^file:/i.test(string)) return false;
@@ -56,7 +63,7 @@ function parametersOf(string: string): Parameters {
   );
 }
 
-/** Takes away what was copied with it. */
+/** Strips the quotes, assignments and whitespace that were pasted along with the string. */
 function unwrap(text: string): string {
   let string = text.replace(/^[\s\u{feff}\u{200b}]+|[\s\u{200b}]+$/gu, '');
   for (;;) {
@@ -69,13 +76,13 @@ function unwrap(text: string): string {
     } else if (assignment !== null && !/^jdbc$/i.test(name) && !isKnownParameter(name) && isWhole(value)) {
       string = value;
     } else {
-      // A URL that a terminal or a mail broke into lines.
+      // Rejoin a URL that a terminal or an email broke into lines.
       return /^[a-z][\w+.:-]*:\/\//i.test(string) ? string.replace(/\s*[\r\n]+\s*/g, '').replace(/;$/, '') : string;
     }
   }
 }
 
-/** What stands after a name is a connection string of its own. */
+/** Returns true if the value of an assignment is itself a complete connection string. */
 function isWhole(value: string): boolean {
   const inner = value.replace(/^["'`“‘]/, '');
   return /^(?:jdbc:|[a-z][a-z0-9+.-]*:\/\/)/i.test(inner) || hasKeywords(inner);
@@ -92,11 +99,12 @@ function hasKeywords(string: string): boolean {
   return name !== undefined && isKnownParameter(name);
 }
 
-/** What follows `postgresql:`. JDBC also has `jdbc:postgresql:database`. */
+/** Parses the part of a URL after `postgresql:`. JDBC also allows `jdbc:postgresql:database`. */
 function readUrl(rest: string): Parameters {
   if (!rest.startsWith('//')) return [['dbname', decode(rest.replace(/^\//, ''), 'the database')]];
   const text = rest.slice(2);
-  // The end of user and password, which may hold any character: the first @ after which all is as it must be. None is right too.
+  // The user and password may contain any character. They end at the first @ after which the rest is a valid address,
+  // or are absent.
   const ends = [-1, ...[...text.matchAll(/@/g)].map(({ index }) => index)];
   let wrong = '';
   for (const end of ends) {
@@ -123,7 +131,7 @@ function readUser(text: string): Parameters {
   ];
 }
 
-/** `host:port,…/database?name=value&…`; or what is wrong with it. */
+/** Parses `host:port,…/database?name=value&…`. Returns an error message if it is invalid. */
 function readAddress(text: string): Parameters | string {
   const [, hosts = '', path = '', query = ''] = /^([^/?]*)(?:\/([^?]*))?(?:\?(.*))?$/s.exec(text) ?? [];
   const each = hosts.split(',');
@@ -140,7 +148,7 @@ function readAddress(text: string): Parameters | string {
     if (!isKnownParameter(name)) {
       if (!/^[\w.-]{1,40}=/.test(part))
         return `expected name=value after ${parameters.at(-1)?.[0] ?? '?'}: write & as %26`;
-      // After an @ may come the address. Then this is a part of the password.
+      // If an @ follows, this text may be part of the password, so the error must not quote it.
       const what = text.includes('@')
         ? 'an unrecognized parameter'
         : `the unrecognized parameter ${JSON.stringify(name)}`;
@@ -158,14 +166,17 @@ function readAddress(text: string): Parameters | string {
   ];
 }
 
-/** Text with a % that begins no code was never encoded; where codes stand beside special characters, it may have been. */
+/**
+ * Percent-decodes a part of a URL. Text without any valid escape is taken literally. Text that mixes escapes with
+ * unencoded special characters is ambiguous, and is rejected.
+ */
 function decode(text: string, what: string): string {
   if (!/%[0-9a-f]{2}/i.test(text)) return text;
   const isPassword = what === 'the password';
   try {
     if (!isPassword || !/[@/?#]/.test(text)) return decodeURIComponent(text);
   } catch {
-    // A lone %, or bytes that are no UTF-8.
+    // The text has a lone %, or escapes that are not valid UTF-8.
   }
   throw new CliError(
     `${what} in the connection string is ambiguous, because only some of its special characters are percent-encoded: write % as %25, @ as %40, / as %2F, ? as %3F and # as %23${isPassword ? ', or use PGPASSWORD' : ''}`,
@@ -173,7 +184,7 @@ function decode(text: string, what: string): string {
   );
 }
 
-/** `name=value name = 'a value'`, as conninfo_parse in src/interfaces/libpq/fe-connect.c reads it. */
+/** Parses `name=value name = 'a value'`, like conninfo_parse in src/interfaces/libpq/fe-connect.c. */
 function readKeywords(string: string): Parameters {
   const parameters: Parameters = [];
   const pattern =
@@ -194,7 +205,7 @@ function readKeywords(string: string): Parameters {
   return parameters;
 }
 
-/** `Host=…;Username=…;Password="…"`, as .NET has it. */
+/** Parses a .NET connection string: `Host=…;Username=…;Password="…"`. */
 function readSemicolons(string: string): Parameters {
   const parameters: Parameters = [];
   const pattern = /\s*([A-Za-z][\w -]*?)\s*=\s*(?:"((?:[^"]|"")*)"|([^;]*))\s*(?:;\s*|$)/sy;

@@ -1,7 +1,9 @@
 /**
- * Reads a server by the machine's psql and pg_dump, whose library libpq does what the `pg` package cannot: Kerberos, OAuth, and the parameters below.
+ * Reads a server with the installed psql and pg_dump. Their libpq supports what the `pg` package does not: Kerberos,
+ * OAuth and the parameters below.
  *
- * Both find the whole connection string in a service file that is open for them but has no name, so that no secret is in their arguments or left behind.
+ * Both programs read the connection parameters from an unlinked service file that they inherit as a file descriptor. No
+ * secret is therefore in their arguments or left on disk.
  */
 import { spawn } from 'node:child_process';
 import { closeSync, mkdtempSync, openSync, rmSync, writeSync } from 'node:fs';
@@ -15,22 +17,25 @@ import { choosePgDump, installedPgDumps } from '../pg-dump/programs.ts';
 import type { ConnectionParameters } from './connection-parameters.ts';
 import { NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
 
-/** With the values that ask for nothing. */
+/** The parameters that only libpq supports, each with the values that need no such support. */
 const ONLY_HERE: Readonly<Record<string, RegExp>> = {
   ...{ require_auth: /^$/, requirepeer: /^$/, sslcrldir: /^$/, scram_client_key: /^$/, scram_server_key: /^$/ },
   ...{ gssencmode: /^(?:|disable|allow|prefer)$/, sslcertmode: /^(?:|disable|allow)$/ },
   ...{ sslsni: /^(?:|1)$/, min_protocol_version: /^(?:|3\.0)$/ },
 };
-/** The third file that a program has open. */
+/** The service file is the child process's file descriptor 3. */
 const SERVICE_FILE = '/dev/fd/3';
 const SERVICE = 'source';
 
-/** The first parameter that asks for what only libpq does. */
+/** Returns the first parameter whose value only libpq supports, if any. */
 export function parameterForLibpq(parameters: ConnectionParameters): string | undefined {
   return Object.keys(ONLY_HERE).find((name) => !ONLY_HERE[name]!.test(parameters[name] ?? ''));
 }
 
-/** `parameters` are complete (connection-defaults.ts) but for the database. Undefined when it is not installed. */
+/**
+ * `parameters` must have all defaults (connection-defaults.ts) except the database. Returns undefined if no pg_dump is
+ * installed.
+ */
 export async function openLibpq(
   parameters: ConnectionParameters,
   { environment, pgDump }: SourceOptions,
@@ -95,7 +100,7 @@ function connecting(
     env: {
       ...withoutPgVariables(environment),
       ...{ PGSERVICEFILE: SERVICE_FILE, PGSERVICE: SERVICE, PGAPPNAME: 'strata import', PGCLIENTENCODING: 'UTF8' },
-      // Which a service file would have without spaces at its end.
+      // Pass the password in the environment, because a service file would lose its trailing spaces.
       ...(password === undefined ? {} : { PGPASSWORD: password }),
     },
   };

@@ -1,21 +1,21 @@
 /**
- * A command line of psql, as consoles of hosted databases give it to be copied: `psql 'postgresql://…'`, `PGPASSWORD=… psql -h host -U user database`. Only
- * where it connects is taken.
+ * Extracts the connection parameters from a psql command line, as the consoles of hosted databases provide it: `psql
+ * 'postgresql://…'` or `PGPASSWORD=… psql -h host -U user database`. Other options are ignored.
  */
 import { CliError } from '../../base/cli-error.ts';
 import { parameterOfVariable } from './connection-parameters.ts';
 
 export interface PsqlLine {
-  /** From variables before the command. */
+  /** The parameters from environment variables that precede the command. */
   readonly parameters: (readonly [name: string, value: string])[];
-  /** A connection string in place of the database's name. */
+  /** A connection string that was given in place of the database name. */
   readonly connection?: string;
   readonly options: (readonly [name: string, value: string])[];
 }
 
 const CONNECTING: Readonly<Record<string, string>> = { host: 'host', port: 'port', username: 'user', dbname: 'dbname' };
 const LETTERS: Readonly<Record<string, string>> = { h: 'host', p: 'port', U: 'username', d: 'dbname' };
-/** Without meaning for where the server is. Those of `WITH_VALUE` have one. */
+/** The options that do not affect the connection but take a value, which must be skipped. */
 const WITH_VALUE =
   /^(?:c|f|v|o|F|P|R|T|L|command|file|set|variable|output|format|pset|log-file|schema|table|n|t|N|Z|E|j)$/;
 
@@ -45,7 +45,7 @@ export function readPsqlLine(line: string): PsqlLine {
       const value = longValue ?? (letterValue === '' ? words.shift() : letterValue);
       if (value === undefined) throw new CliError(`option ${word} in the ${program} command line requires a value`, 2);
       options.push([parameter, value]);
-      // `-t` and `-n` of psql want none.
+      // Options such as `-t` and `-n` take a value in pg_dump, but not in psql.
     } else if (
       WITH_VALUE.test(name) &&
       (isDump || !/^[tnNZEj]$/.test(name)) &&
@@ -60,13 +60,13 @@ export function readPsqlLine(line: string): PsqlLine {
   const wanted = options.findLast(([name]) => name === 'dbname')?.[1] ?? database;
   if (user !== undefined && !isDump) named.push(['user', user]);
   if (wanted === undefined) return { parameters, options: named };
-  // As psql has it: a connection string may stand for the name.
+  // As in psql, the database argument may be a connection string.
   const isConnection = wanted.includes('=') || /^[a-z]+:\/\//i.test(wanted);
   if (isConnection) return { parameters, connection: wanted, options: named };
   return { parameters, options: [...named, ['dbname', wanted]] };
 }
 
-/** As a POSIX shell splits them, without substitutions. Curly quotes count as those that they were. */
+/** Splits a line into words like a POSIX shell, without substitutions. Curly quotes count as straight quotes. */
 function shellWords(line: string): string[] {
   const words: string[] = [];
   const pattern = /\s*((?:'[^']*'|"(?:[^"\\]|\\.)*"|[‘“][^’”]*[’”]|\\[\s\S]|[^\s'"\\‘“])+)/sy;

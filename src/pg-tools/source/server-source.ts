@@ -1,4 +1,4 @@
-/** A database of a running server, as an import reads it: with pg_dump. Nothing is written there. */
+/** An import source that reads a database of a running server with pg_dump. It writes nothing to that server. */
 import { PROPERTIES_QUERY, readProperties } from '../database-properties.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
@@ -20,7 +20,7 @@ interface SourceAnswer {
 
 interface ServerDatabase {
   readonly name: string;
-  /** Of a database that one may not enter it is unknown. */
+  /** The database's size. Null if the user may not connect to it. */
   readonly bytes: number | null;
 }
 
@@ -73,12 +73,16 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
   return {
     ...{ major, database, tables, bytes, notes },
     properties: readProperties(properties),
-    // In the target's encoding: the source checks, or converts, each byte. What is told to be of SQL_ASCII is taken as it is.
+    // Dump in the target's encoding, so that the source validates or converts every byte. SQL_ASCII data is passed
+    // unchanged.
     script: (encoding) => dump([`--encoding=${encoding}`]),
   };
 }
 
-/** Where a connection string names none: the one that libpq takes, which is called as the user, or the only one. */
+/**
+ * Chooses the database if the connection string names none: the one named after the user, as in libpq, or else the only
+ * one.
+ */
 async function chooseDatabase(
   parameters: ConnectionParameters,
   access: SourceAccess,
@@ -124,7 +128,7 @@ async function listDatabases(access: SourceAccess, user: string): Promise<readon
   );
 }
 
-/** To be shown: a password has a placeholder, other secrets are left out. */
+/** Builds a URI for display. The password is replaced by a placeholder, and other secrets are omitted. */
 function uriOf(parameters: ConnectionParameters, database: string): string {
   const { host = '', port = '', user = '', password, dbname: _, ...others } = parameters;
   const address = host.includes(':') ? `[${host}]` : encodeURIComponent(host);

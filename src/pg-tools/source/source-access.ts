@@ -1,25 +1,28 @@
 import { CliError } from '../../base/cli-error.ts';
 
-/** How a server is read: in sessions of the `pg` package (source-session.ts), or by the machine's programs of Postgres (libpq.ts). */
+/**
+ * Access to a source server, either through the `pg` package (source-session.ts) or through the installed Postgres
+ * programs (libpq.ts).
+ */
 export interface SourceAccess {
-  /** The JSON that a query gives as its only value. */
+  /** Runs a query that returns a single JSON value, and resolves to that value. */
   readonly ask: (database: string, query: string) => Promise<unknown>;
   /** Finds a pg_dump that can read the server. */
   readonly prepareDump: (serverMajor: number, database: string) => Promise<Dump>;
 }
 
-/** A dump with those options of pg_dump. */
+/** Runs pg_dump with the given options, and returns its output. */
 export type Dump = (options: readonly string[]) => AsyncIterable<Buffer>;
 
 export interface SourceOptions {
   readonly environment: NodeJS.ProcessEnv;
-  /** That is to be used, or its folder. */
+  /** The path of the pg_dump to use, or of its directory. */
   readonly pgDump: string | undefined;
 }
 
 export class NoSuchDatabase extends CliError {}
 
-/** The `pg` package cannot do it; libpq may. */
+/** Thrown when the `pg` package cannot connect but libpq might. */
 export class LibpqWanted extends CliError {}
 
 export const INSTALL_LIBPQ =

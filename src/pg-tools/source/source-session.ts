@@ -1,6 +1,7 @@
 /**
- * Sessions on a server that is only read, as libpq would open them: over TLS by `sslmode`, on the first of several hosts that answers and is of the wanted
- * kind, with the password of the string, of the environment or of the password file.
+ * Opens read-only sessions on a source server the way libpq would. It uses TLS according to `sslmode`, and the first
+ * host that responds and matches `target_session_attrs`. The password comes from the connection string, the environment
+ * or the password file.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { homedir } from 'node:os';
@@ -16,15 +17,18 @@ import { findPgDump } from '../pg-dump/programs.ts';
 import { type ClientConnection, connectionOf } from '../raw-query.ts';
 import { INSTALL_LIBPQ, LibpqWanted, NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
 
-/** Work takes long, nothing is written, and amounts are to be read elsewhere: `1.234,50` is another one there. */
+/**
+ * The dump can take long and must write nothing. `lc_monetary` is fixed because a money value such as `1.234,50` means
+ * a different amount in another locale.
+ */
 const SETTINGS = `SET statement_timeout = 0; SET default_transaction_read_only = on; SET lc_monetary = 'C'`;
 const CONNECT_TIMEOUT_MS = 30_000;
-/** SQLSTATE: the server does not let in such a connection; it may let in one with, or without, TLS. */
+/** The SQLSTATE for a connection that the server does not authorize. It may accept one with, or without, TLS. */
 const NOT_LET_IN = '28000';
 const NO_DATABASE = '3D000';
 const NETWORK_ERROR = /^(?:ECONNREFUSED|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|EHOSTUNREACH|ENETUNREACH|ENOENT|EACCES)$/;
 const TLS_VERSIONS: readonly SecureVersion[] = ['TLSv1', 'TLSv1.1', 'TLSv1.2', 'TLSv1.3'];
-/** Of the `pg` package, for what it does not know. */
+/** Matches the errors of the `pg` package for authentication methods that it does not support. */
 const OTHER_AUTHENTICATION = /^(?:Unknown authenticationOk message type|SASL: Only mechanism)/;
 
 interface Server {
@@ -33,7 +37,7 @@ interface Server {
   readonly address?: string;
 }
 
-/** `parameters` are complete (connection-defaults.ts) but for the database. */
+/** `parameters` must have all defaults (connection-defaults.ts) except the database. */
 export function openSessions(parameters: ConnectionParameters, { environment, pgDump }: SourceOptions): SourceAccess {
   return {
     ask: async (database, query) => {
@@ -56,7 +60,7 @@ export function openSessions(parameters: ConnectionParameters, { environment, pg
   };
 }
 
-/** `settings` are SQL that it begins with; without them nothing is written in the session. */
+/** Opens a session and runs the SQL in `settings`. The default settings make it read-only. */
 export async function openSession(
   parameters: ConnectionParameters,
   database: string,
@@ -71,7 +75,7 @@ export async function openSession(
       errors.push(`${server.host} is not ${parameters['target_session_attrs']}`);
       await client.end();
     } catch (error) {
-      // It is there and says no: the others would say the same.
+      // Do not try further hosts if a running server rejected the connection, because they would reject it too.
       if (error instanceof CliError || (error instanceof DatabaseError && error.code !== '57P03')) throw error;
       errors.push(`${server.host}: ${connectionErrorMessage(error)}`);
     }
@@ -84,12 +88,12 @@ function readError(error: unknown): CliError {
   const message = `could not read from the source server: ${connectionErrorMessage(error)}`;
   const { code } = error as { code?: string };
   if (error instanceof DatabaseError && code === NO_DATABASE) return new NoSuchDatabase(message, 1, { cause: error });
-  // It may let in who comes with Kerberos.
+  // The server may accept a Kerberos connection, which only libpq supports.
   if (error instanceof DatabaseError && code === NOT_LET_IN) return new LibpqWanted(message, 1, { cause: error });
   return new CliError(message, 1, { cause: error });
 }
 
-/** Of an error of Node too, which has none when a name has several addresses. */
+/** Returns an error's message. Node's `AggregateError` for a host with several addresses has none of its own. */
 function connectionErrorMessage(error: unknown): string {
   if (error instanceof AggregateError && error.message === '')
     return error.errors.map(connectionErrorMessage).join(', ');
@@ -113,7 +117,7 @@ function serversOf(parameters: ConnectionParameters): Server[] {
   });
 }
 
-/** With TLS or without, whichever of the wanted ways comes first that the server lets in. */
+/** Connects with or without TLS, in the order that `sslmode` specifies, until the server accepts. */
 async function connect(parameters: ConnectionParameters, server: Server, database: string): Promise<Client> {
   const ways = server.host.startsWith('/') ? [undefined] : tlsWays(parameters, server);
   try {
@@ -140,7 +144,7 @@ async function connectOnce(
     port: Number(server.port),
     user: parameters['user'],
     database,
-    // Asked for only where the server wants one.
+    // Called only if the server requests a password.
     password: () => {
       if (mustBind && !isBound) {
         throw new CliError(
@@ -164,7 +168,7 @@ async function connectOnce(
   connection.on('authenticationSASL', ({ mechanisms }: { mechanisms: readonly string[] }) => {
     isBound = ssl !== undefined && mechanisms.includes('SCRAM-SHA-256-PLUS');
   });
-  // What ends a session is told by who waits for an answer.
+  // Ignore the event: the pending query reports the error that ended the session.
   client.on('error', () => {});
   try {
     await client.connect();
@@ -178,7 +182,10 @@ async function connectOnce(
   }
 }
 
-/** What the `pg` package cannot read it throws at nobody, which would be the end of the process. */
+/**
+ * Destroys the connection if the `pg` package cannot parse a message. The uncaught exception would otherwise end the
+ * process.
+ */
 function endOnUnreadable(connection: ClientConnection): void {
   const attach = connection.attachListeners.bind(connection);
   connection.attachListeners = (stream) => {
@@ -194,7 +201,7 @@ function endOnUnreadable(connection: ClientConnection): void {
   };
 }
 
-/** In the order in which libpq tries them. Undefined is without TLS. */
+/** Returns the TLS options to try, in libpq's order. Undefined stands for a connection without TLS. */
 function tlsWays(parameters: ConnectionParameters, { host, address }: Server): (ConnectionOptions | undefined)[] {
   const root = parameters['sslrootcert'];
   const mode = parameters['sslmode'] ?? (root === 'system' ? 'verify-full' : 'prefer');
