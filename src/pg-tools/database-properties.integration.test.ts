@@ -26,7 +26,7 @@ const FORMS: readonly (DatabaseForm & { readonly since?: number })[] = [
 
 for (const version of [15, 16, 17, 18, 19]) {
   if (!testsVersion(version, 18)) continue;
-  test(`a database of Postgres ${version} is made as another is, in whatever encoding and locale`, async () => {
+  test(`a database's encoding and locale are reproduced on Postgres ${version}`, async () => {
     await using server = new VanillaPostgres(version);
     await server.initdb(['--encoding=UTF8', '--locale=C']);
     await server.start({ fsync: 'off' });
@@ -47,7 +47,7 @@ for (const version of [15, 16, 17, 18, 19]) {
   });
 }
 
-test('where there is no such locale, a database is made that sorts as it did, or else the nearest, and what differs is told', async () => {
+test('a missing locale is replaced by the closest one, and any differences are reported', async () => {
   await using server = new VanillaPostgres(15);
   await server.initdb(['--encoding=UTF8', '--locale=C']);
   await server.start({ fsync: 'off' });
@@ -83,7 +83,7 @@ test('where there is no such locale, a database is made that sorts as it did, or
   }
 });
 
-test('settings, privileges, comment and limits are made again, and what cannot be is told by name, without its value', async () => {
+test('database properties are recreated, and failures are reported without their values', async () => {
   await using server = new VanillaPostgres(17);
   await server.initdb(['--encoding=UTF8', '--locale=C']);
   await server.start({ fsync: 'off' });

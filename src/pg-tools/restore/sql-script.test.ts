@@ -25,7 +25,7 @@ async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
   return found;
 }
 
-test('statements end where psql ends them', async () => {
+test('statements are split at the same places as in psql', async () => {
   const statements = [
     `SELECT ';', "a;b", 'it''s;', E'\\';', $$;$$, $x$;$$;$x$, $1, a$b$c, '\\'`,
     'SELECT (1; 2) /* ; /* ; */ ; */ -- ;\n',
@@ -43,7 +43,7 @@ test('statements end where psql ends them', async () => {
   ]);
 });
 
-test('COPY has its data up to the end mark, whatever the pieces in which it comes', async () => {
+test('COPY data is read up to its end marker, for any chunk size', async () => {
   const data = "a\t1\n\\\\.\n\\.x\nb\\n\n\\N\n ; ' \\restrict\n";
   for (const size of [1 << 20, 1, 2, 3, 5, 11]) {
     for (const end of ['\n', '\r\n']) {
@@ -60,7 +60,7 @@ test('COPY has its data up to the end mark, whatever the pieces in which it come
   }
 });
 
-test('the entries of pg_dump are told, and data that nobody reads is skipped', async () => {
+test("pg_dump's entry comments are reported, and unread COPY data is skipped", async () => {
   const script = `--\n-- Name: f(a integer); Type: FUNCTION; Schema: public; Owner: me; Tablespace: x\n--\n
 \\restrict abc
 CREATE TABLE t ();
@@ -82,7 +82,7 @@ COPY t FROM stdin;
   assert.equal((await all(readScript(chunks()))).length, 6);
 });
 
-test('commands of psql that reach beyond the database are refused by name', async () => {
+test('psql commands that reach outside the database are rejected by name', async () => {
   for (const command of [
     '\\! touch /tmp/x',
     '\\i other.sql',

@@ -20,7 +20,7 @@ function refuses(text: string, message: RegExp, secret = 'secret'): void {
   );
 }
 
-test('URLs are read as libpq reads them', () => {
+test('connection URLs are parsed as libpq parses them', () => {
   reads('postgresql://me:secret@db.example.com:5433/shop', SHOP);
   reads('postgres://me:secret@db.example.com:5433/shop?', SHOP);
   reads('postgresql://', {});
@@ -41,7 +41,7 @@ test('URLs are read as libpq reads them', () => {
   reads('postgresql://host/db?user=me@example.com', { host: 'host', dbname: 'db', user: 'me@example.com' });
 });
 
-test('a password may have special characters that nobody encoded', () => {
+test('a password in a URL may contain unencoded special characters', () => {
   for (const password of [
     'p@ss',
     'a:b',
@@ -66,7 +66,7 @@ test('a password may have special characters that nobody encoded', () => {
   refuses('postgresql://me:sec@ret%41secret@host/db', /the password .* is ambiguous/);
 });
 
-test('the strings of other drivers are read by what they mean', () => {
+test('the connection strings of other drivers are mapped to libpq parameters', () => {
   reads(
     'jdbc:postgresql://db.example.com:5433/shop?user=me&password=secret&ssl=true&socketTimeout=30&tcpKeepAlive=true',
     {
@@ -94,7 +94,7 @@ test('the strings of other drivers are read by what they mean', () => {
   });
 });
 
-test('keywords and values are read as libpq reads them', () => {
+test('keyword/value strings are parsed as libpq parses them', () => {
   reads('host=db.example.com port=5433 user=me password=secret dbname=shop', SHOP);
   reads("  host = db.example.com  port=5433 user='me'\npassword = 'se\\'c\\\\ret' dbname=shop ", {
     ...SHOP,
@@ -107,7 +107,7 @@ test('keywords and values are read as libpq reads them', () => {
   refuses("host=h password='my secret", /invalid connection string/);
 });
 
-test('whole lines are taken as they were copied', () => {
+test('a connection string is extracted from a pasted line with quotes or an assignment', () => {
   const url = 'postgresql://me:secret@db.example.com:5433/shop';
   for (const line of [
     ...[` ${url}\r\n`, `"${url}"`, `'${url}'`, `“${url}”`, `‘${url}’`, `<${url}>`, `\`${url}\``, `\u{feff}${url}`],
@@ -140,7 +140,7 @@ test('whole lines are taken as they were copied', () => {
   reads('psql -d shop -h db.example.com -p 5433 -U me -At -f x.sql', WITHOUT_PASSWORD);
 });
 
-test('what cannot be read is an error that names the part and shows no secret', () => {
+test('an invalid connection string gives an error that names the part and shows no secret', () => {
   refuses('nonsense', /invalid connection string: expected postgresql:/);
   refuses('mysql://me:secret@host/db', /must begin with postgresql:\/\/, not mysql:\/\//);
   refuses('jdbc:mysql://host/db?password=secret', /not jdbc:mysql:/);
@@ -158,7 +158,7 @@ test('what cannot be read is an error that names the part and shows no secret', 
   refuses("psql 'postgresql://me:secret@host", /unterminated quote/);
 });
 
-test('names of files are none', () => {
+test('file names are not mistaken for connection strings', () => {
   for (const name of [
     './shop.sql',
     'shop.dump',
