@@ -1,11 +1,12 @@
 /**
- * Clients that write down what they did and what they were told, for tests that look whether anything acknowledged is lost.
- *
- *   lists      each writer appends 1, 2, 3… to a list of its own: what was acknowledged is there, in order, once; nothing is there that was not tried;
- *              what was shown once stays
- *   register   many writers set one value and count its versions: no version is given twice, none that was acknowledged is taken back
- *   bank       transfers between accounts: the sum never changes
- *   pgbench    if asked for, beside them: what it has added to accounts, tellers, branches and history is the same
+ * Clients that record their writes and the responses, for tests that check that no acknowledged commit is lost. The
+ * workloads and their invariants:
+ * - lists: each writer appends 1, 2, 3… to its own list. Every acknowledged item is present once and in order, no item
+ *   is present that was not attempted, and an item that was once read stays.
+ * - register: many writers set one value and increment its version. No version is assigned twice, and no acknowledged
+ *   version is rolled back.
+ * - bank: transfers between accounts. The sum never changes.
+ * - pgbench (optional): the sums of accounts, tellers, branches and history are equal.
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -16,7 +17,7 @@ const WRITERS = 4;
 const ACCOUNTS = 10;
 const MONEY = 1_000;
 const XID = 'pg_current_xact_id()::xid::text AS xid';
-/** Of a list in one row, which each append writes anew: enough to be toasted. */
+/** Maximum number of list items in one row. Each append rewrites the row, and this is enough for it to be TOASTed. */
 const PART_ITEMS = 1024;
 
 interface Transaction {
@@ -28,15 +29,15 @@ export interface Seen {
   readonly version: number;
 }
 
-/** What clients did, and what they were told. */
+/** The record of the clients' writes and the responses that they got. */
 export class History {
   acknowledged = 0;
   unknown = 0;
-  /** Transactions that were acknowledged, as WAL names them. */
+  /** The IDs of acknowledged transactions, in the 32-bit form that the WAL uses. */
   readonly transactionIds = new Set<number>();
-  /** What a writer was told that cannot be. */
+  /** Describes an impossible response that a writer got, if any. */
   contradiction: string | undefined;
-  /** By writer: what was acknowledged, and how far was tried. */
+  /** For each writer: the acknowledged items, and the last item attempted. */
   readonly lists = Array.from({ length: WRITERS }, () => ({ acknowledged: [] as number[], tried: 0 }));
   readonly versions = new Map<number, string>();
   #shown: number[][] = Array.from({ length: WRITERS }, () => []);
@@ -49,7 +50,7 @@ export class History {
     };
   }
 
-  /** Compares what there is with what had been acknowledged when `seen` was taken. */
+  /** Asserts that the database has everything that had been acknowledged when the snapshot `seen` was taken. */
   async check(client: Client, seen: Seen, when: string): Promise<void> {
     assert.equal(this.contradiction, undefined, when);
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
@@ -85,7 +86,7 @@ export class History {
 
 export async function prepare(connect: Connect): Promise<void> {
   const client = await connect();
-  client.on('error', () => {}); // It stays open, and Postgres will be killed.
+  client.on('error', () => {}); // The connection stays open, and fails when Postgres is killed.
   await client.query('CREATE TABLE lists (key int, part int, items int[] NOT NULL, PRIMARY KEY (key, part))');
   await client.query('CREATE TABLE register (version int NOT NULL, value text NOT NULL)');
   await client.query(`INSERT INTO register VALUES (0, '')`);
@@ -93,7 +94,7 @@ export async function prepare(connect: Connect): Promise<void> {
   await client.query(`INSERT INTO bank SELECT n, ${MONEY} FROM generate_series(1, ${ACCOUNTS}) AS n`);
 }
 
-/** They connect anew for as long as they have to. */
+/** Starts the writers. They reconnect after every error until they are stopped. */
 export function startWriters(connect: Connect, history: History, random: () => number): { stop(): Promise<void> } {
   let isStopping = false;
   const write = async (writer: number): Promise<void> => {
@@ -149,14 +150,17 @@ export function startWriters(connect: Connect, history: History, random: () => n
   };
 }
 
-/** TPC-B of pgbench, again and again, as each run ends with the Postgres that it is connected to. Resolves when its tables are there. */
+/**
+ * Runs pgbench's TPC-B load in a loop, because each run ends when its Postgres is killed. Resolves once the tables are
+ * filled.
+ */
 export async function startPgbench(connect: Connect): Promise<{ stop(): Promise<number> }> {
   await fillTables(connect, 1);
   const stopping = new AbortController();
   const { signal } = stopping;
   const running = (async () => {
     for (let runs = 1; ; runs++) {
-      await runLoad(connect, { clients: 4, signal }).catch(() => {}); // It ends with its Postgres.
+      await runLoad(connect, { clients: 4, signal }).catch(() => {}); // A run fails when its Postgres is killed.
       if (signal.aborted) return runs;
       await sleep(100);
     }
@@ -169,7 +173,10 @@ export async function startPgbench(connect: Connect): Promise<{ stop(): Promise<
   };
 }
 
-/** What pgbench has added to each of its tables is the same, in one transaction or in none. Resolves to the number of its transactions. */
+/**
+ * Asserts that the sums of pgbench's tables are equal, so that no transaction is partial. Returns the number of
+ * transactions.
+ */
 export async function checkPgbench(client: Client, when: string): Promise<number> {
   const { rows } = await client.query<Record<'accounts' | 'tellers' | 'branches' | 'history' | 'count', string>>(
     `SELECT (SELECT sum(abalance) FROM pgbench_accounts) AS accounts, (SELECT sum(tbalance) FROM pgbench_tellers) AS tellers,
@@ -180,7 +187,7 @@ export async function checkPgbench(client: Client, when: string): Promise<number
   return Number(count);
 }
 
-/** mulberry32 */
+/** Returns a seeded random number generator (Mulberry32). */
 export function generator(seed: number): () => number {
   let state = seed >>> 0;
   return () => {

@@ -1,4 +1,4 @@
-/** Runs the command line for a test. */
+/** Runs the CLI for a test. */
 import { execFile } from 'node:child_process';
 import { resolve } from 'node:path';
 import { promisify } from 'node:util';

@@ -1,4 +1,7 @@
-/** Copies of a vanilla cluster as branches: their databases have the same OIDs and files, so their pages can be compared. */
+/**
+ * Simulates branches with copies of a vanilla cluster. Their databases have the same OIDs and files, so their pages can
+ * be compared.
+ */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,7 +13,7 @@ const SETTINGS = { fsync: 'off', autovacuum: 'off', jit: 'off', shared_buffers: 
 export class ClusterCopies implements AsyncDisposable {
   readonly #all: VanillaPostgres[] = [];
 
-  /** Without `parent`, the cluster is new. A parent is restarted. */
+  /** Creates a copy of `parent`, which is restarted for it, or a new cluster if there is no parent. */
   async create(parent?: VanillaPostgres): Promise<VanillaPostgres> {
     const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
     this.#all.push(postgres);
@@ -29,7 +32,7 @@ export class ClusterCopies implements AsyncDisposable {
   }
 }
 
-/** What the pageserver would report: the files that differ, and the places of the rows that differ. */
+/** Computes what the pageserver would report: the files that differ, and the positions of the rows that differ. */
 export async function changedPagesOf(
   clusters: readonly [VanillaPostgres, VanillaPostgres],
   database: string,

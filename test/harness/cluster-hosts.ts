@@ -1,6 +1,6 @@
 /**
- * The hosts of a test cluster. By default each is a loopback address. With STRATA_TEST_HOSTS, which `npm run test:hosts`
- * sets, each is a network namespace on a bridge, and cannot see the directories of the others.
+ * The hosts of a test cluster. By default each is a loopback address. With STRATA_TEST_HOSTS, which `npm run
+ * test:hosts` sets, each is a network namespace on a bridge, and cannot see the directories of the others.
  */
 import { execFileSync } from 'node:child_process';
 import { randomInt } from 'node:crypto';
@@ -11,23 +11,23 @@ export const hasNamespaces = process.env['STRATA_TEST_HOSTS'] !== undefined;
 
 export interface TestHost {
   readonly address: string;
-  /** As the host's processes see it. */
+  /** The data directory as the host's processes see it. */
   readonly dataDir: string;
-  /** As the test sees it. */
+  /** The data directory as the test process sees it. */
   readonly realDataDir: string;
-  /** Before a command, runs it on the host under the same process id. */
+  /** A command prefix that runs the command on the host, without changing its process ID. */
   readonly prefix: readonly string[];
-  /** Packets to and from the host disappear. Only with namespaces. */
+  /** Drops all packets to and from the host. Works only with namespaces. */
   setCut(isCut: boolean): void;
-  /** Its packets to other hosts disappear, but not those to the test's own servers. Only with namespaces. */
+  /** Drops the host's packets to other hosts, but not those to the test's own servers. Works only with namespaces. */
   muteTowardsHosts(isMuted?: boolean): void;
 }
 
 export class TestHosts {
-  /** Where the test's own servers listen. */
+  /** The address on which the test's own servers listen. */
   readonly outside: string;
   readonly #root: string;
-  /** Endpoints of a platform on one machine have the addresses from 127.16.0.0. */
+  /** Stays below 127.16.0.0, where the endpoint addresses of a single-machine platform begin. */
   readonly #network = hasNamespaces ? `10.214.${randomInt(255)}` : `127.${randomInt(1, 16)}.${randomInt(256)}`;
   readonly #bridge = `sb${randomInt(1e6)}`;
   readonly #hosts = new Map<string, TestHost>();
@@ -36,13 +36,14 @@ export class TestHosts {
     this.#root = root;
     this.outside = hasNamespaces ? `${this.#network}.254` : '127.0.0.1';
     if (!hasNamespaces) return;
-    // Without its own address, a bridge takes that of a port, and a new host would invalidate the others' ARP caches.
+    // Give the bridge a fixed MAC address. Otherwise it takes that of a port, and adding a host would invalidate the
+    // other hosts' ARP caches.
     ip(`link add ${this.#bridge} address 02:00:00:00:00:01 type bridge`);
     ip(`address add ${this.outside}/24 dev ${this.#bridge}`);
     ip(`link set ${this.#bridge} up`);
   }
 
-  /** Created at the first call. */
+  /** Returns the host with this name, and creates it on first use. */
   get(name: string): TestHost {
     const host = this.#hosts.get(name) ?? this.#create(name, this.#hosts.size + 1);
     this.#hosts.set(name, host);
@@ -71,7 +72,7 @@ export class TestHosts {
     ip(`-n ${namespace} address add ${address}/24 dev eth0`);
     for (const device of ['eth0', 'lo']) ip(`-n ${namespace} link set ${device} up`);
     mkdirSync(dataDir, { mode: 0o711 });
-    // `ip netns exec` has a mount namespace of its own, in which the host's directory covers all others.
+    // `ip netns exec` has its own mount namespace, in which the host's directory is mounted over those of all hosts.
     const cover = ['sh', '-c', 'mount --bind "$0" "$1" && shift && exec "$@"', dataDir, this.#root];
     return {
       ...{ address, dataDir, realDataDir: join(dataDir, name) },

@@ -23,7 +23,7 @@ import { VanillaPostgres } from './vanilla.ts';
 const START_TIMEOUT_MS = 240_000;
 const CONTROL_PLANES = ['control', 'control-2'];
 
-/** A starved process is silent for seconds. */
+/** Tolerates many missed heartbeats, because a process that is short of CPU can be silent for seconds. */
 const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
 /** The environment of a control plane that declares a node down as early as in production. */
 export const REAL_HEARTBEATS = { STRATA_TEST_MISSED_HEARTBEATS: '' };
@@ -32,13 +32,13 @@ export interface ClusterOptions {
   readonly pageservers?: number;
   readonly agents?: number;
   readonly proxies?: number;
-  /** For `strata cluster init`. */
+  /** Additional arguments for `strata cluster init`. */
   readonly initArgs?: readonly string[];
   /** Runs instead of `strata cluster init`. */
   readonly setUp?: (cluster: TestCluster) => Promise<void>;
 }
 
-/** One command on one host. */
+/** A process that runs one command on one host. */
 export class HostProcess {
   output = '';
   readonly child: ChildProcess;
@@ -63,7 +63,10 @@ export class HostProcess {
   }
 }
 
-/** Nodes have the names that control gives them, such as `agent-2`. Control is `control`. */
+/**
+ * A running test cluster. Nodes have the names that the control plane gives them, such as `agent-2`. The control plane
+ * is named `control`.
+ */
 export class TestCluster {
   readonly hosts: TestHosts;
   readonly processes = new Map<string, HostProcess>();
@@ -72,7 +75,7 @@ export class TestCluster {
   #minio: MinioServer | undefined;
   /** The control plane that gets API requests: `control`, or `control-2` after `addStandby`. */
   leader = 'control';
-  /** By control plane. Each also listens on 127.0.0.1. */
+  /** The API port of each control plane, by name. Each also listens on 127.0.0.1. */
   readonly #httpPorts = new Map<string, number>();
   #metadataPort = 0;
   #env: NodeJS.ProcessEnv = {};
@@ -98,7 +101,7 @@ export class TestCluster {
     return this.#controlFile('api-key').trim();
   }
 
-  /** Verifies the API, the proxies and the computes. */
+  /** The CA certificate that verifies the API, the proxies and the computes. */
   get clientCa(): string {
     return this.#controlFile('tls/cert.pem');
   }
@@ -112,7 +115,7 @@ export class TestCluster {
     return { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey };
   }
 
-  /** For `cluster init`. */
+  /** Returns the object store URL to pass to `cluster init`. */
   objectStoreUrl(bucket = this.#minio!.bucket): string {
     return `s3://${bucket}/cluster?endpoint=${this.#minio!.endpoint}`;
   }
@@ -150,7 +153,7 @@ export class TestCluster {
     await (await this.launch(name, env)).printed(/^ready$/m);
   }
 
-  /** Gives `control-2` the files that the guide lists. */
+  /** Copies the files that the guide lists for a standby control plane to `control-2`. */
   addStandby(): void {
     for (const name of ['node.json', 'secrets.json', 'password-key', 'state.json', 'api-key', 'tls']) {
       const [from, to] = CONTROL_PLANES.map((host) => join(this.hosts.get(host).realDataDir, name));
@@ -158,13 +161,13 @@ export class TestCluster {
     }
   }
 
-  /** The computes of an agent die with it. */
+  /** Kills a role with SIGKILL. The computes of an agent die with it. */
   async kill(name: string): Promise<void> {
     this.signal(name, 'SIGKILL');
     await this.processes.get(name)!.exited;
   }
 
-  /** Resolves to the exit code. */
+  /** Stops a role cleanly, and resolves to its exit code. */
   async stop(name: string): Promise<number | null> {
     const running = this.processes.get(name)!;
     running.child.kill('SIGCONT');
@@ -190,7 +193,7 @@ export class TestCluster {
     return this.#metadata.start({ listen_addresses: this.hosts.outside, port: String(this.#metadataPort) });
   }
 
-  /** Rejects unless the status is below 300. */
+  /** Calls the API and returns the response body. Rejects unless the status is below 300. */
   async api<T>(method: string, path: string, body?: unknown, key = this.apiKey): Promise<T> {
     return JSON.parse(await this.http(method, `/api/v2${path}`, body, key)) as T;
   }
@@ -219,7 +222,7 @@ export class TestCluster {
     return (await this.nodes()).find((node) => node.endpoint_ids?.includes(endpointId))?.name;
   }
 
-  /** On all hosts. */
+  /** Counts the endpoint's postmasters on all hosts. */
   postmasterCount(endpointId: string): number {
     return this.postmasters(endpointId).length;
   }
@@ -229,7 +232,7 @@ export class TestCluster {
       try {
         return readFileSync(`/proc/${pid}/cmdline`, 'utf8');
       } catch {
-        return ''; // It is no process, or has just ended.
+        return ''; // The entry is not a process, or the process has just exited.
       }
     };
     return readdirSync('/proc')
@@ -246,7 +249,7 @@ export class TestCluster {
     });
   }
 
-  /** `target`: a branch or an endpoint. It names the first proxy that is up. */
+  /** Returns a connection string for a branch or an endpoint, through the first proxy that is up. */
   async connectionString(target = 'main'): Promise<string> {
     return (await this.cli(['connection-string', target])).stdout.trim();
   }
@@ -261,7 +264,7 @@ export class TestCluster {
     return client;
   }
 
-  /** The rows of the last statement: a line each, with `|` between columns. */
+  /** Runs SQL and returns the rows of the last statement, one per line, with `|` between columns. */
   async sql(connectionString: string, sql: string): Promise<string> {
     const client = await this.connect(connectionString);
     try {
@@ -275,7 +278,7 @@ export class TestCluster {
     }
   }
 
-  /** For the message of a failing test. */
+  /** Returns the logs of all nodes, for the message of a failing test. */
   logs(): string {
     const ofNode = ([name, { output }]: [string, HostProcess]): string[] => {
       const directory = join(this.hosts.get(name).realDataDir, 'logs');
@@ -286,7 +289,7 @@ export class TestCluster {
     return [...this.processes].flatMap(ofNode).join('\n');
   }
 
-  /** Agents stop first, because they need storage for that. */
+  /** Stops and removes the cluster. Agents stop first, because they need storage to stop cleanly. */
   async destroy(): Promise<void> {
     const names = [...this.processes.keys()];
     try {
@@ -334,7 +337,7 @@ export class TestCluster {
       assert.equal(await init.exited, 0, init.output);
     } else await setUp(this);
     await this.launch('control', PATIENT);
-    // Control numbers the nodes of a role in the order in which they enroll.
+    // The control plane numbers the nodes of a role in the order in which they enroll.
     const launchInOrder = async (role: NodeRole, count: number): Promise<void> => {
       for (let number = 1; number <= count; number++) {
         await (await this.launch(`${role}-${number}`)).printed(/joined the cluster|the cluster is waiting/);
@@ -348,7 +351,7 @@ export class TestCluster {
   }
 }
 
-/** As platform-directory.ts, for a path that may exist only on its host. */
+/** Computes the run directory as platform-directory.ts does, but for a path that may exist only on its host. */
 function runDirectoryFor(dataDir: string): string {
   const name = createHash('sha256').update(dataDir).digest('hex').slice(0, 12);
   return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);

@@ -1,8 +1,11 @@
-/** A way between two processes that can be cut: what passes it passes, is refused, or disappears. This one is a proxy; network-namespace.ts has a cable. */
+/**
+ * A network link between two processes that a test can cut, so that traffic passes, is refused, or is dropped. This
+ * implementation is a TCP proxy; network-namespace.ts uses a veth pair.
+ */
 import { connect, createServer, type Server, type Socket } from 'node:net';
 import { resetSocket } from '../reset-socket.ts';
 
-/** open: all passes. cut: connections are reset and refused. silent: nothing passes any more, and nobody is told. */
+/** `open`: traffic passes. `cut`: connections are reset and refused. `silent`: traffic is dropped without an error. */
 export type LinkMode = 'open' | 'cut' | 'silent';
 
 export interface Link {

@@ -1,6 +1,7 @@
 /**
- * A world for tests of the control plane alone: storage and computes in memory, with their contracts checked (ancestors exist, timelines with children
- * stay, calls for one endpoint do not overlap) and failures on demand. The end-to-end tests use the real ones.
+ * In-memory fakes of storage and computes, for tests of the control plane alone. They check their contracts (ancestors
+ * exist, timelines with children are not deleted, calls for one endpoint do not overlap), and fail on demand. The
+ * end-to-end tests use the real components.
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -82,7 +83,7 @@ export class FakeStorage implements Storage {
   readonly timelines = new Map<string, FakeTimeline>();
   /** Timelines that no compute has written to yet. */
   readonly unwritten = new Set<string>();
-  /** Thrown by the next calls of createTimeline and deleteTimeline, in order. */
+  /** Errors that the next calls of `createTimeline` and `deleteTimeline` throw, in order. */
   readonly failures: Error[] = [];
 
   async ensureTemplate(pgVersion: number): Promise<BranchPoint> {
@@ -256,7 +257,7 @@ export class FakeStorage implements Storage {
     this.retentions.set(tenantId, retentionSeconds);
   }
 
-  /** A commit on the timeline; returns its LSN. */
+  /** Simulates a commit on the timeline, and returns its LSN. */
   commit(timelineId: string, atUs: number): Lsn {
     const timeline = this.#get(timelineId);
     timeline.head += 64;
@@ -279,18 +280,18 @@ export class FakeStorage implements Storage {
 
 export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerger {
   readonly specs = new Map<string, ComputeSpec>();
-  /** Every start, suspend, kill and catalog, in order. */
+  /** Every start, suspend, kill and catalog call, in order. */
   readonly calls: string[] = [];
-  /** The last one that an endpoint's compute was given. */
+  /** The last catalog spec that each endpoint's compute was given. */
   readonly catalogs = new Map<string, CatalogSpec>();
-  /** By timeline. */
+  /** The roles and databases of each timeline. */
   readonly clusters = new Map<string, ClusterCatalog>();
-  /** By timeline. */
+  /** The schema dump of each timeline. */
   readonly schemas = new Map<string, string>();
   readonly samples = new Map<string, ActivitySample>();
-  /** What a compute finds that is to disable subscriptions. */
+  /** The subscriptions that a compute finds when it is told to disable subscriptions. */
   readonly copiedSubscriptions: string[] = [];
-  /** Thrown by the next starts. */
+  /** Errors that the next starts throw, in order. */
   readonly startFailures: Error[] = [];
   /** How many computes fit into memory. */
   capacity = 1_000_000;
@@ -450,7 +451,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return { verifier, isAdmitted: verifier !== undefined, settingsId: '', maxConnections: 100 };
   }
 
-  /** As a cluster does: the first role and database are made once, only passwords of roles that exist are set. */
+  /**
+   * Applies a catalog spec as a real compute does: the first role and database are created once, and passwords are set
+   * only for existing roles.
+   */
   #apply(endpointId: string, catalog: CatalogSpec): ClusterCatalog {
     this.catalogs.set(endpointId, catalog);
     const { timelineId, adoption } = this.specs.get(endpointId)!;
@@ -569,13 +573,18 @@ export class World {
     this.control = this.#open(config);
   }
 
-  /** The control plane changes nothing any more, whatever it was doing. `restart` is to follow. */
+  /**
+   * Simulates a crash: the control plane can no longer change the metadata, whatever it was doing. Call `restart` next.
+   */
   die(): void {
     this.state.close();
     this.state = openState(join(this.dataDirectory, STATE_FILE_NAME));
   }
 
-  /** As after a crash: what is in memory is gone, computes too; the state and the storage are as they were. */
+  /**
+   * Restarts the control plane as after a crash. In-memory state and computes are lost; the metadata and storage are
+   * unchanged.
+   */
   async restart(): Promise<void> {
     this.computes.specs.clear();
     this.control = this.#open({});
@@ -620,7 +629,10 @@ export class World {
   }
 }
 
-/** For assert.rejects and assert.throws: a StrataError with the code, whose message has the words. */
+/**
+ * Returns a matcher for `assert.rejects` and `assert.throws`: a StrataError with this code whose message contains all
+ * the words.
+ */
 export function fails(code: string, ...words: string[]) {
   return (error: unknown) => {
     assert(error instanceof StrataError, String(error));

@@ -1,9 +1,10 @@
 /**
- * A network namespace of its own for a process, as another host has one, with a cable to ours that can be pulled. Needs root and `ip` (Debian: iproute2).
+ * A network namespace that simulates a separate host for a process, with a veth link that a test can take down. Needs
+ * root and `ip` (Debian: iproute2).
  *
- *   ours: <name>h 10.213.<number>.1/30  ────  <name>p 10.213.<number>.2/30: theirs
+ *   this machine: <name>h 10.213.<number>.1/30  ────  <name>p 10.213.<number>.2/30 :namespace
  *
- * If that subnet is in use, by another test run or by one that was killed, the next free /30 is taken.
+ * If another test run, or a killed one, uses that subnet, the next free /30 is taken.
  */
 import { execFileSync } from 'node:child_process';
 import type { Link, LinkMode } from './cut-proxy.ts';
@@ -16,7 +17,9 @@ export class NetworkNamespace implements Link {
   readonly #cable: string;
   readonly #port: () => number;
 
-  /** `number`: 1 to 254, once per process. `port`: of who listens in there. */
+  /**
+   * `number` is from 1 to 254, and unique within the process. `port` returns the port of the server in the namespace.
+   */
   constructor(number: number, port: () => number) {
     this.name = `strata-${process.pid}-${number}`;
     this.#cable = `st${process.pid % 1_000_000}${number}`;
@@ -30,7 +33,7 @@ export class NetworkNamespace implements Link {
     return { host: this.host, port: this.#port() };
   }
 
-  /** Before a command, runs it in there, under the same process id. */
+  /** A command prefix that runs the command in the namespace, without changing its process ID. */
   get prefix(): readonly string[] {
     return ['ip', 'netns', 'exec', this.name];
   }
@@ -47,7 +50,7 @@ export class NetworkNamespace implements Link {
     return Promise.resolve();
   }
 
-  /** Who is cut off is never told: packets disappear, either way. */
+  /** Any mode but `open` silently drops packets in both directions. */
   set mode(mode: LinkMode) {
     ip('-n', this.name, 'link', 'set', `${this.#cable}p`, mode === 'open' ? 'up' : 'down');
   }

@@ -1,8 +1,9 @@
 /**
- * A real platform for a test: `strata start` as a child process on free ports and a data directory of its own, and clients
- * against it.
+ * A real platform for a test: `strata start` as a child process, with free ports and its own data directory, plus
+ * client helpers.
  *
- * STRATA_TEST_PG_VERSION runs the tests on another major than the default, STRATA_TEST_PG_BIN_DIR on the Postgres installed there.
+ * STRATA_TEST_PG_VERSION selects a Postgres major version other than the default. STRATA_TEST_PG_BIN_DIR selects the
+ * Postgres installed in that directory.
  */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
@@ -34,17 +35,23 @@ import { cachePath } from './run-cache.ts';
 const START_TIMEOUT_MS = 60_000;
 const run = promisify(execFile);
 
-/** For tests of the quorum, and of computes whose folders are lost: with one safekeeper commits wait for neither (compute/wal/own-wal.ts). */
+/**
+ * Arguments for tests of the quorum, and for tests that delete a compute's directory. With a single safekeeper, commits
+ * do not wait for it, and the compute's directory may hold their only copy (see compute/wal/own-wal.ts).
+ */
 export const QUORUM: readonly string[] = ['--safekeepers', '3'];
 
-/** Arguments of first starts that are worth being kept. */
+/** The argument lists that are used often enough for the data directory of their first start to be cached. */
 const OFTEN_STARTED = new Set([
   versionArgs([]).join(' '),
   [...versionArgs([]), ...QUORUM].join(' '),
   '--pg-version 17',
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
-/** Those that change nothing of what a first start makes. One safekeeper is the default. */
+/**
+ * Matches the arguments that do not affect the data directory that a first start creates. One safekeeper is the
+ * default.
+ */
 const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
 
 export interface PlatformOptions {
@@ -82,7 +89,7 @@ export class TestPlatform {
     const dataDir = options.dataDir ?? mkdtempSync(join(tmpdir(), 'strata-test-'));
     const args = [...versionArgs(options.args ?? []), ...(options.args ?? [])];
     if (options.dataDir === undefined) {
-      chmodSync(dataDir, 0o711); // as a start makes it
+      chmodSync(dataDir, 0o711); // The mode that `strata start` gives a new data directory.
       await TestPlatform.#fill(dataDir, args.join(' ').replaceAll(OF_EACH_START, '').trim());
     }
     const ports = [await unusedPort(), await unusedPort(), await unusedPort()] as const;
@@ -92,8 +99,9 @@ export class TestPlatform {
   }
 
   /**
-   * A first start takes more of the processors than most tests do. In a run of many files (test/run) one such start is kept as a clean stop leaves it, and the
-   * other platforms with the same arguments begin with a copy.
+   * Fills `dataDir` from a cache, because a first start takes more CPU time than most tests. In a run of many files
+   * (test/run), one first start is cached after a clean stop. Other platforms with the same arguments start from a
+   * copy.
    */
   static async #fill(dataDir: string, args: string): Promise<void> {
     const kept = cachePath(['first start', args]);
@@ -116,18 +124,23 @@ export class TestPlatform {
     const first = await TestPlatform.start({ dataDir, args: args.split(' ').filter((arg) => arg !== '') });
     await first.stop();
     rmSync(join(first.dataDir, 'logs'), { recursive: true });
-    rmSync(join(first.dataDir, 'ports.json')); // Two that begin with it at once would both take these.
+    // Otherwise two platforms that start from the copy at once would take the same ports.
+    rmSync(join(first.dataDir, 'ports.json'));
     rmSync(first.runDir, { recursive: true, force: true });
     renameSync(first.dataDir, kept);
   }
 
-  /** Starts it (again) on the same ports and data; resolves when it has printed `ready`. Other arguments take the place of the first ones, `env` is added. */
+  /**
+   * Starts or restarts the platform on the same ports and data directory. Resolves when it has printed `ready`.
+   * `others` replaces the original arguments, and `env` is added to the environment.
+   */
   async start(others: readonly string[] = this.#args, env: Readonly<Record<string, string>> = {}): Promise<void> {
     const ports = { '--pg-port': this.pgPort, '--pooled-port': this.pooledPort, '--http-port': this.httpPort };
     const args = ['start', '--data-dir', this.dataDir, ...Object.entries(ports).flat().map(String)];
     const child = spawn(executable, [...args, ...others], {
       stdio: ['ignore', 'pipe', 'pipe'],
-      // Where it notes that it runs: the commands of whoever runs the tests are not to find it.
+      // Use a private XDG_STATE_HOME, where the platform registers itself, so that the developer's own commands do not
+      // find it.
       env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
     });
     this.#child = child;
@@ -166,7 +179,7 @@ export class TestPlatform {
     return readFileSync(join(this.dataDir, 'api-key'), 'utf8').trim();
   }
 
-  /** Clean stop by SIGTERM; the exit code. */
+  /** Stops the platform cleanly with SIGTERM, and returns its exit code. */
   async stop(): Promise<number | null> {
     const child = this.#child;
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return child?.exitCode ?? null;
@@ -178,17 +191,18 @@ export class TestPlatform {
     return code;
   }
 
-  /** kill -9 of everything at once: the supervisor, its services, every Postgres. */
+  /** Sends SIGKILL to all processes at once: the supervisor, its services and every Postgres. */
   async killEverything(): Promise<void> {
     const pids = [this.pid, ...this.descendants().map((process) => process.pid)];
     for (const pid of pids) kill(pid);
     await waitUntil(() => pids.every((pid) => !isAlive(pid)), 'all killed processes are gone');
   }
 
-  /** Stops and removes everything. */
+  /** Stops the platform and removes all its files. */
   async destroy(): Promise<void> {
     await this.stop();
-    const killed = join(this.dataDir, 'platform.json'); // a clean stop removes it, and the shared memory
+    // A clean stop removes this file and the shared memory directory.
+    const killed = join(this.dataDir, 'platform.json');
     const left = existsSync(killed)
       ? [(JSON.parse(readFileSync(killed, 'utf8')) as { sharedMemoryDir: string }).sharedMemoryDir]
       : [];
@@ -196,7 +210,9 @@ export class TestPlatform {
       rmSync(folder, { recursive: true, force: true, maxRetries: 20 });
   }
 
-  /** kill -9 of the one service process whose command line ends so, for example `pageserver` or `safekeeper 2`. */
+  /**
+   * Sends SIGKILL to the service process whose command line ends with `name`, such as `pageserver` or `safekeeper 2`.
+   */
   killService(name: string): number {
     const found = this.descendants().find((process) => process.command.endsWith(name));
     assert(found !== undefined, `no process "${name}" among ${JSON.stringify(this.descendants())}`);
@@ -204,25 +220,25 @@ export class TestPlatform {
     return found.pid;
   }
 
-  /** Postmasters that run below this platform. */
+  /** Returns the postmasters among this platform's descendant processes. */
   postmasters(): readonly { pid: number; dataDir: string }[] {
     return this.descendants()
       .filter((process) => /\/postgres -D /.test(process.command))
       .map((process) => ({ pid: process.pid, dataDir: process.command.replace(/^.* -D (\S+).*$/, '$1') }));
   }
 
-  /** The folder of an endpoint's Unix socket. */
+  /** Returns the directory of an endpoint's Unix socket. */
   socketDirOf(endpointId: string): string {
     return join(this.runDir, endpointId);
   }
 
-  /** The platform's folder in the temporary directory (platform-directory.ts). */
+  /** The platform's run directory within the temporary directory (see platform-directory.ts). */
   get runDir(): string {
     const name = createHash('sha256').update(realpathSync(this.dataDir)).digest('hex').slice(0, 12);
     return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);
   }
 
-  /** Every process below the supervisor, with its command line. */
+  /** Returns every descendant process of the supervisor, with its command line. */
   descendants(): readonly { pid: number; command: string }[] {
     const parents = new Map<number, number[]>();
     const commands = new Map<number, string>();
@@ -235,7 +251,7 @@ export class TestPlatform {
         parents.set(parent, [...(parents.get(parent) ?? []), pid]);
         commands.set(pid, readFileSync(`/proc/${pid}/cmdline`, 'utf8').replaceAll('\0', ' ').trim());
       } catch {
-        // Gone meanwhile.
+        // The process has exited meanwhile.
       }
     }
     const found: { pid: number; command: string }[] = [];
@@ -249,7 +265,7 @@ export class TestPlatform {
     return found;
   }
 
-  /** A session of the platform's own superuser, over the compute's Unix socket. */
+  /** Connects as the platform's superuser, over the compute's Unix socket. */
   async connectAdmin(endpointId: string, database = 'stratadb'): Promise<Client> {
     const { adminPassword } = JSON.parse(readFileSync(join(this.dataDir, 'secrets.json'), 'utf8')) as {
       adminPassword: string;
@@ -261,13 +277,13 @@ export class TestPlatform {
     return client;
   }
 
-  /** Signs the tokens of the platform's parts. */
+  /** The secret that signs the tokens of the platform's services. */
   get platformSecret(): Buffer {
     const text = readFileSync(join(this.dataDir, 'secrets.json'), 'utf8');
     return Buffer.from((JSON.parse(text) as { platformSecret: string }).platformSecret, 'hex');
   }
 
-  /** The TCP ports that a service process listens on, its name as in killService(). */
+  /** Returns the TCP ports on which a service process listens. `name` is as for `killService`. */
   listeningPorts(name: string): number[] {
     const found = this.descendants().find((process) => process.command.endsWith(name));
     assert(found !== undefined, `no process "${name}" among ${JSON.stringify(this.descendants())}`);
@@ -276,7 +292,7 @@ export class TestPlatform {
       try {
         return readlinkSync(join(folder, fd));
       } catch {
-        return ''; // closed meanwhile
+        return ''; // The descriptor was closed meanwhile.
       }
     });
     const LISTEN = '0A';
@@ -289,12 +305,15 @@ export class TestPlatform {
     });
   }
 
-  /** The statements as one message. Rows as psql prints them unaligned, tuples only: a line each, `|` between columns. */
+  /**
+   * Sends the statements as one Query message. Returns the rows as `psql -At` prints them: one per line, with `|`
+   * between columns.
+   */
   async psql(sql: string, connectionString = this.connectionString): Promise<string> {
     const client = await this.connect(connectionString);
     try {
       const types = { getTypeParser: () => String };
-      // One result for each statement; the driver gives an array only where there are several.
+      // There is one result per statement, but the driver returns an array only if there are several.
       const results = [await client.query<(string | null)[]>({ text: sql, rowMode: 'array', types })].flat();
       const lines = results.flatMap(({ rows }) => rows.map((row) => row.map((value) => value ?? '').join('|')));
       return lines.join('\n').trimEnd();
@@ -303,7 +322,7 @@ export class TestPlatform {
     }
   }
 
-  /** COPY table FROM STDIN of `rowCount` lines. */
+  /** Loads `rowCount` lines into a table with COPY FROM STDIN. */
   async copyIn(table: string, rowCount: number, line: (n: number) => string): Promise<void> {
     const lines = function* (): Generator<string> {
       for (let n = 1; n <= rowCount; n++) yield line(n);
@@ -313,7 +332,7 @@ export class TestPlatform {
     await client.end();
   }
 
-  /** The tables that pgbench() works on. */
+  /** Creates and fills the tables that `pgbench()` uses. */
   async fillPgbench(scale: number, connectionString = this.connectionString): Promise<void> {
     await fillTables(() => this.connect(connectionString), scale);
   }
@@ -348,7 +367,7 @@ export class TestPlatform {
     return client;
   }
 
-  /** All logs, for a failing test's message. */
+  /** Returns the end of every log file, for a failing test's message. */
   logs(): string {
     const folder = join(this.dataDir, 'logs');
     try {
@@ -363,7 +382,7 @@ export class TestPlatform {
 
 const usedPorts = new Set<number>();
 
-/** A free port that no other platform of this test file has, whether that one runs or not. */
+/** Returns a free port that no other platform of this test file uses, even a stopped one. */
 async function unusedPort(): Promise<number> {
   const port = await freePort();
   if (usedPorts.has(port)) return unusedPort();
@@ -371,7 +390,9 @@ async function unusedPort(): Promise<number> {
   return port;
 }
 
-/** What the environment says about the Postgres to run on, unless the test says it itself. */
+/**
+ * Returns the arguments that select the Postgres named by the environment, unless the test's own arguments select one.
+ */
 function versionArgs(args: readonly string[]): readonly string[] {
   if (args.some((arg) => arg === '--pg-version' || arg === '--pg-bin-dir')) return [];
   const version = process.env['STRATA_TEST_PG_VERSION'];
@@ -382,7 +403,7 @@ function versionArgs(args: readonly string[]): readonly string[] {
   ];
 }
 
-/** The `pg` package reads sslmode=require as a demand to verify; libpq does not. */
+/** Turns off certificate verification. Unlike libpq, the `pg` package verifies the certificate with sslmode=require. */
 export function withoutVerification(connectionString: string): string {
   return connectionString.replace('sslmode=require', 'sslmode=no-verify');
 }
@@ -391,7 +412,7 @@ export function kill(pid: number): void {
   try {
     process.kill(pid, 'SIGKILL');
   } catch {
-    // Gone already.
+    // The process has already exited.
   }
 }
 
@@ -414,7 +435,8 @@ export async function waitUntil(
     const askedAtMs = Date.now();
     if (await condition()) return;
     if (Date.now() > deadline) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`);
-    // Those who are waited for need the processors too: whoever asks by a command of its own takes a third of one at most.
+    // Sleep twice as long as the check took, so that polling uses at most a third of a CPU and does not starve the
+    // processes under test.
     await sleep(Math.max(20, 2 * (Date.now() - askedAtMs)));
   }
 }

@@ -15,7 +15,7 @@ import type { ApartSchema } from '../../src/merge/testing/random-apart.test-data
 import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-/** Of each of the two kinds. */
+/** Number of random schemas of each of the two kinds. */
 const SCHEMAS = rounds(100, 200);
 const AT_ONCE = 50;
 
@@ -52,7 +52,7 @@ export async function copy(from: string, to: string): Promise<string> {
   return to;
 }
 
-/** `database` becomes what `from` is after these statements in each schema. */
+/** Creates `database` as a copy of `from`, and runs the given statements in each schema. */
 export async function make<T extends RandomSchema>(
   [from, database]: readonly [string, string],
   schemas: readonly T[],
@@ -61,7 +61,7 @@ export async function make<T extends RandomSchema>(
 ): Promise<void> {
   await copy(from, database);
   const work = schemas.flatMap((schema) => [`SET search_path = ${schema.name}`, ...statementsOf(schema)]);
-  // Catalogs are read faster with statistics.
+  // ANALYZE a new database, because catalog queries are faster with statistics.
   await run(database, from === 'template0' ? [...work, 'ANALYZE'] : work, isTried);
 }
 
@@ -83,7 +83,7 @@ async function merge(
   return outcome!;
 }
 
-/** Without a conflict. */
+/** Merges, and asserts that there is no conflict. */
 export async function mergeAll(
   schemas: readonly RandomSchema[],
   sides: Sides,
@@ -105,7 +105,10 @@ async function read(database: string): Promise<Map<string, string[]>> {
   return contentsOf(client).finally(() => client.end());
 }
 
-/** Tells of the first schema that differs all that is needed to see why. */
+/**
+ * Asserts that the schemas are equal in both databases. On failure, prints the first schema that differs with the
+ * statements that reproduce it.
+ */
 export async function assertSame(
   schemas: readonly RandomSchema[],
   databases: readonly [string, string],
@@ -123,7 +126,10 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Ap
   return [`seed ${name.slice(1)}`, ...base, ...sides, '-- later', ...later].join(';\n');
 }
 
-/** Those that Postgres has not judged while rows came, and checks: a second one of each looks at all rows. */
+/**
+ * Generates a duplicate of each check constraint, and of each constraint that Postgres did not enforce while the merge
+ * wrote rows. Adding the duplicate validates all rows.
+ */
 const ANEW = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid)) FROM pg_constraint
   WHERE conrelid >= 16384 AND conparentid = 0 AND conislocal AND (contype IN ('c', 'f') OR condeferrable)`;
 
@@ -145,7 +151,10 @@ export async function inBatches<T>(
   }
 }
 
-/** Schemas with a conflict that the side does not settle are dropped everywhere. Gives the others. */
+/**
+ * Merges with `prefer`. Schemas with a conflict that `prefer` cannot resolve are dropped from all databases. Returns
+ * the remaining schemas.
+ */
 export async function mergeSettled(
   schemas: readonly RandomSchema[],
   sides: Sides,

@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto';
 import { join } from 'node:path';
 
-/** Where the directory for `key` is kept. Undefined when a file runs without the test runner. */
+/** Returns the path of the cached directory for `key`, or undefined if the file runs without the test runner. */
 export function cachePath(key: readonly unknown[]): string | undefined {
   const scratch = process.env['STRATA_TEST_SCRATCH'];
   const name = createHash('sha256').update(JSON.stringify(key)).digest('hex').slice(0, 12);

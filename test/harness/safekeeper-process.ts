@@ -1,4 +1,4 @@
-/** A safekeeper process of a test, on one port and one data directory for all of its lives. */
+/** A safekeeper process for a test. It keeps its port and data directory across restarts. */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { resolve } from 'node:path';
@@ -9,11 +9,11 @@ export interface SafekeeperProcessOptions {
   readonly nodeId: number;
   readonly dataDir: string;
   readonly secret: Buffer;
-  /** Where it listens; 127.0.0.1 when absent. */
+  /** The address to listen on. Defaults to 127.0.0.1. */
   readonly host?: string;
-  /** Before the command, as network-namespace.ts has it. */
+  /** A command prefix, such as that of network-namespace.ts. */
   readonly prefix?: readonly string[];
-  /** More of its configuration. */
+  /** Additional configuration of the safekeeper. */
   readonly config?: Readonly<Record<string, unknown>>;
 }
 
@@ -60,7 +60,7 @@ export class SafekeeperProcess {
     this.#child?.kill(signal);
   }
 
-  /** kill -9; resolves when it is gone. */
+  /** Sends SIGKILL, and resolves when the process has exited. */
   async kill(): Promise<void> {
     const child = this.#child;
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;

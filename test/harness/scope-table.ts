@@ -5,7 +5,7 @@ import type { Issuer } from '../../src/base/trust/issuer.ts';
 import type { TokenHolder } from '../../src/base/trust/credentials.ts';
 import type { Claims, Scope } from '../../src/base/trust/scopes.ts';
 
-/** What the operations should name as their target. */
+/** The IDs that each operation should name as its target. */
 export const TARGET = { timelineId: '1'.repeat(32), tenantId: '2'.repeat(32), projectId: 'own-project' };
 
 const { timelineId, projectId } = TARGET;
@@ -29,7 +29,10 @@ const FOREIGN: readonly Claims[] = [
 
 export interface ScopeTable {
   readonly issuer: Issuer;
-  /** All that the server has, taken from its code, so that one that `expected` lacks fails the test. */
+  /**
+   * All operations of the server, taken from its code, so that an operation that is missing from `expected` fails the
+   * test.
+   */
   readonly operations: readonly string[];
   readonly expected: Readonly<Record<string, readonly Scope[]>>;
   /** Rejects with `forbidden` if the scope is refused. Once it is accepted, the operation may fail for its input. */

@@ -18,10 +18,10 @@ export async function shardedShop(world: World, ...splits: readonly string[]) {
     row,
     split: (name: string, timeoutMs?: number) => world.control.shards.split(project.id, branch.id, name, timeoutMs),
     undo: (name: string, timeoutMs?: number) => world.control.shards.undo(project.id, branch.id, name, timeoutMs),
-    /** Such as `s1 0-2048`. */
+    /** Returns each shard's name and bucket range, such as `s1 0-2048`. */
     ranges: (id?: string) =>
       currentLayout(world.state, row(id))?.shards.map(({ name, first, end }) => `${name} ${first}-${end}`),
-    /** Without the home shard. */
+    /** Returns the serving shards other than the home shard. */
     shards: (id?: string) => servingShards(world.state, row(id)),
     writerIds: (id?: string) => shop.shards(id).map((shard) => world.control.endpoints.records.writerOf(shard.id)?.id),
   };

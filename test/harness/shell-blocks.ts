@@ -1,4 +1,4 @@
-/** The commands of the documentation, for tests that run them verbatim. */
+/** Extracts the commands from the documentation, for tests that run them verbatim. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';

@@ -1,5 +1,6 @@
 /**
- * Real Postgres clusters for the shim's tests: a full data directory, and others made from it that have everything but the relations' pages.
+ * Real Postgres clusters for the shim's tests: a full data directory, and cold copies of it that have everything but
+ * the relations' pages.
  */
 import {
   appendFileSync,
@@ -55,7 +56,7 @@ export interface Cluster {
   readonly dataDir: string;
 }
 
-/** The npm package's Postgres, or the one whose bin folder STRATA_TEST_PG_BIN_DIR names. */
+/** Returns the Postgres of the npm package, or the one in the directory that STRATA_TEST_PG_BIN_DIR names. */
 export function installationForTests(root: string): { installation: PostgresInstallation; user: UnixUser | undefined } {
   const user = unprivilegedUser();
   const pgBinDir = process.env['STRATA_TEST_PG_BIN_DIR'];
@@ -69,7 +70,7 @@ export function installationForTests(root: string): { installation: PostgresInst
   };
 }
 
-/** A fresh cluster by initdb, without durability and without background work that tests do not ask for. */
+/** Creates a cluster with initdb, with fsync and unrequested background work turned off. */
 export function initCluster(root: string): Cluster {
   const { installation, user } = installationForTests(root);
   const dataDir = join(root, 'full');
@@ -109,12 +110,15 @@ export interface ColdCluster extends Cluster {
   readonly makeFilesMs: number;
 }
 
-/** The control file lies beside a cold cluster's directory. */
+/** Returns the path of a cold cluster's control file, which is next to its data directory. */
 export function controlFileOf(dataDir: string): string {
   return `${dataDir}.control`;
 }
 
-/** A data directory made from a cleanly stopped one: the same but for the relations, whose files are sparse, or made on first use. */
+/**
+ * Copies a cleanly stopped data directory without the contents of its relations. Relation files are sparse, or are
+ * created on first use.
+ */
 export function makeColdCluster(full: Cluster, dataDir: string, filesOnFirstUse = true): ColdCluster {
   makeFolder(dataDir, full.user);
   const forks = new Map<string, { -readonly [K in keyof RelationFork]: RelationFork[K] }>();
@@ -156,7 +160,7 @@ export function makeColdCluster(full: Cluster, dataDir: string, filesOnFirstUse 
   return { ...full, dataDir, pageMap, startLsn, relations, makeFilesMs: performance.now() - before };
 }
 
-/** What a Postgres needs in its environment to run on the shim. */
+/** Returns the environment variables that make a Postgres run with the shim. */
 export function shimEnvironment(options: {
   readonly shim: string;
   readonly dataDir: string;
@@ -180,7 +184,7 @@ export function shimEnvironment(options: {
   };
 }
 
-/** Pages as the files of a stopped cluster have them; zeroes past the end. */
+/** Returns a function that reads pages from the files of a stopped cluster. Pages past the end of a file are zeros. */
 export function pagesOfCluster(cluster: Cluster): (range: PageRange) => Buffer {
   const files = new Map<string, number>();
   return (range) => {

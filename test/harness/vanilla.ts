@@ -1,6 +1,6 @@
 /**
- * A stock Postgres for tests of import and export: started by pg_ctl on a directory, without anything of Strata's. And what is compared between
- * it and a branch: the content of every table, sequence and large object of a database.
+ * A stock Postgres for import and export tests, started by pg_ctl without any part of Strata. Also has the helpers that
+ * compare it with a branch: the contents of every table, sequence and large object of a database.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -23,10 +23,14 @@ import { initdb } from './initdb.ts';
 
 const run = promisify(execFile);
 
-// Any major may be asked for below. Those that are not installed are fetched here, where that can be waited for.
+// The synchronous code below may need any major version, so missing ones are downloaded here, where `await` is
+// possible.
 for (const pgVersion of PG_VERSIONS) await provideInstallation({ pgVersion }, () => {});
 
-/** Whether a test of this version runs always, or only with `STRATA_TEST_ALL` or `STRATA_TEST_PG_VERSION`: it takes long, and the versions differ little. */
+/**
+ * Returns true if a slow test should run on `version`. Versions differ little, so only the version `always` runs by
+ * default. The others need `STRATA_TEST_ALL` or `STRATA_TEST_PG_VERSION`.
+ */
 export function testsVersion(version: number, always: number): boolean {
   return version === always || testsAll || String(version) === process.env['STRATA_TEST_PG_VERSION'];
 }
@@ -39,7 +43,10 @@ export class VanillaPostgres implements AsyncDisposable {
   readonly #clients: Client[] = [];
   #isRunning = false;
 
-  /** `dataDir`: one that is there already; without it initdb is to be called. `pgBinDir`: other binaries than npm's. */
+  /**
+   * `dataDir` is an existing data directory; without it, call `initdb`. `pgBinDir` selects binaries other than those
+   * from npm.
+   */
   constructor(version: number, dataDir?: string, pgBinDir?: string) {
     this.#folder = mkdtempSync(join(tmpdir(), 'strata-vanilla-'));
     if (this.#user !== undefined) chownSync(this.#folder, this.#user.uid, this.#user.gid);
@@ -76,7 +83,7 @@ export class VanillaPostgres implements AsyncDisposable {
     this.#isRunning = false;
   }
 
-  /** Closed when the server stops. */
+  /** Opens a connection, which is closed when the server stops. */
   async connect(database = 'postgres', user = 'postgres', password?: string, port = 5432): Promise<Client> {
     const secret = password === undefined ? {} : { password };
     const client = new Client({ host: this.#folder, port, user, database, ...secret });
@@ -90,7 +97,7 @@ export class VanillaPostgres implements AsyncDisposable {
     return this.#folder;
   }
 
-  /** A file in the data directory, as its owner would write it. */
+  /** Writes a file in the data directory, owned by the user that runs Postgres. */
   write(name: string, content: string | Buffer): void {
     writeFileSync(join(this.dataDir, name), content, { mode: 0o600 });
     if (this.#user !== undefined) chownSync(join(this.dataDir, name), this.#user.uid, this.#user.gid);
@@ -111,7 +118,7 @@ export class VanillaPostgres implements AsyncDisposable {
   }
 }
 
-/** A folder that Postgres' user can enter, for directories to be made in. */
+/** Creates a temporary directory that the Postgres user can enter, to hold exported data directories. */
 export function folderForExports(): string {
   const folder = mkdtempSync(join(tmpdir(), 'strata-export-'));
   mkdirSync(folder, { recursive: true, mode: 0o755 });
@@ -120,7 +127,10 @@ export function folderForExports(): string {
   return folder;
 }
 
-/** By name: rows and a hash of each table and materialized view, state of each sequence, hash of each large object. */
+/**
+ * Returns a summary of each object by name: the row count and hash of each table and materialized view, the state of
+ * each sequence, and the hash of each large object.
+ */
 export async function contentsOf(client: Client): Promise<Record<string, string>> {
   const contents: Record<string, string> = {};
   const relations = await client.query<{ name: string; kind: string }>(
@@ -145,7 +155,10 @@ export async function contentsOf(client: Client): Promise<Record<string, string>
   return contents;
 }
 
-/** WAL has a sequence up to 32 values ahead of itself, as Postgres after a crash shows too. */
+/**
+ * Asserts equal contents, but lets a sequence be up to 32 values ahead. Postgres logs sequences that far in advance, as
+ * it also shows after a crash.
+ */
 export function assertSameContents(actual: Record<string, string>, expected: Record<string, string>): void {
   const withoutAdvance = Object.fromEntries(
     Object.entries(actual).map(([name, value]) => {
@@ -158,7 +171,10 @@ export function assertSameContents(actual: Record<string, string>, expected: Rec
   assert.deepEqual(withoutAdvance, expected);
 }
 
-/** amcheck of every heap and B-tree of the database, catalogs included, by its superuser. Gives what it has found. */
+/**
+ * Runs amcheck on every heap and B-tree of the database, including catalogs, and returns the findings. Needs a
+ * superuser.
+ */
 export async function amcheck(client: Client): Promise<string[]> {
   await client.query('CREATE EXTENSION IF NOT EXISTS amcheck');
   const found: string[] = [];

@@ -1,4 +1,4 @@
-/** For tests: what a cluster that has done nothing since a checkpoint knows of itself. */
+/** Returns the checkpoint record of a test cluster that has been idle since a checkpoint at `lsn`. */
 
 import type { Lsn } from '../../src/postgres/lsn.ts';
 import { encodeCheckpointState } from '../../src/pageserver/ingest/checkpoint-state.ts';
@@ -26,7 +26,7 @@ export function checkPointAt(lsn: Lsn): CheckPoint {
   };
 }
 
-/** The checkpoint state (ingest/checkpoint-state.ts) where WAL begins at `lsn`. */
+/** Returns the encoded checkpoint state (see ingest/checkpoint-state.ts) of a timeline whose WAL begins at `lsn`. */
 export function checkpointStateAt(lsn: Lsn, checkPoint = checkPointAt(lsn)): Buffer {
   return encodeCheckpointState({
     checkPoint,

@@ -1,5 +1,6 @@
 /**
- * Starting: clear errors before anything is started, a health answer, and the command line against a running platform.
+ * Tests `strata start`: the errors that it reports before starting anything, the health check, and the CLI against a
+ * running platform.
  */
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
@@ -20,16 +21,16 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const executable = resolve(import.meta.dirname, '../../../bin/strata');
 const run = promisify(execFile);
-/** Each would break a connection or a Postgres process that inherited it. */
+/** Environment variables that would each break a connection or a Postgres process that inherited it. */
 const PG_VARIABLES = {
   ...{ PGHOST: '/nowhere', PGPORT: '1', PGDATA: '/nowhere', PGDATABASE: 'none', PGUSER: 'none', PGPASSWORD: 'wrong' },
   ...{ PGSSLMODE: 'verify-full', PGSSLNEGOTIATION: 'direct', PGOPTIONS: '-c no_such_setting=1', PGREPLICATION: 'true' },
   ...{ PGSERVICE: 'none', PGTZ: 'nowhere', PGCLIENTENCODING: 'none', PGCLIENT_ENCODING: 'none', PGBINARY: '1' },
 };
 
-/** What `strata start` says when it refuses; asserts that it does. */
+/** Asserts that `strata start` fails without a stack trace, and returns its stderr. */
 async function refusal(args: readonly string[], env: NodeJS.ProcessEnv = process.env): Promise<string> {
-  // The default ones are those of whoever starts a platform as the README says.
+  // Use free ports, because a developer's own platform may be listening on the default ones.
   const ports: string[] = [];
   for (const name of ['--pg-port', '--http-port']) {
     if (!args.includes(name)) ports.push(name, String(await freePort()));
@@ -116,7 +117,7 @@ describe('a running platform', () => {
   });
 
   test('status shows what runs, in text and as JSON', async () => {
-    await platform.psql('SELECT 1'); // A branch has a log from its first use on.
+    await platform.psql('SELECT 1'); // A branch has WAL only after its first use.
     assert.match((await platform.cli(['status'])).stdout, /pageserver/);
     assert.match(
       (await platform.cli(['status'])).stdout,

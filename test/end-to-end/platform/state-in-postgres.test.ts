@@ -1,4 +1,7 @@
-/** A platform whose state is in a Postgres: how it comes there and back, and what it outlasts. */
+/**
+ * Tests a platform whose metadata database is in Postgres: moving the metadata in and out, and the failures that it
+ * survives.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';

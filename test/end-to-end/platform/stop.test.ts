@@ -1,4 +1,4 @@
-/** Stopping: everybody is told at once, nobody is there to store the last WAL. */
+/** Tests shutdown, including signals sent to all processes at once, and a missing quorum for the last WAL. */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

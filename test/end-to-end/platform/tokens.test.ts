@@ -1,4 +1,4 @@
-/** A platform that outlives its tokens. */
+/** Tests a platform that runs for longer than the lifetime of its tokens. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -12,7 +12,7 @@ import { TestPlatform } from '../../harness/platform.ts';
 import { shellBlocks } from '../../harness/shell-blocks.ts';
 
 const root = resolve(import.meta.dirname, '../../..');
-/** What bin/strata and the commands need of the system. */
+/** The system programs that bin/strata and the examples need. */
 const PROGRAMS = ['dirname', 'readlink', 'uname'];
 
 test('the README, the tour and the merge of two people’s changes run word for word', async (context) => {
@@ -28,7 +28,10 @@ test('the README, the tour and the merge of two people’s changes run word for 
   const platform = await TestPlatform.start({ env: state });
   context.after(() => platform.destroy());
 
-  /** Commands in a folder from which only the platform's own note leads to it. */
+  /**
+   * Runs a script in a directory without a data directory, so the CLI must find the platform through its note in
+   * XDG_STATE_HOME.
+   */
   const run = (script: string): { status: number | null; stdout: string; stderr: string } =>
     spawnSync('/bin/sh', ['-e', '-c', script], { cwd: folder, env: { ...state, PATH: path }, encoding: 'utf8' });
   const ok = (script: string): string => {

@@ -37,7 +37,7 @@ export function copyData(text: string): Buffer {
   return encodeMessage('d', text);
 }
 
-/** Parse, Bind and Execute of the unnamed statement. */
+/** Returns the Parse, Bind and Execute messages for the unnamed statement. */
 export function extended(text: string): Buffer[] {
   return [parse('', text), bind(''), EXECUTE];
 }

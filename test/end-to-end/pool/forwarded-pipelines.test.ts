@@ -1,6 +1,7 @@
 /**
- * Random messages at a read-only endpoint that forwards writes are answered as by the compute that writes, whatever of them goes where. Only who has read in a transaction, or has got a part of an answer, may
- * hear that it cannot write there.
+ * Sends random message pipelines to a read-only endpoint that forwards writes. The responses must equal those of the
+ * primary, whichever compute runs each statement. A write may be rejected only if the client has already read in the
+ * transaction or has received part of the response.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -43,7 +44,8 @@ test(`random pipelines are forwarded as a whole or refused (seed ${SEED}, ${ROUN
         if (random(2) === 0) await new Promise((resolve) => setImmediate(resolve));
         session.send(Buffer.concat(messages.slice(cut)));
         const answer = await session.until(readyCount);
-        answers.push(answer.filter(({ type }) => type !== 'S').map(readable)); // They say which of the two it is.
+        // Skip ParameterStatus messages, which differ between primary and replica.
+        answers.push(answer.filter(({ type }) => type !== 'S').map(readable));
       }
       log.push(describeBatch(messages));
       if (answers[1]!.some((answer) => answer.includes('|C25006|')) || answers[0]!.includes('Z E')) break;

@@ -1,4 +1,7 @@
-/** Transactions that write through a read-only endpoint: they are whole, at one compute, and so is what comes after them. */
+/**
+ * Tests transactions that write through a read-only endpoint. Each runs entirely on one compute, and later reads see
+ * its writes.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
@@ -29,7 +32,7 @@ after(() => platform?.destroy());
 
 async function withClient(work: (client: Client) => Promise<void>): Promise<void> {
   const client = await platform.connect(uri);
-  client.on('error', () => {}); // It hears twice that its session has ended.
+  client.on('error', () => {}); // The client gets two errors when its session ends.
   await work(client).finally(() => client.end());
 }
 
@@ -71,7 +74,8 @@ test('after BEGIN, drivers may prepare a statement that writes before they execu
   const session = await RawSession.connectTo(uri);
   const ask = async (...messages: Buffer[]): Promise<string> => {
     session.send(Buffer.concat(messages));
-    const answers = (await session.until(1)).filter(({ type }) => type !== 'S'); // Settings tell the two computes apart.
+    // Skip ParameterStatus messages, which differ between primary and replica.
+    const answers = (await session.until(1)).filter(({ type }) => type !== 'S');
     return answers.map(({ type, payload }) => (type === 'E' ? payload.toString() : type)).join('');
   };
   const sync = encodeMessage('S');
@@ -157,7 +161,7 @@ test('a statement that is forwarded is cancelled by SQL', async () => {
   });
 });
 
-/** Runs each statement by itself, and resolves to the first column of the last result or to the first error's code. */
+/** Runs each statement separately. Returns the first column of the last result, or the SQLSTATE of the first error. */
 async function run(client: Client, statements: readonly string[], queryMode?: 'extended'): Promise<string> {
   let last = '';
   for (const text of statements) {
@@ -174,7 +178,7 @@ async function run(client: Client, statements: readonly string[], queryMode?: 'e
 
 const MARKS = 'SELECT count(*) FROM marks';
 
-/** The result, and the number of marks that the client sees afterwards. */
+/** Runs the statements. Returns their result and the number of new rows in `marks` that the client then sees. */
 async function outcome(client: Client, statements: readonly string[], queryMode?: 'extended'): Promise<string> {
   const before = Number(await run(client, [MARKS]));
   const result = await run(client, statements, queryMode);
@@ -183,7 +187,10 @@ async function outcome(client: Client, statements: readonly string[], queryMode?
   return `${result}, ${Number(await run(client, [MARKS])) - before} written`;
 }
 
-/** A session on the primary is the oracle. Scripts with several statements in one Query use only that protocol. */
+/**
+ * Asserts that each script has the same outcome as in a session on the primary. A script with several statements in one
+ * Query runs only with the simple protocol.
+ */
 async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promise<void> {
   const primary = await platform.connect();
   await withClient(async (client) => {
@@ -191,7 +198,7 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
       const isSimple = statements.some((text) => !text.startsWith('DO') && text.includes(';'));
       for (const queryMode of isSimple ? [undefined] : [undefined, 'extended' as const]) {
         const expected = await outcome(primary, statements, queryMode);
-        await client.query('BEGIN READ WRITE; COMMIT'); // Its next read waits for the oracle's writes.
+        await client.query('BEGIN READ WRITE; COMMIT'); // Makes the client's next read wait for the oracle's writes.
         assert.equal(await outcome(client, statements, queryMode), expected, `${queryMode}: ${statements.join(' | ')}`);
       }
     }
@@ -230,7 +237,7 @@ test('a write is forwarded after Postgres has sent the pool a few rows or a noti
       'SELECT n, CASE WHEN n = 1000 THEN mark() END, pg_sleep((n = 999)::int / 50.0) FROM generate_series(1, 1000) AS n',
       `DO $$ BEGIN RAISE NOTICE 'first'; PERFORM pg_sleep(0.02); PERFORM mark(); END $$`,
     ]) {
-      // On a slow machine, the pool may deliver them first.
+      // Retry, because on a slow machine the pool may deliver the rows or the notice before the write fails.
       await waitUntil(async () => (await outcome(client, [text], 'extended')).endsWith('1 written'), 'it is forwarded');
     }
   });
@@ -317,7 +324,7 @@ test('a statement that has contacted another server is not executed again on the
   await platform.psql('CREATE EXTENSION dblink; CREATE TABLE calls (n int)');
   const call = `dblink_exec('${platform.connectionString}', 'INSERT INTO calls VALUES (1)')`;
   await withClient(async (client) => {
-    await client.query('BEGIN READ WRITE; COMMIT'); // The next read waits for the extension.
+    await client.query('BEGIN READ WRITE; COMMIT'); // Makes the next read wait until the replica has the extension.
     await assert.rejects(client.query(`SELECT ${call}, mark()`), { code: '25006', hint: /another server|dblink/ });
   });
   assert.equal(await platform.psql('SELECT count(*) FROM calls'), '1');

@@ -1,4 +1,7 @@
-/** A read-only endpoint whose pool forwards what writes: clients write there as at any endpoint, and see at once what they wrote; or they get to hear what to do instead. */
+/**
+ * Tests a read-only endpoint whose pool forwards writes to the primary. Clients write as on any endpoint and read their
+ * own writes at once, or get an error with a hint.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -193,7 +196,7 @@ describe('a read-only endpoint that forwards writes', () => {
       hint: /strata connection-string/,
     });
     await set('off');
-    await sleep(KEPT_MS); // So long the pool believes what it was told for the last client.
+    await sleep(KEPT_MS); // The pool caches the endpoint's settings for this long.
     await assert.rejects(platform.psql('INSERT INTO notes VALUES (700)', uri), READ_FIRST);
     await assert.rejects(set('perhaps'), /strata.forward_writes must be on or off/);
   });

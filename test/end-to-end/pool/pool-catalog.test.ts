@@ -26,7 +26,7 @@ async function valueOf(client: Client, sql: string): Promise<unknown> {
   return (await client.query<unknown[]>({ text: sql, rowMode: 'array' })).rows[0]![0];
 }
 
-/** What a new client gets: the result of the query, or the SQLSTATE of its login. */
+/** Connects a new client. Returns the result of the query, or the SQLSTATE if the login fails. */
 async function visit(sql: string, ...login: Parameters<typeof connect>): Promise<unknown> {
   try {
     const client = await connect(...login);

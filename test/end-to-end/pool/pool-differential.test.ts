@@ -41,7 +41,7 @@ after(async () => pooled[Symbol.asyncDispose]());
 await pooled.admin.query('CREATE DATABASE oracle OWNER alice');
 await pooled.admin.query('CREATE ROLE guest; GRANT guest TO alice');
 
-/** New clients, and a new schema. */
+/** Recreates the schema, and connects `count` new clients. */
 async function begin(context: TestContext, count: number): Promise<TwinSession[]> {
   const busy = `SELECT FROM pg_stat_activity WHERE usename = 'alice' AND (datname = 'oracle' OR state <> 'idle')`;
   await waitUntil(async () => (await pooled.admin.query(busy)).rowCount === 0, 'earlier sessions have ended');
@@ -55,7 +55,9 @@ async function begin(context: TestContext, count: number): Promise<TwinSession[]
   return clients;
 }
 
-/** Runs the messages once on each server connection. `other` occupies the connection that is not meant. */
+/**
+ * Runs the messages once on each of the two server connections. `other` occupies the connection that must not be used.
+ */
 async function onBothServers(client: TwinSession, other: TwinSession, messages: Buffer[]): Promise<string[][]> {
   const responses: string[][] = [];
   const serverOf = async ({ pooled: session }: TwinSession): Promise<string> => {
@@ -143,7 +145,7 @@ test('a statement does not use an older one that still refers to a shadowed tabl
 test(`a client cannot use or close another client's statement by its name on the server`, async (context) => {
   const [owner, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   await owner.run([parse('mine', 'SELECT $1::int'), SYNC, bind('mine'), SYNC]);
-  // The pool runs in this process, and numbers its statements.
+  // The pool runs in this process and numbers its statements, so the test can compute the last name.
   const name = new Statement(Buffer.alloc(3)).name.replace(/\d+$/, (next) => String(Number(next) - 1));
   other.pooled.send(Buffer.concat([close(name), bind(name, '1'), EXECUTE, SYNC]));
   assert.equal(typesOf(await other.pooled.until(1)), '3EZ');
@@ -203,7 +205,7 @@ test('a cancelled COPY, and a query during COPY, leave the pool intact', async (
   client.pooled.send(Buffer.concat([copyData('2\n'), copyData('3\n'), COPY_DONE, SYNC]));
   assert.match((await client.pooled.until(1))[0]!.payload.toString(), /\0C57014\0/);
   client.pooled.send(query('SELECT 1'));
-  await skipUntil(client.pooled, 'C'); // The first Sync has a response too if the cancel request came before it.
+  await skipUntil(client.pooled, 'C'); // The first Sync also gets a response if the cancel request arrived before it.
   await client.pooled.until(1);
   rude.pooled.send(start);
   await skipUntil(rude.pooled, 'G');

@@ -1,6 +1,7 @@
 /**
- * Server connections that go from one pooled client to another at random. Some clients leave in their sessions whatever can be left there, in a trigger. The others look at all of it, and
- * each must see what it sees on a connection of its own on which it did the same. `STRATA_TEST_RUNS` is how many handovers are to be reached.
+ * Backends switch between pooled clients at random. Some clients use a trigger to leave every kind of state in their
+ * sessions. The others inspect that state, and each must see the same as on a direct connection that ran the same
+ * statements. `STRATA_TEST_RUNS` is the number of switches to reach.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -11,7 +12,7 @@ import { PooledPostgres } from './pooled-postgres.ts';
 const HANDOVERS = Number(process.env['STRATA_TEST_RUNS'] ?? 1_000);
 const WITNESSES = 5;
 const OTHERS = 4;
-/** Fewer than clients. */
+/** Number of server connections. Must be less than the number of clients. */
 const SERVERS = 5;
 
 const LEFT = [
@@ -28,7 +29,7 @@ const LEFT = [
   'PREPARE secret AS SELECT 7',
 ];
 
-/** Ends the connection, and a new one takes its time. */
+/** This statement is used rarely, because it retires the server connection and a new one is slow to open. */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 
 const LOOK = `SELECT current_user::text, session_user::text, current_setting('work_mem'), current_setting('app.tenant_id', true),
@@ -80,7 +81,7 @@ test(`what one client leaves is never seen by another, in ${HANDOVERS} handovers
     lastOf.set(pid, client);
   };
   let isOver = false;
-  // Before the pool has clients: it would take all that the role may have.
+  // Open the direct connections first, because the pool would use up the role's connection limit.
   const alice = { host: pooled.postgres.socketDir, user: 'alice', password: 'secret', database: 'alice' };
   const directs = await Promise.all(Array.from({ length: WITNESSES }, () => connect(alice)));
   const witness = async (direct: Client, id: number): Promise<void> => {
@@ -105,11 +106,11 @@ test(`what one client leaves is never seen by another, in ${HANDOVERS} handovers
     let client = await connect();
     while (!isOver) {
       const statement = randomInt(200) === 0 ? LEFT_SELDOM : LEFT[randomInt(LEFT.length)];
-      // What it has left before may refuse it.
+      // State that this client set earlier may make the statement fail.
       await client.query(`INSERT INTO public.things VALUES ($1)`, [statement]).catch(() => {});
       const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
       served(rows[0]!.pid, id);
-      // A pinned client hands its connection over only when it discards its state or leaves.
+      // A pinned client releases its server connection only when it discards its state or disconnects.
       if (randomInt(3) === 0) await client.query('DISCARD ALL');
       else if (randomInt(20) === 0) client = await client.end().then(() => connect());
       isOver ||= handovers >= HANDOVERS;

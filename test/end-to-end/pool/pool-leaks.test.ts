@@ -1,6 +1,7 @@
 /**
- * What a Postgres session keeps, set by one client: that client finds it again, and the next one on the same server connection finds nothing of it. Each is set by a plain statement, in a function
- * that is called, and in a trigger of which the statement's text says nothing.
+ * For each kind of session state, checks that the client that set it keeps it, and that the next client on the same
+ * server connection does not see it. Each state is set in three ways: by a plain statement, in a function, and in a
+ * trigger, which the statement's text does not reveal.
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
@@ -16,10 +17,10 @@ await pooled.admin.query('CREATE ROLE guest; GRANT guest TO alice');
 
 interface State {
   readonly set: string;
-  /** One value; `clean` is what a session of one's own begins with. */
+  /** A query that returns the state as one value. `clean` is that value in a new session. */
   readonly look: string;
   readonly clean: unknown;
-  /** It leaves traces that cannot be cleared, so the next client gets a new server connection. */
+  /** True if the state cannot be cleared, so that the next client gets a new server connection. */
   readonly retires?: true;
 }
 
@@ -82,7 +83,8 @@ async function valueOf(client: Client, sql: string): Promise<unknown> {
   return Object.values(rows[0] ?? {})[0];
 }
 
-// While the pool has a client, the next one waits for an ended backend to exit instead of exceeding the limit.
+// Keep one client connected. While the pool has a client, the next client waits for a terminated backend to exit
+// instead of exceeding the connection limit.
 await connect();
 
 const owner = await connect();
@@ -147,7 +149,7 @@ test('when a session cannot be cleared, the next client has another one, and eac
   const parameters = {
     user: 'alice',
     database: 'alice',
-    client_encoding: 'UTF8', // as pg says: both clients share connections
+    client_encoding: 'UTF8', // The same value as the pg driver sends, so that both clients share server connections.
     options: 'endpoint=ep-test-pooler',
   };
   const other = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });

@@ -1,4 +1,4 @@
-/** What becomes of a pooled client's server connection when the client has left. */
+/** Tests what happens to a server connection when its pooled client disconnects. */
 import type { Socket } from 'node:net';
 import { after, test } from 'node:test';
 import { Client } from 'pg';

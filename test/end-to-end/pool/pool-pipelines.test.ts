@@ -1,6 +1,7 @@
 /**
- * Random messages, errors among them, sent at random points in one packet or several: the pool answers them as Postgres does on a connection of one's own, to the byte but for the names and numbers that
- * differ between two databases. Two clients take turns, so that each often finds another server connection, or what the other left on it.
+ * Sends random messages, including invalid ones, split into packets at random points. The pool's responses must equal
+ * those of a direct connection byte for byte, except for names and OIDs that differ between two databases. Two clients
+ * take turns, so that each often gets a different server connection or one that the other has used.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -54,7 +55,7 @@ test(`random pipelines are answered as by Postgres itself (seed ${SEED}, ${ROUND
       assert.deepEqual(answers[1], answers[0], `round ${round} of seed ${SEED}, after:\n${log.join('\n--\n')}`);
       // In a failed transaction, stock Postgres reads freed memory if it executes the portal of a failed Query.
       if (answers[0]!.includes('Z E') && messages.some((bytes) => bytes[0] !== QUERY)) break;
-      // Somebody else comes in between.
+      // A second client uses the pool between the batches.
       through[1]!.send(encodeMessage('Q', cstring(`SET application_name = 'stranger'; SELECT 1`)));
       await through[1]!.until(1);
     }

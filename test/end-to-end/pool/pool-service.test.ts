@@ -1,4 +1,6 @@
-/** What clients and operators can rely on when a pool is full, clients vanish, queries are cancelled and tables change, against a stock Postgres behind the proxy. */
+/**
+ * Tests the pool in front of a stock Postgres when it is full, clients vanish, queries are cancelled and tables change.
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -12,7 +14,7 @@ import { PooledPostgres } from './pooled-postgres.ts';
 
 const pooled = await PooledPostgres.start({ max_connections: '20' });
 after(async () => pooled[Symbol.asyncDispose]());
-/** Six tenths of what Postgres takes. */
+/** The pool's size: 60% of `max_connections`. */
 const SERVERS = 12;
 
 async function connect(): Promise<Client> {
@@ -81,11 +83,11 @@ test('killed clients give all connections back, and nothing of their transaction
     env: { ...process.env, URI: pooled.connectionString() },
     stdio: ['ignore', 'pipe', 'inherit'],
   });
-  await observer.query('BEGIN'); // keeps a connection
+  await observer.query('BEGIN'); // Holds a server connection.
   await once(child.stdout, 'data');
   child.kill('SIGKILL');
   await once(child, 'exit');
-  await observer.query('LOCK TABLE begun'); // when everybody is gone
+  await observer.query('LOCK TABLE begun'); // Returns once all transactions of the killed clients have ended.
   assert.equal((await observer.query('SELECT FROM begun')).rowCount, 0);
   await observer.query('COMMIT');
   await waitUntil(async () => (await show(observer)).every(({ state }) => state === 'free'), 'nobody is served');

@@ -56,7 +56,8 @@ async function connect(isPooled = true): Promise<Client> {
   return client;
 }
 
-// While the pool has a client, the next one waits for an ended backend to exit instead of exceeding the limit.
+// Keep one client connected. While the pool has a client, the next client waits for a terminated backend to exit
+// instead of exceeding the connection limit.
 await connect();
 
 type Step = string | QueryConfig;
@@ -155,7 +156,7 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
   'the traces of temporary tables': ['BEGIN; CREATE TEMP TABLE t ON COMMIT DROP AS SELECT 1; COMMIT'],
 };
 
-/** What the second client does after each step. */
+/** The queries that the second client runs after each step. */
 const INSPECTION = [
   SETTINGS,
   STATEMENTS,
@@ -313,7 +314,7 @@ const execute = (name: string): Buffer =>
   Buffer.concat([encodeMessage('B', cstring(''), cstring(name), Buffer.alloc(6)), encodeMessage('E', Buffer.alloc(5))]);
 const SYNC = encodeMessage('S');
 
-/** The only column of each row. */
+/** Sends the messages, and returns the only column of each result row. */
 async function exchange(session: RawSession, readyCount: number, ...messages: Buffer[]): Promise<string[]> {
   session.send(Buffer.concat(messages));
   const answers = await session.until(readyCount);

@@ -1,4 +1,4 @@
-/** Clients of the pool do not notice that their endpoint sleeps, or that its compute dies, but by a delay. */
+/** Pooled clients notice a suspended endpoint or a crashed compute only as a delay. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';

@@ -94,6 +94,7 @@ test('who cancels by the id that another client was told ends what that one does
     assert.equal(await ask(other, values), true);
     await sleeping;
   }
-  while (await ask(other)); // Until Postgres has closed the cancel request's connection, its client keeps the server.
+  // A client keeps its server connection until Postgres has closed the cancel request's connection.
+  while (await ask(other));
   await Promise.all([slow, other, eve].map((client) => client.end()));
 });

@@ -1,4 +1,7 @@
-/** A stock Postgres with the page shim, which clears sessions, behind the proxy's pool, without the rest of a platform: what the pool makes of a session is compared with what Postgres itself does. */
+/**
+ * Runs the proxy's pool in front of a stock Postgres with the shim (which clears sessions), without the rest of a
+ * platform. Tests use it to compare pooled sessions with direct ones.
+ */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Client } from 'pg';
@@ -19,10 +22,10 @@ const HBA = 'local all postgres trust\nlocal all all scram-sha-256\nhost all all
 
 export class PooledPostgres implements AsyncDisposable {
   readonly postgres: VanillaPostgres;
-  /** A superuser's session, straight to Postgres. */
+  /** A superuser's direct connection to Postgres. */
   readonly admin: Client;
   readonly #proxy: Proxy;
-  /** Where the proxy finds Postgres. */
+  /** The socket at which the proxy connects to Postgres. */
   socketPath: string;
 
   private constructor(postgres: VanillaPostgres, admin: Client, proxy: Proxy, socketPath: string) {
@@ -32,7 +35,10 @@ export class PooledPostgres implements AsyncDisposable {
     this.#proxy = proxy;
   }
 
-  /** With the role and database `alice`, whose password is `secret`. `serverCount` overrides the size of the pool. */
+  /**
+   * Starts Postgres and the pool, and creates the role and database `alice` with the password `secret`. `serverCount`
+   * overrides the size of the pool.
+   */
   static async start(
     settings: Readonly<Record<string, string>> = {},
     { serverCount, ...poolOptions }: Pick<PoolOptions, 'waitMaxMs'> & { readonly serverCount?: number } = {},
@@ -67,7 +73,7 @@ export class PooledPostgres implements AsyncDisposable {
       ...poolOptions,
       host: '127.0.0.1',
       port: 0,
-      libraryDirs: undefined, // This Postgres takes no clients' sockets.
+      libraryDirs: undefined, // This Postgres does not accept socket handoff.
       connections: new Connections(await loadNativeSockets([directory])),
       certificateFor: (names) => authority.issue(names),
       refusedRoles: ['postgres'],
@@ -82,7 +88,7 @@ export class PooledPostgres implements AsyncDisposable {
     return this.#proxy.port;
   }
 
-  /** Of the pool; with `ssl` as the driver's options say. */
+  /** Returns a pooled connection string. It leaves TLS to the driver's options. */
   connectionString(user = 'alice', password = 'secret', database = 'alice'): string {
     return `postgresql://${user}:${password}@127.0.0.1:${this.port}/${database}?options=endpoint%3Dep-test-pooler`;
   }

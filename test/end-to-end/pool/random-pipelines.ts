@@ -1,7 +1,10 @@
-/** Random messages, errors among them, and answers in a form in which those of two servers can be compared. */
+/**
+ * Generates random protocol messages, including invalid ones, and normalizes responses so that those of two servers can
+ * be compared.
+ */
 import { cstring, encodeMessage, type WireMessage } from '../../../src/postgres/wire.ts';
 
-/** Mulberry32. */
+/** Returns a seeded random number generator (Mulberry32). */
 export function randomFrom(seed: number): (below: number) => number {
   let state = seed;
   return (below) => {
@@ -35,7 +38,7 @@ export const TEXTS = [
 ];
 const NAMES = ['', '', 'one', 'two', 'three'];
 
-/** Messages that end with a Sync or are a Query, and how many ReadyForQuery answer them. */
+/** Returns random messages that end with a Sync or a Query, and the number of ReadyForQuery responses to expect. */
 export function randomBatch(
   random: (below: number) => number,
   texts: readonly string[] = TEXTS,
@@ -77,7 +80,7 @@ export function randomBatch(
 
 export function readable({ type, payload }: WireMessage): string {
   if (type === 'T') {
-    // Columns: name, table, number in it, type and its size, …: tables have other numbers in another database.
+    // RowDescription: keep only each column's name and type, because table OIDs differ between databases.
     const columns: string[] = [];
     for (let at = 2; at < payload.length;) {
       const end = payload.indexOf(0, at);
@@ -88,10 +91,10 @@ export function readable({ type, payload }: WireMessage): string {
   }
   return `${type} ${payload.toString('latin1').replaceAll('\0', '|')}`
     .replaceAll(/prepared statement "[^"]*"/g, 'prepared statement')
-    .replace(/\|F\w+\.[cl]\|L\d+\|R\w+/, ''); // of the error's place in Postgres' source
+    .replace(/\|F\w+\.[cl]\|L\d+\|R\w+/, ''); // Removes the error's location in the Postgres source.
 }
 
-/** For who reads why a test has failed. */
+/** Formats messages for a test's failure report. */
 export function describeBatch(messages: readonly Buffer[]): string {
   return messages
     .map((bytes) => `${bytes.toString('latin1', 0, 1)} ${bytes.toString('latin1', 5).replaceAll('\0', '|')}`)

@@ -111,7 +111,7 @@ const PREPARED = {
   ],
   withParameter: ['SELECT id FROM things WHERE b = $1', 'UPDATE things SET b = $1 WHERE id = 0'],
 };
-/** With the number of COPY FROM STDIN commands in each. */
+/** COPY scripts, each with its number of COPY FROM STDIN commands. */
 const COPIES: readonly (readonly [string, number])[] = [
   ['COPY public.loaded FROM STDIN', 1],
   ['COPY public.loaded FROM STDIN', 1],
@@ -122,7 +122,7 @@ const COPIES: readonly (readonly [string, number])[] = [
   ['COPY (SELECT 6 / n FROM generate_series(3, 0, -1) AS n) TO STDOUT', 0],
   ['COPY (SELECT 1) TO STDOUT', 1],
 ];
-/** State that pins a client until DISCARD ALL. */
+/** Statements that pin a client until DISCARD ALL. */
 export const PINS = [
   'CREATE TEMP TABLE mine AS SELECT 1 AS n',
   'PREPARE mine AS SELECT 7',
@@ -142,7 +142,7 @@ export class RandomSteps {
     return from[this.random(from.length)]!;
   }
 
-  /** Messages that leave no COPY and no batch unfinished. */
+  /** Returns the next random messages. They leave no COPY and no batch unfinished. */
   next(isInTransaction: boolean): Buffer[] {
     if (isInTransaction && this.random(4) === 0) return this.#statement(this.pick(['COMMIT', 'COMMIT', 'ROLLBACK']));
     const messages = this.pick([
@@ -163,7 +163,7 @@ export class RandomSteps {
     return this.random(4) === 0 ? [...messages, ...this.next(false)] : messages;
   }
 
-  /** The statement itself, or a statement that runs it without showing that in its own keywords. */
+  /** Returns either the statement itself or a wrapper that runs it without showing its keywords. */
   indirect(statement: string): string {
     const literal = escapeLiteral(statement);
     return this.pick([

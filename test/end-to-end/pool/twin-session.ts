@@ -1,4 +1,6 @@
-/** One client twice: through the pool in the database `alice`, and directly in the database `oracle`. */
+/**
+ * A client that runs everything twice: through the pool in the database `alice`, and directly in the database `oracle`.
+ */
 import assert from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { decodeErrorResponse, type WireMessage } from '../../../src/postgres/wire.ts';
@@ -7,10 +9,10 @@ import { close, FLUSH, query } from './client-messages.ts';
 import type { PooledPostgres } from './pooled-postgres.ts';
 import { readable } from './random-pipelines.ts';
 
-/** A statement that waits for a lock would wait forever, because the clients take turns. */
+/** Sets `lock_timeout`, because the clients take turns and a statement that waits for a lock would wait forever. */
 const PARAMETERS = { user: 'alice', lock_timeout: '10ms' };
 
-/** After this time without the expected responses, the comparison shows which are missing. */
+/** Timeout for the expected responses. After it, the comparison shows which are missing. */
 const STUCK_MS = 60_000;
 
 export class TwinSession {
@@ -59,7 +61,7 @@ export class TwinSession {
       let message = await this.pooled.next();
       for (; message?.type === 'S'; message = await this.pooled.next()) actual.push(message);
       if (message !== undefined) actual.push(message);
-      if (message?.type !== type) break; // The other messages may never come.
+      if (message?.type !== type) break; // After a mismatch, the remaining messages may never arrive.
     }
     clearTimeout(timer);
     assert.deepEqual(comparable(actual), comparable(expected));
@@ -87,7 +89,10 @@ export class TwinSession {
   }
 }
 
-/** Postgres sends changed settings in no defined order, so they are sorted to the end. */
+/**
+ * Normalizes responses for comparison. Postgres sends changed settings in no defined order, so they are sorted and
+ * moved to the end.
+ */
 function comparable(messages: readonly WireMessage[]): string[] {
   const texts = messages.map((message) => {
     if (message.type !== 'E') return readable(message);

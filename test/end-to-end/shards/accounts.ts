@@ -1,4 +1,7 @@
-/** A schema in which a lost, doubled or partial transaction shows, with clients that remember what was acknowledged. */
+/**
+ * A schema that reveals lost, duplicated or partial transactions, and clients that record which commits were
+ * acknowledged.
+ */
 import assert from 'node:assert/strict';
 import { hash, randomInt, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -37,11 +40,11 @@ export function deposit(tenant: number | string, amount: number | string, token:
 }
 
 export class Ledger {
-  /** What the clients have seen since the last `start`. */
+  /** The errors that the clients have seen since the last `start`. */
   errors: unknown[] = [];
   readonly #connect: () => Promise<Client>;
   readonly #acknowledged = new Set<string>();
-  /** The receipts of each tenant that were acknowledged, which a later read must see. */
+  /** The number of acknowledged receipts per tenant. A later read must see them all. */
   readonly #counts = new Map<number, number>();
   readonly #staleReads: string[] = [];
   #clients: Promise<void>[] = [];
@@ -66,7 +69,7 @@ export class Ledger {
     await Promise.all(this.#clients);
   }
 
-  /** Resolves after so many more commits. */
+  /** Resolves after `count` more commits. */
   async progress(count = 10): Promise<void> {
     const goal = this.acknowledgedCount + count;
     await waitUntil(() => this.acknowledgedCount >= goal, 'the clients commit', 90_000).catch((error: unknown) => {
@@ -74,7 +77,7 @@ export class Ledger {
     });
   }
 
-  /** While no client runs. Resolves to the tokens of all receipts. */
+  /** Checks the invariants, and returns the tokens of all receipts. Call only while no client runs. */
   async verify(): Promise<string[]> {
     const client = await this.#connect();
     const rows = async (text: string) => (await client.query<string[]>({ text, rowMode: 'array' })).rows;

@@ -1,4 +1,7 @@
-/** Three applications share a database. Each migrates and writes before it is split into four shards, and again after. */
+/**
+ * Three applications share a database. Each migrates and writes before and after the database is split into four
+ * shards.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -28,7 +31,7 @@ function django(...commands: string[]): Promise<unknown> {
   return run(DEBIAN_PYTHON, args, { env: { ...process.env, DATABASE_URL: url } });
 }
 
-/** Resolves to the schema dump. */
+/** Runs a command of the Rails application, and returns its schema dump. */
 async function rails(command: 'seed' | 'use'): Promise<string> {
   const { stdout } = await run(DEBIAN_RUBY, [join(import.meta.dirname, 'rails-blog/blog.rb'), command], {
     env: { ...process.env, DATABASE_URL: url },

@@ -1,4 +1,4 @@
-/** Clients of two shards that cancel, leave, wait behind DDL, or use another way in. */
+/** Tests clients of a two-shard branch that cancel, disconnect, wait behind DDL, or connect over HTTP and WebSocket. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect } from 'node:net';
@@ -17,9 +17,9 @@ const BUSY =
 let platform: TestPlatform;
 let url: string;
 let client: Client;
-/** One on each shard. */
+/** One superuser connection per shard. */
 let admins: Client[];
-/** A key of the second shard. */
+/** A shard key that the second shard owns. */
 let key: number;
 
 const rows = async (text: string, session = client): Promise<unknown[][]> =>

@@ -1,4 +1,7 @@
-/** Branches, restores and snapshots of a sharded branch have all shards, at a point that cuts no commit in half. */
+/**
+ * Branches, restores and snapshots of a sharded branch include all shards, at a point that splits no cross-shard
+ * commit.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -68,7 +71,7 @@ async function addOrders(uri: string, note: string): Promise<void> {
   await forEachTenant(uri, `INSERT INTO orders (tenant_id, note) VALUES ($1, '${note}')`);
 }
 
-/** The notes that every tenant has, which also proves that its IDs are unique. */
+/** Returns the notes that every tenant has. Also checks that IDs are unique. */
 async function notesOf(uri: string): Promise<string> {
   const text =
     "SELECT string_agg(note, '' ORDER BY note) AS notes, array_agg(id) AS ids FROM orders WHERE tenant_id = $1";

@@ -55,7 +55,7 @@ const schema = {
   })),
 };
 
-/** With the first migration. */
+/** Applies the first migration, and inserts rows. */
 export function seed(url, folder) {
   return withMigrations(url, folder, 1, async (db) => {
     await db.insert(plans).values({ name: 'free' });
@@ -64,7 +64,7 @@ export function seed(url, folder) {
   });
 }
 
-/** With all migrations. */
+/** Applies all migrations, and runs the application's queries. */
 export function use(url, folder) {
   return withMigrations(url, folder, MIGRATIONS.length, async (db) => {
     const [pro] = await db.insert(plans).values({ name: 'pro' }).returning();

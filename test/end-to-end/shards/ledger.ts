@@ -13,7 +13,7 @@ export const LEDGER = `
   INSERT INTO accounts SELECT n, 0 FROM generate_series(1, ${TENANTS.length}) n`;
 export const LEDGER_INIT = 'shards init --key tenant_id --reference rates'.split(' ');
 
-/** Changes every account, so a commit that is cut in half shows whatever the layout is. */
+/** The payment changes every account, so that a partial commit is visible in any shard layout. */
 const PAYMENT = TENANTS.map(
   (tenant) => `UPDATE accounts SET balance = balance + 1 WHERE tenant_id = ${tenant};
     INSERT INTO entries (tenant_id) VALUES (${tenant})`,
@@ -38,10 +38,10 @@ export class LedgerWriters {
       }
     };
     this.#running = Promise.all([write('payments'), write('rates')]);
-    this.#running.catch(() => {}); // `stop` reports it.
+    this.#running.catch(() => {}); // `stop` reports the error.
   }
 
-  /** Resolves to what was acknowledged, after both writers have committed again. */
+  /** Waits until both writers have committed again, and returns the acknowledged counts. */
   async progress(): Promise<Counts> {
     const { payments, rates } = this.acknowledged;
     const hasAdvanced = () => this.acknowledged.payments > payments && this.acknowledged.rates > rates;
@@ -55,7 +55,7 @@ export class LedgerWriters {
   }
 }
 
-/** All tenants have seen the same commits, and no ID is used twice. Ends the client. */
+/** Asserts that all tenants have the same commits, and that no ID is used twice. Closes the client. */
 export async function assertWhole(client: Client, atLeast: Counts): Promise<void> {
   const text = `SELECT balance, version, ARRAY(SELECT id FROM entries WHERE tenant_id = $1) AS ids
     FROM accounts, rates WHERE tenant_id = $1`;

@@ -113,7 +113,7 @@ test(
   },
 );
 
-/** Each returns a function that restores the branch to its present state. */
+/** Ways to restore a branch. Each returns a function that restores the branch to its current state. */
 const RESTORES = {
   'a restore': async () => {
     const { branch } = await settled<{ branch: { id: string } }>('/branches', {});
@@ -131,7 +131,7 @@ async function listBranches(): Promise<{ id: string; name: string }[]> {
   return (await shop.api<{ branches: { id: string; name: string }[] }>('GET', `${shop.projectPath}/branches`)).branches;
 }
 
-/** The balances that one session reads, in order and without repetitions. It connects again after an error. */
+/** Returns the distinct balances that one session reads, in order. Reconnects after an error. */
 async function watchBalances(isDone: () => boolean): Promise<string[]> {
   const seen: string[] = [];
   let client: Client | undefined;

@@ -1,4 +1,4 @@
-/** Messages with named portals and any number of parameters. */
+/** Protocol messages with named portals and any number of parameters. */
 import { cstring, encodeMessage } from '../../../src/postgres/wire.ts';
 
 export function integer(sizeBytes: 2 | 4 | 8, value: number): Buffer {
@@ -17,7 +17,7 @@ export function parseTyped(name: string, text: string, ...oids: number[]): Buffe
   );
 }
 
-/** A Buffer is sent in the binary format. */
+/** Encodes a Bind message. A Buffer parameter is sent in the binary format. */
 export function bindPortal(
   portal: string,
   statement: string,

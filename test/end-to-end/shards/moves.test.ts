@@ -1,4 +1,7 @@
-/** Splits and undos under load, with concurrent DDL and with kills: no acknowledged write is lost, and none is doubled. */
+/**
+ * Tests shard splits and their undos under load, with concurrent DDL and killed processes. No acknowledged write may be
+ * lost or duplicated.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
@@ -23,7 +26,7 @@ afterEach(async (context) => {
 });
 after(() => shop.destroy());
 
-/** Splits or undoes until there are `count` shards. Resolves to the name of the last. */
+/** Splits or undoes splits until there are `count` shards. Returns the name of the last shard. */
 async function haveShards(count: number): Promise<string> {
   for (;;) {
     const names = await shop.names();
@@ -32,7 +35,7 @@ async function haveShards(count: number): Promise<string> {
   }
 }
 
-/** Resolves to the number of transactions. It fails after any error. */
+/** Runs pgbench until `isDone`, and returns the number of transactions. Rejects after any error. */
 async function runPgbench(isDone: () => boolean): Promise<number> {
   const script = join(shop.platform.dataDir, 'deposit.sql');
   const statements = deposit(':tenant', ':amount', 'pgbench').map((statement) => `${statement};`);
@@ -114,7 +117,7 @@ test('an undo never keeps an old version of a row that a trigger has changed aga
     CREATE TRIGGER revise AFTER UPDATE ON drafts FOR EACH ROW WHEN (NEW.version = 2) EXECUTE FUNCTION revise();
     INSERT INTO drafts VALUES (${UPPER_TENANT}, 0, 1)`);
   await assert.rejects(shop.sql('ALTER TABLE drafts ENABLE ALWAYS TRIGGER revise'), /ST-S015/);
-  // The first batch of 2,000 changes ends between those of the trigger and those of the statement.
+  // The first batch of 2,000 changes ends between the trigger's changes and the statement's.
   const { status } = await shop.changeWithPause(undo, 'beginMove', () =>
     shop.sql(`INSERT INTO drafts SELECT ${UPPER_TENANT}, n, 1 FROM generate_series(1, 1998) n;
       UPDATE drafts SET version = 2 WHERE tenant_id = ${UPPER_TENANT} AND id = 0`),
@@ -150,7 +153,7 @@ test('a single read that is running on the removed shard outlasts the undo', asy
   await client.end();
 });
 
-/** The last of each comes after the new layout was stored. */
+/** The steps of a split and of an undo. The last step of each comes after the new layout was stored. */
 const STEPS = {
   split: ['drainWrites', 'adopt', 'drainReads', 'drainReads assign'],
   undo: [
@@ -168,7 +171,7 @@ const ALWAYS_RUN = new Set(['split drainReads source', 'undo drainReads writeMov
 for (const kind of ['split', 'undo'] as const) {
   for (const step of STEPS[kind]) {
     for (const victim of ['source', 'target', 'proxy', 'platform']) {
-      if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue; // It does not run yet.
+      if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue; // The target is not running yet.
       const skip = !ALWAYS_RUN.has(`${kind} ${step} ${victim}`) && unlessAll;
       test(`nothing is lost if the ${victim} is killed at "${step}" of the ${kind}`, { skip }, async () => {
         const last = await haveShards(kind === 'split' ? 1 : 2);

@@ -44,7 +44,7 @@ const SETTINGS = 'SET strata.scatter = on; SET strata.multi_shard = on';
 const ALL_ITEMS = 'SELECT * FROM items ORDER BY k, id';
 
 let twins: TwinDatabases;
-/** One of each shard, the home shard's last. */
+/** One key per shard, with the home shard's key last. */
 let keys: number[];
 
 const read = (key: number): string => BY_KEY.replace('$1', String(key));
@@ -54,7 +54,7 @@ function scenario(name: string, work: (twin: TwinSession) => Promise<unknown>): 
   test(name, () => twins.withTwin(work));
 }
 
-/** Runs the messages for the key of each shard. */
+/** Defines a test that runs the messages with a key of each shard. */
 function onEachShard(name: string, messages: (key: number) => Buffer[], setup: Buffer[] = []): void {
   scenario(name, async (twin) => {
     await twin.run(setup);

@@ -19,7 +19,7 @@ const OTHERS = [
   ...['FETCH 1 c', 'CLOSE c', 'CLOSE ALL', "COMMENT ON TABLE items IS 'x'"],
 ];
 
-/** Ends with a Sync or a Query. */
+/** Returns random messages that end with a Sync or a Query. */
 export function randomBatch(random: Random, keys: readonly number[]): Buffer[] {
   const pick = <T>(choices: readonly T[]): T => choices[random(choices.length)]!;
   const maybe = (message: Buffer): Buffer[] => (random(4) === 0 ? [message] : []);

@@ -1,6 +1,7 @@
 /**
- * Generated statements through the router, on 1, 2 and 5 shards. Each has the outcome of one Postgres, or is rejected,
- * and its verdict is the same on every layout. A round is short, so that the shards still have each other's rows.
+ * Runs generated statements through the router on 1, 2 and 5 shards. Each must have the same outcome as on one Postgres
+ * or be rejected, with the same verdict in every layout. Rounds are short, so that the shards still hold rows that
+ * await cleanup.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -94,7 +95,10 @@ async function outcomes(url: string, cases: readonly Case[]): Promise<string[]> 
   return found;
 }
 
-/** The code of a rejection, an error, or the result and the tables after a write. Nothing is committed. */
+/**
+ * Returns the outcome of a statement: a rejection code, an error, or the result and the tables after a write. Commits
+ * nothing.
+ */
 async function outcomeOf(client: Client, { text, values }: Case, isExtended: boolean): Promise<string> {
   const writes = text.includes('RETURNING');
   const query = { text, values: [...values], rowMode: 'array', ...(isExtended && { queryMode: 'extended' }) };

@@ -1,4 +1,4 @@
-/** A small shop on three shards, as its clients see it. */
+/** Tests a small shop database on three shards from the client's side. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, test } from 'node:test';

@@ -1,4 +1,4 @@
-/** A platform whose main branch has the sharded ledger, and the ways to disturb it. */
+/** A platform whose main branch has the sharded ledger, with helpers that inject faults. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -59,12 +59,15 @@ export class ShardedAccounts {
     return (await this.shards()).map(({ name }) => name);
   }
 
-  /** `action` is such as `s1/split` or `cleanup`. */
+  /** Requests a layout change. `action` is a route such as `s1/split` or `cleanup`. */
   async change(action: string): Promise<void> {
     await this.api('POST', `${this.#path}/${action}`, action === 'cleanup' ? undefined : { timeout_ms: 120_000 });
   }
 
-  /** Runs `disturb` while the change waits at the last of `steps` (agent/shards/pauses.ts). Status 0: no response. */
+  /**
+   * Runs `disturb` while the change is paused at the last of `steps` (see agent/shards/pauses.ts). Status 0 means that
+   * there was no response.
+   */
   changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
     return this.postWithPause(`${this.#path}/${action}`, { timeout_ms: 120_000 }, steps, disturb);
   }
@@ -97,7 +100,7 @@ export class ShardedAccounts {
     await waitUntil(() => !pids.some(isAlive), 'the compute is gone');
   }
 
-  /** Repeats `work` until the platform has recovered. */
+  /** Retries `work` until it succeeds, which it does once the platform has recovered. */
   async eventually<T>(work: () => Promise<T>): Promise<T> {
     let [result, failure]: [T | undefined, unknown] = [undefined, undefined];
     const attempt = async (): Promise<boolean> => {

@@ -1,4 +1,7 @@
-/** Rows that await cleanup, row security and partitioned tables, against one Postgres. The tests build on each other. */
+/**
+ * Compares shards with one Postgres for rows that await cleanup, row security and partitioned tables. The tests build
+ * on each other.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { COPY_DONE, copyData, query } from '../pool/client-messages.ts';
@@ -6,7 +9,7 @@ import type { TwinSession } from '../pool/twin-session.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
 const KEYS = [1, 2, 3, 4, 5, 6];
-/** The statements below fail on the first versions of the rows of `rules` and `secrets`. */
+/** The test statements would fail on the initial versions of the rows in `rules` and `secrets`. */
 const SCHEMA = `
   CREATE TABLE rules (k int NOT NULL, n int, pattern text, flag jsonb);
   INSERT INTO rules SELECT generate_series(1, 6), 0, '(', '1';
@@ -45,7 +48,7 @@ before(async () => {
 });
 after(() => twins.platform.destroy());
 
-/** A statement with `:k` runs once for each key. */
+/** Asserts that the statements succeed. A statement with `:k` runs once for each key. */
 async function succeed(twin: TwinSession, ...statements: string[]): Promise<void> {
   for (const statement of statements) {
     for (const key of statement.includes(':k') ? KEYS : [0]) {

@@ -5,7 +5,7 @@ import { TwinSession } from '../pool/twin-session.ts';
 export class TwinDatabases {
   readonly platform: TestPlatform;
   readonly oracleUrl: string;
-  /** Known after `shard`. */
+  /** The connection string of the sharded database. Set by `shard`. */
   url = '';
   #shardCount = 1;
 

@@ -1,4 +1,7 @@
-/** Kills between the phases of a commit on three shards. A backend that is stopped with SIGSTOP holds the router there. */
+/**
+ * Kills processes between the phases of a commit on three shards. A backend stopped with SIGSTOP holds the router
+ * between the phases.
+ */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
 import type { Client } from 'pg';
@@ -16,7 +19,7 @@ let round = 100;
 
 interface Work {
   write(client: Client): Promise<unknown>;
-  /** A query for the number of rows, 0 or 1, that the write has left on the tenant's shard. */
+  /** Returns a query that counts the rows (0 or 1) that the write has left on the tenant's shard. */
   count(tenant: number): string;
 }
 
@@ -57,7 +60,7 @@ afterEach((context) => {
 });
 after(() => shop.destroy());
 
-/** Reads one number as the superuser, without the router. */
+/** Reads one number from a shard as the superuser, bypassing the router. */
 async function ask(index: number, text: string): Promise<number> {
   const client = await shop.platform.connectAdmin(shards[index]!.endpointId);
   const result = await client.query<[unknown]>({ text, rowMode: 'array' }).finally(() => client.end());
@@ -68,7 +71,10 @@ const preparedCount = (index: number) => ask(index, 'SELECT count(*) FROM pg_pre
 const untilPrepared = (index: number) => waitUntil(async () => (await preparedCount(index)) === 1, 'it is prepared');
 const BACKEND = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename <> current_user";
 
-/** Holds the commit when both other shards have prepared. With `isDecided`, the home shard has committed too. */
+/**
+ * Runs `disturb` while the commit is held after both other shards have prepared. With `isDecided`, the home shard has
+ * also committed.
+ */
 async function holdCommit(client: Client, isDecided: boolean, disturb: () => Promise<unknown>): Promise<boolean> {
   const backends = await Promise.all(shards.map((_, index) => ask(index, BACKEND)));
   const signal = (index: number, name: NodeJS.Signals) =>
@@ -90,7 +96,7 @@ async function holdCommit(client: Client, isDecided: boolean, disturb: () => Pro
       const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
       const untilCommitted = (timeoutMs?: number) =>
         waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
-      // A starved router may still have been waiting for the stopped backend.
+      // A router that is short of CPU may still have been waiting for the stopped backend.
       await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
     }
     await disturb();
@@ -174,7 +180,8 @@ test('the home shard deletes the decisions of finished commits, and keeps one th
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);
-  // A router has died after its decision. The next poll prunes, before the transaction counts as abandoned.
+  // Simulate a router that died after its commit decision. The next poll prunes decisions before the transaction counts
+  // as abandoned.
   await home!.query(`BEGIN; INSERT INTO strata_shards.commits SELECT 'strata shards ' || generate_series(1, 100)`);
   await other!.query(
     `BEGIN; INSERT INTO public.journal VALUES (${shards[2]!.tenant}, -1); PREPARE TRANSACTION 'strata shards 7'`,

@@ -1,4 +1,7 @@
-/** A branch whose storage lags is slowed, waits at the limit, and goes on by itself; a real Postgres, and a pageserver that only says how far it is. */
+/**
+ * Tests backpressure: when storage lags, commits slow down, block at the limit, and resume automatically. Uses a real
+ * Postgres and a fake pageserver that only reports its ingest position.
+ */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';

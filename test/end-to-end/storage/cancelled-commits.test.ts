@@ -1,6 +1,6 @@
 /**
- * Cancels that come while a commit waits for the quorum: a stock Postgres ends the wait with a warning, and reports success for what may be lost. Safekeepers that
- * are stopped for a while stand for those that do not answer.
+ * Tests cancel requests that arrive while a commit waits for the quorum. Stock Postgres ends the wait with a warning,
+ * and reports success for a commit that may be lost. The tests stop safekeepers temporarily to make them unresponsive.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -15,7 +15,7 @@ interface Waiting {
   readonly client: Client;
   readonly pid: number;
   readonly lastStatement: string;
-  /** `done`, or the error's message. */
+  /** The outcome of the last statement: `done`, or the error message. */
   result?: string;
 }
 
@@ -80,7 +80,7 @@ describe('a cancel while a commit waits for the quorum', () => {
         for (const { pid } of cancelled) await observer.query('SELECT pg_cancel_backend($1)', [pid]);
         await observer.query('SELECT pg_terminate_backend($1)', [terminated.pid]);
         await waitUntil(() => terminated.result !== undefined, 'the terminated session has ended');
-        await sleep(500); // the timeout, and what the cancels would bring about
+        await sleep(500); // Time for the statement timeout to expire and for the cancel requests to take effect.
         assert.equal(notices.join(), notices.filter((notice) => notice.includes('terminating')).join());
         assert.equal(await waitingCount(), all.length - 1, 'the others still wait');
       } finally {

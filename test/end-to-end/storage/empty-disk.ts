@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 export interface StoreStatus {
-  /** Not there while the pageserver does not answer. */
+  /** Absent while the pageserver does not respond. */
   readonly object_store?: { readonly location: string; readonly pending_branches: number; readonly failure?: string };
 }
 
@@ -25,7 +25,7 @@ export function layerFiles(platform: TestPlatform): string[] {
   return found.filter((name) => name.includes('__'));
 }
 
-/** Writes to several branches, and reads them again when the pageserver's disk is empty. */
+/** Writes to several branches, wipes the pageserver's disk, and checks that every branch has its data. */
 export async function survivesEmptyDisk(platform: TestPlatform): Promise<void> {
   await platform.psql(
     "CREATE TABLE orders AS SELECT i AS id, 'order ' || i AS note FROM generate_series(1, 30000) AS i",
@@ -48,7 +48,7 @@ export async function survivesEmptyDisk(platform: TestPlatform): Promise<void> {
   assert.deepEqual([await platform.psql(SUM), await platform.psql(SUM, dev), await platform.psql(SUM, dev2)], sums);
   await platform.cli(['branches', 'create', '--name', 'before', '--at', oldLsn]);
   assert.equal(await platform.psql(SUM, await connectionString(platform, 'before')), oldSum);
-  // It goes on from there, and another loss is as good.
+  // The platform must accept new writes, and survive a second loss of the disk.
   await platform.psql("INSERT INTO orders VALUES (0, 'after')");
   const sum = await platform.psql(SUM);
   await waitUntil(() => isUploaded(platform), 'all is uploaded');

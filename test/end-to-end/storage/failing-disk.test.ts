@@ -1,4 +1,7 @@
-/** A whole platform while its pageserver's disk fails: commits and reads go on, what fails says so, and it is taken up again by itself. */
+/**
+ * Tests a platform whose pageserver's disk fails. Commits and reads continue, failures are reported, and the pageserver
+ * recovers automatically.
+ */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -44,7 +47,7 @@ describe('a platform whose pageserver’s disk fails', () => {
       await commit();
       disk.fail(fault);
       await commit();
-      // It flushes what is in memory first.
+      // `storage --collect` first flushes the in-memory layers.
       await waitUntil(async () => {
         const failure = await platform!.cli(['storage', '--collect']).then(
           () => '',
@@ -68,14 +71,15 @@ describe('a platform whose pageserver’s disk fails', () => {
   test('garbage in every layer: ingest goes on after a repair, and every row is right from nothing', async (context) => {
     if (platform === undefined) return context.skip('there is no C compiler');
     await platform.cli(['storage', '--collect']);
-    // A merge that is under way would put whole layers in the place of damaged ones.
+    // Stop the pageserver, because a running compaction would replace the corrupt layers with intact ones.
     const before = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!.pid;
     process.kill(before, 'SIGSTOP');
     const timelines = join(platform.dataDir, 'pageserver', 'timelines');
     let damagedCount = 0;
     for (const folder of readdirSync(timelines)) {
       for (const name of readdirSync(join(timelines, folder))) {
-        if (!/__[0-9A-F]{16}-[0-9A-F]{16}/.test(name)) continue; // deltas: an import's layers no WAL can replace
+        // Only delta layers, because the layers of an import cannot be rebuilt from WAL.
+        if (!/__[0-9A-F]{16}-[0-9A-F]{16}/.test(name)) continue;
         const path = join(timelines, folder, name);
         const bytes = readFileSync(path);
         for (let at = 50; at < bytes.length; at += 500) bytes[at]! ^= 0x55;

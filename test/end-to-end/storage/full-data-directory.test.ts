@@ -1,4 +1,4 @@
-/** The disk of the whole data directory fills up. Needs root, for a small file system. */
+/** Tests a platform whose data directory's disk fills up. Needs root to mount a small file system. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { appendFileSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statfsSync } from 'node:fs';
@@ -39,7 +39,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
   const storage = async () => (await get<{ branches: BranchStorage[] }>(`${project}/storage`)).branches;
   const reserveFiles = (): number => readdirSync(join(platform.dataDir, 'reserve')).length;
 
-  /** Takes all that is free, except `leftBytes`. */
+  /** Fills the disk, leaving `leftBytes` free. */
   const fill = (leftBytes = 0): void => {
     const { bavail, bsize } = statfsSync(disk);
     mkdirSync(ballast, { recursive: true });
@@ -47,7 +47,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       const length = String(Math.max(1, bavail * bsize - leftBytes));
       execFileSync('fallocate', ['-l', length, join(ballast, String(readdirSync(ballast).length))], { stdio: 'pipe' });
     } catch {
-      fill(leftBytes + 65_536); // The platform took some meanwhile.
+      fill(leftBytes + 65_536); // The platform used some space meanwhile.
     }
     if (leftBytes === 0) untilFull(() => appendFileSync(join(ballast, '0'), Buffer.alloc(4096)));
   };

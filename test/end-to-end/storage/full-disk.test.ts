@@ -1,4 +1,7 @@
-/** A safekeeper whose disk is full refuses cleanly, the others go on, and it comes back when there is room. Needs root, for a small file system. */
+/**
+ * A safekeeper with a full disk rejects writes cleanly, the other safekeepers continue, and it rejoins when space is
+ * free. Needs root to mount a small file system.
+ */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -64,7 +67,7 @@ test('a full disk of one safekeeper stops neither commits nor, for long, that sa
   const ballast = join(small, 'ballast');
   writeFileSync(ballast, Buffer.alloc(16 * 1024 * 1024));
 
-  await append(half, wal.endLsn); // 40 MB more: it cannot take them.
+  await append(half, wal.endLsn); // Another 40 MB, which do not fit on the small disk.
   await assert.rejects(status(), { code: 'unavailable', message: /disk is full/ });
   const [described] = (await client.walStatus()).filter((each) => each.timelineId === timelineId);
   assert.match(described?.failure ?? '', /disk is full/);

@@ -1,4 +1,4 @@
-/** A few rounds of log-faults.ts; `bin/node test/end-to-end/storage/log-faults.ts --rounds 200` runs many. */
+/** Runs a few rounds of log-faults.ts. For many, run `bin/node test/end-to-end/storage/log-faults.ts --rounds 200`. */
 import { test, type TestContext } from 'node:test';
 import { testsAll } from '../../extent.ts';
 import { type FaultOptions, type FaultReport, runFaults } from './log-faults.ts';

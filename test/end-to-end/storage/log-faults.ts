@@ -1,11 +1,12 @@
 /**
- * Is anything lost that was acknowledged? A real Postgres, with the shim that computes have, commits through three real safekeeper processes while they are killed and stopped, while the network
- * between is cut, while the proposer is replaced under it, and while it is killed itself. Its clients write down what they did and what they were told; a
- * stock hot standby, which has nothing but the safekeepers' WAL, is asked what there is (checked-writers.ts).
+ * Checks that no acknowledged commit is lost. A real Postgres with the shim commits through three real safekeeper
+ * processes. Meanwhile the safekeepers are killed and stopped, the network is partitioned, the proposer is replaced,
+ * and Postgres is killed. The clients record their writes and the responses. The record is compared with a stock hot
+ * standby that has only the safekeepers' WAL (see checked-writers.ts).
  *
- * The network is a proxy before each safekeeper, or, if asked for, a network namespace for each, as on a host of its own.
+ * Partitions use a proxy in front of each safekeeper or, optionally, one network namespace per safekeeper.
  *
- * For many rounds: bin/node test/end-to-end/storage/log-faults.ts --help
+ * To run many rounds: bin/node test/end-to-end/storage/log-faults.ts --help
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -42,9 +43,9 @@ export interface FaultOptions {
   readonly rounds: number;
   readonly seed: number;
   readonly log: (text: string) => void;
-  /** pgbench runs all the time. */
+  /** If true, pgbench runs throughout. */
   readonly withPgbench?: boolean;
-  /** Each safekeeper has a network namespace of its own; needs root. */
+  /** If true, each safekeeper has its own network namespace. Needs root. */
   readonly withNamespaces?: boolean;
 }
 
@@ -59,12 +60,12 @@ const SETTINGS = `synchronous_standby_names = 'strata_proposer'\nwal_sender_time
 const STANDBY_SETTINGS = 'hot_standby = on\nwal_receiver_status_interval = 1\nwal_retrieve_retry_interval = 100\n';
 const CATCH_UP_MS = 60_000;
 
-/** Throws an AssertionError that says what was lost. */
+/** Runs the rounds of faults. Throws an AssertionError that describes any lost commit. */
 export async function runFaults(options: FaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, withNamespaces = false } = options;
   const random = generator(seed);
   const root = mkdtempSync(join(tmpdir(), 'strata-faults-'));
-  chmodSync(root, 0o711); // Postgres, which runs as another user, loads the shim.
+  chmodSync(root, 0o711); // Postgres runs as another user, and must be able to load the shim.
   const secret = randomBytes(32);
   const namespaces = withNamespaces
     ? [1, 2, 3].map((nodeId) => new NetworkNamespace(nodeId, () => safekeepers[nodeId - 1]!.address.port))
@@ -100,7 +101,7 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
     const conninfo = `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable connect_timeout=2`;
     await standby.start(`${STANDBY_SETTINGS}primary_conninfo = '${conninfo}'`);
     const onStandby = await standby.connect();
-    onStandby.on('error', () => {}); // It stays open to the end.
+    onStandby.on('error', () => {}); // This connection stays open until the end of the run.
 
     const writers = startWriters(connect, history, random);
     const pgbench = withPgbench ? await startPgbench(connect) : undefined;
@@ -112,7 +113,7 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
       await sleep(100 + random() * 300);
       await inflict(name, { safekeepers, links, primary, startPrimary, leader, random });
       const deadline = Date.now() + CATCH_UP_MS;
-      // Liveness: once the fault is over, commits go on.
+      // Check liveness: commits must resume once the fault is over.
       const goal = history.acknowledged + 20;
       while (history.acknowledged < goal) {
         assert(Date.now() < deadline, `round ${round} (${name}): no commits for ${CATCH_UP_MS} ms`);
@@ -170,7 +171,7 @@ interface World {
   readonly random: () => number;
 }
 
-/** Does it, waits a little, and undoes it. */
+/** Injects a fault, waits briefly, and removes the fault. */
 async function inflict(fault: Fault, world: World): Promise<void> {
   const { safekeepers, links, leader, random } = world;
   const first = Math.floor(random() * 3);
@@ -209,13 +210,16 @@ async function restartPostgres({ primary, startPrimary, leader }: World, pauseMs
       break;
     } catch (error) {
       if (attempt === 20) throw error;
-      await sleep(200); // Its processes are still going.
+      await sleep(200); // The old postmaster's child processes are still exiting.
     }
   }
   await leader.replace(false);
 }
 
-/** The proposer of the primary, and the one before it, which is not told that it is over. */
+/**
+ * Manages the primary's proposer. A replaced proposer is not told that it has been replaced, so that the new one must
+ * fence it.
+ */
 class Leader {
   readonly #primary: Cluster;
   readonly #links: readonly Link[];
@@ -261,14 +265,14 @@ class Leader {
         break;
       } catch (error) {
         if (attempt === 50) throw error;
-        await sleep(100); // The slot is still the old one's.
+        await sleep(100); // The old proposer still holds the replication slot.
       }
     }
     const started = this.#push;
     void started.closed.then(() => {
       if (this.#push === started) this.#isOver = true;
     });
-    // Fenced by the new one, if it still hears anybody.
+    // The new proposer fences the old one, if the old one can still reach a safekeeper.
     setTimeout(() => void before?.close(), 1_000).unref();
   }
 
@@ -278,7 +282,7 @@ class Leader {
   }
 }
 
-/** All three have the same bytes, up to the last commit. */
+/** Asserts that all three safekeepers have identical WAL up to the last commit. */
 async function equalLogs(
   safekeepers: readonly SafekeeperProcess[],
   { tenantId, timelineId, startLsn }: TimelineIdentity,

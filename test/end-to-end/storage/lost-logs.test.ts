@@ -1,4 +1,7 @@
-/** A majority of the safekeepers' disks, or all of them, lost: what was offloaded or ingested is there again, and it is said up to where. */
+/**
+ * Tests the loss of most or all safekeeper disks. WAL that was offloaded or ingested must be recovered, and the
+ * platform must report up to which LSN.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { open } from 'node:fs/promises';
@@ -58,7 +61,7 @@ describe('safekeepers that have lost their disks', () => {
     assert.equal(await platform.psql('SELECT count(*), max(n) FROM kept'), `${rows}|${rows}`);
   }
 
-  /** Rebuilt logs know who their safekeepers are, before any leader has told them. */
+  /** Asserts that a rebuilt WAL has its membership configuration before any proposer has connected. */
   async function assertConfigured(): Promise<void> {
     const { timelineId, safekeeper, close } = await services();
     const { tenantId } = (await safekeeper.list()).find((each) => each.timelineId === timelineId)!;
@@ -72,7 +75,7 @@ describe('safekeepers that have lost their disks', () => {
     for (const number of numbers) rmSync(join(platform.dataDir, `safekeeper-${number}`), { recursive: true });
   }
 
-  /** The first branch's timeline, as a safekeeper and the pageserver see it. */
+  /** Returns the first branch's timeline ID, and clients for a safekeeper and the pageserver. */
   async function services(): Promise<{
     timelineId: string;
     safekeeper: SafekeeperClient;
@@ -91,7 +94,7 @@ describe('safekeepers that have lost their disks', () => {
     return { timelineId: branch!.timeline_id, safekeeper, pageserver, close };
   }
 
-  /** Everything committed is in the object store. */
+  /** Waits until all committed WAL is in the object store. */
   async function offloaded(): Promise<void> {
     const { timelineId, safekeeper, close } = await services();
     const { tenantId } = (await safekeeper.list()).find((each) => each.timelineId === timelineId)!;
@@ -103,7 +106,7 @@ describe('safekeepers that have lost their disks', () => {
     await close();
   }
 
-  /** All pages are in the object store. */
+  /** Waits until all layers are in the object store. */
   async function uploaded(): Promise<void> {
     const { timelineId, pageserver, close } = await services();
     const { commitLsn } = await pageserver.timelineStatus(timelineId);
@@ -130,7 +133,8 @@ describe('safekeepers that have lost their disks', () => {
     assert.deepEqual(await rebuilt(), []);
     await platform.killEverything();
     loseDisks(1, 2, 3);
-    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' }); // The next test wants WAL that is not there.
+    // Delays offloading, because the next test needs WAL that is not in the object store.
+    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
     assert.match(platform.output, /lost the WAL of timeline [0-9a-f]{32}: rebuilt from the object store up to/);
     await assertConfigured();
     await assertAllThere();
@@ -218,19 +222,22 @@ describe('safekeepers that have lost their disks', () => {
     assert.equal(kept.length, 2, 'what they kept is put aside');
   });
 
-  /** Where the first branch's WAL ends now. */
+  /** Returns the current end of the first branch's WAL. */
   async function walEnd(): Promise<number> {
     return parseLsn((await platform.psql('SELECT pg_current_wal_flush_lsn()')).trim());
   }
 
-  /** On safekeeper 1's disk. */
+  /** Returns the timeline's directory on safekeeper 1's disk. */
   function folderOf(timelineId: string): string {
     const disk = join(platform.dataDir, 'safekeeper-1');
     const tenantId = readdirSync(disk).find((name) => existsSync(join(disk, name, timelineId)));
     return join(disk, tenantId!, timelineId);
   }
 
-  /** Changes more bytes on safekeeper 1's disk, soon after the LSN, than a record's padding has. */
+  /**
+   * Corrupts safekeeper 1's WAL shortly after `lsn`. Overwrites more bytes than a record's padding, so that a record is
+   * hit.
+   */
   async function damage(timelineId: string, lsn: number): Promise<void> {
     const path = segmentPath(folderOf(timelineId), lsn + 4_000);
     const file = await open(path, 'r+');
@@ -253,7 +260,8 @@ describe('safekeepers that have lost their disks', () => {
     await platform.stop();
     loseDisks(2, 3);
     await damage(timelineId, lsn);
-    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' }); // The next test wants WAL that is not there.
+    // Delays offloading, because the next test needs WAL that is not in the object store.
+    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
     assert.match(platform.output, /corrupt in safekeeper 1 at/);
     const log = (await rebuilt()).at(-1)!;
     assert.deepEqual([log.safekeepers, log.lost_lsn, log.damage.length], [[1, 2, 3], null, 1]);

@@ -67,7 +67,7 @@ describe('with the object store in S3', { skip: noMinio }, () => {
     proxy.chooseFault = () => ({ kind: 'refuse' });
     await platform.psql("INSERT INTO orders SELECT i, 'while it was away' FROM generate_series(1, 2000) AS i");
     const sum = await platform.psql(SUM);
-    // A pageserver that dies comes back on its disk, and goes on.
+    // A killed pageserver must restart from its local disk during the outage.
     platform.killService('pageserver');
     assert.equal(await platform.psql(SUM), sum);
     await platform.psql("INSERT INTO orders VALUES (-1, 'and again')");

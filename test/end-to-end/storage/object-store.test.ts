@@ -43,7 +43,7 @@ describe('with the object store in a directory', () => {
       const dev2 = await connectionString(platform, 'dev2');
       const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
       await platform.stop();
-      // What an index was before it changed stays for a while, and is not to come back.
+      // Compare timeline IDs, not objects, because old index versions remain for a while and are not uploaded again.
       const timelines = (): readonly string[] => {
         const names = readdirSync(join(platform.dataDir, 'object-store', 'indexes'), {
           recursive: true,

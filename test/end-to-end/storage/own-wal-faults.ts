@@ -1,9 +1,13 @@
 /**
- * Is anything lost that was acknowledged, when commits return with Postgres' own flush and their WAL follows to the one safekeeper (compute/wal/own-wal.ts)? The whole platform runs, and clients that
- * write down what they were told (checked-writers.ts), while each of its processes, and all at once, are killed, stopped and suspended. Or it is only suspended, again and again, and woken by them, with its cache and without.
+ * Checks that no acknowledged commit is lost with one safekeeper, where a commit returns after Postgres's own flush and
+ * its WAL reaches the safekeeper later (see compute/wal/own-wal.ts). Clients record their writes and the responses (see
+ * checked-writers.ts). Meanwhile the platform's processes are killed, stopped and suspended, one at a time and all at
+ * once. In another mode the endpoint is only suspended repeatedly, and the clients wake it with and without its kept
+ * cache.
  *
- * A power cut is a kill of everything after which the compute's WAL is changed past the last commit that was acknowledged: there no flush may have got through. Each sector is then the new one, or
- * empty, or has something else.
+ * A power cut is simulated by killing everything and then altering the compute's WAL after the last acknowledged
+ * commit, where a flush may not have reached the disk. Each sector in that range then has its new contents, zeros, or
+ * garbage.
  */
 import assert from 'node:assert/strict';
 import { closeSync, existsSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs';
@@ -65,11 +69,11 @@ interface Changed {
 }
 
 export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'> {
-  /** Which there are; all when absent. */
+  /** The faults to choose from. Defaults to all. */
   readonly choice?: readonly Fault[];
 }
 
-/** Throws an AssertionError that says what was lost. */
+/** Runs the rounds of faults. Throws an AssertionError that describes any lost commit. */
 export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, choice = FAULTS } = options;
   const random = generator(seed);
@@ -108,7 +112,7 @@ export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<Faul
     }
     await writers.stop();
     const pgbenchRuns = await pgbench?.stop();
-    // What the storage has by itself.
+    // Finally, check the data without any of the compute's files.
     assert.equal(await platform.stop(), 0);
     rmSync(join(platform.dataDir, 'computes'), { recursive: true });
     await platform.start();
@@ -130,7 +134,7 @@ class World {
   readonly #random: () => number;
   readonly #projectId: string;
   readonly #endpointId: string;
-  /** Start of a record in the WAL of the running compute; everything before it is flushed. */
+  /** The start of a record in the running compute's WAL. All WAL before it is flushed. */
   #flushedLsn: Lsn = 0;
 
   private constructor(
@@ -164,7 +168,7 @@ class World {
     this.#flushedLsn = parseLsn(rows[0]!.lsn);
   }
 
-  /** Does it, waits a little, and undoes it. */
+  /** Injects a fault, waits briefly, and removes the fault. */
   async inflict(fault: Fault): Promise<void> {
     const platform = this.#platform;
     const pauseMs = this.#random() * 400;
@@ -199,7 +203,7 @@ class World {
         this.#stopSafekeeper();
         await sleep(2 * pauseMs);
         await platform.killEverything();
-        const starting = platform.start().catch(() => {}); // It is killed.
+        const starting = platform.start().catch(() => {}); // This start fails, because it is killed below.
         await sleep(200 + 4 * pauseMs);
         await platform.killEverything();
         await starting;
@@ -213,7 +217,7 @@ class World {
         }
         const dataDir = platform.postmasters().find((each) => each.dataDir.includes(this.#endpointId))?.dataDir;
         await platform.killEverything();
-        // What was acknowledged before may still be to be read.
+        // Let the clients read the acknowledgements that were sent before the kill.
         for (let turn = 0; turn < 2; turn++) await setImmediate();
         if (dataDir !== undefined) this.#tear(join(dataDir, 'pg_wal'));
         return platform.start();
@@ -231,7 +235,7 @@ class World {
     }
   }
 
-  /** Resolves when a Postgres that ran has ended cleanly, and the clients have woken the next one. */
+  /** Suspends the endpoint. Resolves when its Postgres has stopped cleanly and the clients have woken a new one. */
   async #suspend(isCold: boolean): Promise<void> {
     const project = `/projects/${this.#projectId}`;
     const endpoint = `${project}/endpoints/${this.#endpointId}`;
@@ -242,7 +246,7 @@ class World {
     };
     const cache = isCold ? 'none' : 'kept';
     const startCount = await this.#startCount(cache);
-    // One that is disabled is suspended, and no client wakes it.
+    // Disabling an endpoint suspends it, and keeps clients from waking it.
     const { operations } = await (isCold
       ? call<Changed>('PATCH', endpoint, { endpoint: { disabled: true } })
       : call<Changed>('POST', `${endpoint}/suspend`));
@@ -275,7 +279,7 @@ class World {
     return Number(count.exec(text)?.[1] ?? 0);
   }
 
-  /** A branch of the head has everything that was acknowledged before it was asked for. */
+  /** Checks that a new branch of the head has every commit that was acknowledged before the request. */
   async checkBranch(when: string): Promise<void> {
     const seen = this.#history.snapshot();
     const path = `/projects/${this.#projectId}/branches`;
@@ -306,7 +310,7 @@ class World {
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
       if (this.#random() >= kept) {
-        // The rest of the sector in which the last flush ended was empty then.
+        // The rest of the sector in which the last flush ended held zeros, so it cannot become garbage.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');
         writeSync(file, Buffer.alloc(nextLsn - lsn, isOther ? 0xa5 : 0), 0, nextLsn - lsn, lsn - segmentStart(lsn));
@@ -316,7 +320,7 @@ class World {
     }
   }
 
-  /** Of what is known to be flushed, and of the last whole record. */
+  /** Returns the end of the WAL that is known to be flushed, and the end of the last complete record. */
   #ends(directory: string): { flushedLsn: Lsn; endLsn: Lsn } {
     let flushedLsn = this.#flushedLsn;
     const reader = new WalReader(flushedLsn, this.#pgVersion);

@@ -1,6 +1,7 @@
 /**
- * One safekeeper on the compute's disk: commits return when Postgres has flushed them, and are in the branch's log a moment later. Whatever dies between the two, nothing that was
- * acknowledged is lost, and whoever asks for the head of a branch gets all of it.
+ * Tests a single safekeeper on the compute's disk. Commits return when Postgres has flushed them, and reach the
+ * safekeeper a moment later. A crash between the two must lose no acknowledged commit, and a request for the head of a
+ * branch must include them all.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
@@ -26,7 +27,7 @@ describe('with one safekeeper', () => {
 
   const marks = (): readonly string[] => readdirSync(join(platform.dataDir, 'own-wal'));
 
-  /** Until their connections end. */
+  /** Runs `writers` clients that commit until their connections end. */
   function write(writers: number): Promise<unknown> {
     return Promise.all(
       Array.from({ length: writers }, async () => {
@@ -38,7 +39,7 @@ describe('with one safekeeper', () => {
             acknowledged.push(n);
           }
         } catch {
-          // What it was connected to is gone.
+          // The compute has ended.
         }
       }),
     );
@@ -99,7 +100,7 @@ describe('with one safekeeper', () => {
         .query(`INSERT INTO marks VALUES (${n}); SELECT count(*) FROM generate_series(1, 5000000)`)
         .then(
           () => void acknowledged.push(n),
-          () => {}, // Its backend is gone.
+          () => {}, // The backend was killed.
         );
       await sleep(100);
       for (const { pid } of platform.postmasters()) kill(pid);
@@ -125,7 +126,8 @@ describe('with one safekeeper', () => {
         const endpoints = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);
         return endpoints.find((each) => each.id === id)?.current_state === 'idle';
       }, 'it is suspended');
-      rmSync(join(platform.dataDir, 'computes', id), { recursive: true }); // a cache by now
+      // After the suspend, this directory is only a cache.
+      rmSync(join(platform.dataDir, 'computes', id), { recursive: true });
       await assertAllThere();
     }
   });

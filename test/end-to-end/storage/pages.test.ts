@@ -1,9 +1,10 @@
 /**
- * The pages that Strata serves are Postgres' own.
+ * Checks that the pageserver serves the same pages as Postgres produces.
  *
- * With wal_consistency_checking = all each record carries the pages as they must be after it. They are read from a safekeeper, and the
- * pageserver is asked for each page as of the end of its record; the two must be equal under the masks that Postgres itself uses for the
- * same comparison. At the end the pages that the running Postgres has are compared with those that the pageserver has.
+ * With `wal_consistency_checking = all`, each WAL record carries images of its pages after the change. The test reads
+ * the records from a safekeeper, and requests each page from the pageserver as of the end of its record. The two must
+ * be equal under the masks that Postgres uses for the same comparison. Finally, the pages of the running Postgres are
+ * compared with those of the pageserver.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -41,16 +42,19 @@ const HOST = '127.0.0.1';
 const PG_VERSION: PgVersion = 17;
 const SCALE = Number(process.env['STRATA_TEST_PAGES_SCALE'] ?? 1);
 const TRANSACTIONS = Number(process.env['STRATA_TEST_PAGES_TRANSACTIONS'] ?? 150);
-/** Of the images that are not the last of their page, one in this many is compared too: pages in the past are right as well. */
+/** Besides each page's last image, one in this many of the earlier images is compared, to check reads at past LSNs. */
 const PAST_EVERY = 20;
 const SPGIST_METAPAGE = 0;
-/** SpGistMetaPageData (src/include/access/spgist_private.h): the magic number, then pages with free space, which no record carries. */
+/**
+ * SpGistMetaPageData (src/include/access/spgist_private.h) has the magic number and then a list of pages with free
+ * space, which is not WAL-logged.
+ */
 const SPGIST_LAST_USED_AT = PAGE_HEADER_BYTES + 4;
 const SPGIST_LAST_USED_END = SPGIST_LAST_USED_AT + 8 * 8;
-/** Pages of a relation that are compared at the end, from its start and from its end. */
+/** Number of blocks at each end of a relation that the final comparison reads. */
 const SAMPLE_BLOCKS = 40;
 
-/** Whose masks a relation's pages are compared under, by access method. */
+/** For each access method, the resource manager whose page masks apply. */
 const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   heap: RM_HEAP,
   btree: RM_BTREE,
@@ -75,7 +79,7 @@ describe('pages of a pgbench run', () => {
     await platform.psql('SELECT 1');
     admin = await platform.connectAdmin(endpointId);
     await admin.query("ALTER SYSTEM SET wal_consistency_checking = 'all'");
-    await admin.query('ALTER SYSTEM SET autovacuum = off'); // nothing changes while pages are compared
+    await admin.query('ALTER SYSTEM SET autovacuum = off'); // So that no page changes during the comparison.
     await admin.query('SELECT pg_reload_conf()');
     await admin.query('CREATE EXTENSION pageinspect');
 
@@ -173,7 +177,7 @@ describe('pages of a pgbench run', () => {
           ]);
           const theirs = rows[0]!.page;
           const { spc, db, rel } = relation;
-          // A page may have been pruned since, by whoever read it.
+          // A reader may have pruned the page after `endLsn`.
           const lsn = Math.max(endLsn, pageLsn(theirs));
           const ours = await pageserver.getPages(timeline.timelineId, { spc, db, rel, fork }, blk, 1, lsn);
           if (relation.rmid === RM_SPGIST && blk === SPGIST_METAPAGE) forgetLastUsedPages(ours, theirs);
@@ -189,7 +193,7 @@ describe('pages of a pgbench run', () => {
   });
 });
 
-/** The pageserver's two services, and the one project's timeline. */
+/** Connects to the pageserver's RPC service and page service. Returns both clients and the only project's timeline. */
 async function connectStorage(
   platform: TestPlatform,
   token: string,
@@ -226,7 +230,10 @@ interface StoredRelation extends Omit<RelationForkKey, 'fork'> {
   readonly mapBlocks: number;
 }
 
-/** What is stored of this database and of the shared catalogs; but sequences, whose WAL says a value that is ahead. */
+/**
+ * Lists the stored relations of this database and of the shared catalogs. Omits sequences, because their WAL records
+ * hold a value ahead of the page's.
+ */
 async function storedRelations(client: Client): Promise<StoredRelation[]> {
   const { rows } = await client.query<{
     name: string;

@@ -1,6 +1,6 @@
 /**
- * A compute that starts from nothing gives the same answers as the one before: whatever Postgres can do to its files must have reached
- * the page store through the WAL alone.
+ * A compute that starts without local files must return the same results as the previous compute. Every change that
+ * Postgres makes to its files must therefore reach the pageserver through the WAL alone.
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
@@ -18,7 +18,7 @@ describe('a compute started from nothing', () => {
     await platform.destroy();
   });
 
-  /** kill -9 of the Postgres and removal of its directory; the next connection wakes a new one. */
+  /** Kills Postgres with SIGKILL and removes its directory. The next connection wakes a new compute. */
   async function restartFromNothing(): Promise<void> {
     const [postmaster] = platform.postmasters();
     assert(postmaster !== undefined, 'no Postgres is running');
@@ -27,7 +27,7 @@ describe('a compute started from nothing', () => {
     await waitUntil(() => !isAlive(postmaster.pid), 'the postmaster is gone');
   }
 
-  /** The answers to `queries` are the same before and after; returns them. */
+  /** Asserts that `queries` have the same results before and after a cold restart, and returns the results. */
   async function sameAfterRestart(...queries: readonly string[]): Promise<string[]> {
     const before: string[] = [];
     for (const query of queries) before.push(await platform.psql(query));
@@ -58,7 +58,8 @@ describe('a compute started from nothing', () => {
     await platform.psql('UPDATE v SET n = n + 1 WHERE id % 5 = 0');
     await platform.psql('DELETE FROM v WHERE id > 15000');
     await platform.psql('VACUUM v');
-    await platform.psql('CREATE TABLE flushed ()'); // A vacuum is no commit: its WAL may be lost.
+    // Forces a commit, because VACUUM does not commit and its WAL could be lost.
+    await platform.psql('CREATE TABLE flushed ()');
     const queries = [
       'SELECT count(*), sum(n), sum(id) FROM v',
       "SELECT pg_relation_size('v'), pg_relation_size('v', 'vm')",

@@ -1,5 +1,6 @@
 /**
- * The safekeepers of a running platform are added, replaced and removed while clients write: none of them notices, and nothing is lost.
+ * Adds, replaces and removes the safekeepers of a running platform while clients write. No client may see an error, and
+ * no commit may be lost.
  */
 import assert from 'node:assert/strict';
 import { existsSync, rmSync } from 'node:fs';
@@ -42,9 +43,9 @@ describe('a platform that began with one safekeeper', () => {
     return (await list()).safekeepers.map(({ id }) => id);
   }
 
-  /** Under load that must not see an error, and whose every commit must be there. */
+  /** Runs `change` under pgbench load. Asserts that the load sees no error and that all its commits are present. */
   async function underLoad(change: () => Promise<void>): Promise<void> {
-    await platform.psql('SELECT 1'); // It is awake then.
+    await platform.psql('SELECT 1'); // Wakes the endpoint.
     const load = platform.pgbench({ clients: 4, seconds: SECONDS });
     const [postmaster] = platform.postmasters();
     await sleep(500);

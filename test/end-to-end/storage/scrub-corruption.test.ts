@@ -15,13 +15,13 @@ import { startScrubbedPlatform } from './scrubbed-platform.ts';
 const { platform, pageserver, timelineId, folder, scrub } = await startScrubbedPlatform();
 await platform.cli(['branches', 'create', '--name', 'side']);
 
-/** As a file of its own: it may be one with an object. */
+/** Replaces a file by renaming a new one over it, because the file may be a hard link to an object in the store. */
 function replace(path: string, bytes: Buffer): void {
   writeFileSync(`${path}.partial`, bytes);
   renameSync(`${path}.partial`, path);
 }
 
-/** The largest delta layer, once no merge is under way. */
+/** Waits until no compaction is running, and returns the path of the largest delta layer. */
 async function settledLayer(): Promise<string> {
   for (let before = ''; ;) {
     const names = readdirSync(folder).filter((name) => /__[0-9A-F]{16}-/.test(name));
@@ -116,7 +116,7 @@ test('damaged and missing objects of WAL are named, and come again from the safe
 });
 
 test('a wrong page in a layer whose checksums are right is found by replaying WAL', async () => {
-  // Nothing more is written: the pageserver would write its index anew, and scrub have it flush.
+  // Stop all writes. Otherwise the pageserver would rewrite its index, and scrub would make it flush.
   const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);
   await platform.cli(['branches', 'at']);

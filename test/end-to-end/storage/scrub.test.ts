@@ -1,4 +1,4 @@
-/** Scrub raises no false alarm on a running platform, also while clients write to it. */
+/** Checks that scrub reports no false positives on a running platform, also while clients write. */
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { testsAll } from '../../extent.ts';

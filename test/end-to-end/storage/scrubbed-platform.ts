@@ -1,4 +1,7 @@
-/** A platform with three safekeepers and a short history, all of it in layers, and `strata scrub` on it. */
+/**
+ * Starts a platform with three safekeepers and a short history that is entirely in layers, and runs `strata scrub` on
+ * it.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -35,7 +38,7 @@ interface Report {
   readonly file_differences: readonly { readonly file: string; readonly offset: number; readonly reason: string }[];
 }
 
-/** The platform runs until the tests of the file have ended. */
+/** Starts the platform, which runs until the tests of the calling file have ended. */
 export async function startScrubbedPlatform() {
   const platform = await TestPlatform.start({ args: QUORUM });
   const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as {
@@ -64,7 +67,7 @@ export async function startScrubbedPlatform() {
   await stored();
   return { platform, pageserver, timelineId, folder, stored, scrub };
 
-  /** Everything is in layers, and in the store. */
+  /** Flushes all WAL into layers, and waits until they are in the object store. */
   async function stored(): Promise<void> {
     const head = await platform.psql('SELECT pg_current_wal_flush_lsn()');
     await platform.cli(['branches', 'at', head]);

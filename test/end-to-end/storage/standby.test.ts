@@ -1,8 +1,8 @@
 /**
- * A stock Postgres as hot standby of a branch, fed by safekeepers alone: it replays what is committed, goes to another safekeeper when its own dies, and is
- * equal to the primary.
+ * Tests a stock Postgres as a hot standby of a branch, streaming only from the safekeepers. It must replay only
+ * committed WAL, fail over to another safekeeper, and end up equal to the primary.
  *
- * Runs on the Postgres from npm, and on those in STRATA_TEST_PG_BIN_DIRS (bin folders, separated by colons).
+ * Runs on the Postgres from npm, and on each in STRATA_TEST_PG_BIN_DIRS (bin directories, separated by colons).
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -82,7 +82,7 @@ for (const binDir of BIN_DIRS) {
 
       await fillTables(() => primary.connect(), 2);
       const load = runLoad(() => primary.connect(), { clients: 4, seconds: LOAD_SECONDS });
-      // The one that it reads from, then another: it goes on with those that are left.
+      // Kill the safekeeper that the standby reads from, and then another. The standby must continue with the rest.
       for (const [index, safekeeper] of safekeepers.slice(0, 2).entries()) {
         await followed(onStandby, (await flushLsn(onPrimary)) + 1);
         const sender = await onStandby.query<{ sender_port: number }>('SELECT sender_port FROM pg_stat_wal_receiver');
@@ -101,7 +101,7 @@ for (const binDir of BIN_DIRS) {
         assert.deepEqual(await digest(onStandby, table), await digest(onPrimary, table), table);
       }
 
-      // What no quorum has is not sent, even to who asks those that have it.
+      // A safekeeper must not send WAL that it has but that no quorum has stored.
       await onPrimary.query('SET synchronous_commit = local');
       await Promise.all([safekeepers[1]!.kill(), safekeepers[2]!.kill()]);
       await onPrimary.query('CREATE TABLE not_durable (n int)');
@@ -114,7 +114,7 @@ for (const binDir of BIN_DIRS) {
       assert.equal((await onStandby.query('SELECT * FROM not_durable')).rows.length, 0);
       await standby.stop();
       await primary.stop();
-      // Broken connections are expected; anything else that replay complains of is not.
+      // Broken connections are expected. Any other error in the standby's log is a failure.
       assert.deepEqual(
         standby.complaints().filter((line) => !/stream|connect|terminat|walreceiver/.test(line)),
         [],

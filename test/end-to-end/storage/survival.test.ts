@@ -1,6 +1,4 @@
-/**
- * What a user has committed survives the death of any process, or of all of them.
- */
+/** Checks that committed data survives the crash of any process, or of all of them. */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -12,7 +10,10 @@ import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/pl
 const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (testsAll ? 10 : 2));
 const SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? (testsAll ? 10 : 5));
 
-/** pgbench's invariant: every transaction adds the same delta to one account, one teller, one branch, and to the history. */
+/**
+ * Reads the sums of pgbench's invariant: every transaction adds the same delta to one account, one teller, one branch
+ * and the history.
+ */
 async function balances(platform: TestPlatform, connectionString?: string): Promise<string> {
   return platform.psql(
     `SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers),
@@ -83,7 +84,7 @@ describe('with a loaded pgbench database', () => {
           acknowledged.push(n);
         }
       } catch {
-        // The platform is gone.
+        // The platform was killed.
       }
     });
     await sleep(2000);

@@ -1,4 +1,4 @@
-/** WAL that has left the safekeepers' disks: all that reads it goes on as if it were there. */
+/** Checks that every reader of WAL keeps working after the WAL was removed from the safekeepers' disks. */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,5 +1,6 @@
 /**
- * `strata wal`: what a branch's WAL says, and whether redo makes of WAL what Postgres made, as commands.
+ * Tests `strata wal dump`, which prints a branch's WAL, and `strata wal verify`, which compares redo's pages with those
+ * of Postgres.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
