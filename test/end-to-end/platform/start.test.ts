@@ -60,7 +60,7 @@ describe('a running platform', () => {
     rmSync(folder, { recursive: true });
   });
 
-  test('prints the connection string, the address of the API, and ready, one line each', () => {
+  test('strata start prints the connection string, the API URL and "ready", one per line', () => {
     assert.match(
       platform.output,
       new RegExp(`^open the console in a browser: http://127\\.0\\.0\\.1:${platform.httpPort}/ .*strata console`, 'm'),
@@ -72,7 +72,7 @@ describe('a running platform', () => {
     assert.equal(lines[2], 'ready');
   });
 
-  test('git stages nothing from its data directory', { skip: noGit }, () => {
+  test('git ignores everything in the data directory', { skip: noGit }, () => {
     assert.deepEqual(stagedByGit(platform.dataDir), []);
   });
 
@@ -83,19 +83,19 @@ describe('a running platform', () => {
     assert.match(stdout, /CREATE DATABASE shop/);
   });
 
-  test('tells systemd that it is ready', async () => {
+  test('the platform notifies systemd when it is ready', async () => {
     const told = (): string => (existsSync(join(folder, 'told')) ? readFileSync(join(folder, 'told'), 'utf8') : '');
     await waitUntil(() => told() === '--ready\n', 'systemd is told');
   });
 
-  test('answers on /health, and asks for a key on the API', async () => {
+  test('/health is public, and the API requires a key', async () => {
     const base = `http://127.0.0.1:${platform.httpPort}`;
     assert.equal((await fetch(`${base}/health`)).status, 200);
     assert.equal((await fetch(`${base}/api/v2/projects`)).status, 401);
     assert.equal((await platform.api('GET', '/projects')).status, 200);
   });
 
-  test('a second platform on the same data directory or ports is refused by name', async () => {
+  test('a second platform on the same data directory or port fails, naming the conflict', async () => {
     const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
     assert.match(await refusal(['--data-dir', platform.dataDir, ...ports]), /in use/);
     const elsewhere = mkdtempSync(join(tmpdir(), 'strata-test-'));
@@ -106,7 +106,7 @@ describe('a running platform', () => {
     rmSync(elsewhere, { recursive: true });
   });
 
-  test('projects are created, used and deleted from the command line', async () => {
+  test('the CLI creates, connects to and deletes a project', async () => {
     const created = await platform.cliJson<{ project: { id: string } }>(['projects', 'create', '--name', 'second']);
     const uri = (await platform.cli(['connection-string', '--project', created.project.id])).stdout.trim();
     assert.equal(await platform.psql('SELECT 1', uri), '1');
@@ -116,7 +116,7 @@ describe('a running platform', () => {
     await assert.rejects(platform.psql('SELECT 1', uri));
   });
 
-  test('status shows what runs, in text and as JSON', async () => {
+  test('strata status shows the processes and WAL, as text and as JSON', async () => {
     await platform.psql('SELECT 1'); // A branch has WAL only after its first use.
     assert.match((await platform.cli(['status'])).stdout, /pageserver/);
     assert.match(
@@ -131,7 +131,7 @@ describe('a running platform', () => {
     assert(main.kept_size > 0);
   });
 
-  test('--version and status show the version of the package, also through STRATA_API_URL', async () => {
+  test('--version and status show the package version, also through STRATA_API_URL', async () => {
     const version = packageVersion();
     assert.equal((await platform.cli(['--version'])).stdout.trim(), version);
     const local = { STRATA_DATA_DIR: platform.dataDir };
@@ -144,7 +144,7 @@ describe('a running platform', () => {
     }
   });
 
-  test('status and doctor show the minor version in use', async () => {
+  test('status and doctor show the Postgres minor version in use', async () => {
     const [version = ''] = (await platform.psql('SHOW server_version')).split(' ');
     for (const command of ['status', 'doctor']) {
       // doctor exits with 1 on a machine with little free disk space.
@@ -161,12 +161,12 @@ describe('a running platform', () => {
     }
   });
 
-  test('psql runs from the command line', { skip: noPsql }, async () => {
+  test('strata psql runs a query', { skip: noPsql }, async () => {
     const { stdout } = await platform.cli(['psql', '--', '-X', '-A', '-t', '-c', 'SELECT 6 * 7']);
     assert.equal(stdout.trim(), '42');
   });
 
-  test('logs --follow goes on with what Postgres logs, as JSON too, until it is ended', async (context) => {
+  test('logs --follow streams new Postgres log lines as JSON until it is interrupted', async (context) => {
     const fail = (word: string) => assert.rejects(platform.psql(`SELECT ${word}`));
     await fail('before');
     const args = ['logs', '-f', 'main', '--output', 'json', '--data-dir', platform.dataDir];
@@ -183,7 +183,7 @@ describe('a running platform', () => {
     await once(logs, 'exit');
   });
 
-  test('with --output json it prints one line', async () => {
+  test('strata start --output json prints one JSON line', async () => {
     const { connectionString } = platform;
     await platform.stop();
     await platform.start(['--output', 'json']);
@@ -196,14 +196,14 @@ describe('a running platform', () => {
   });
 });
 
-test('what the start prints does not go to the log of a container', async () => {
+test('the container entrypoint keeps the output of strata start out of the log', async () => {
   const cwd = resolve(import.meta.dirname, '../../..');
   assert.equal((await run('deploy/entrypoint', ['start', '--help'], { cwd })).stdout, '');
   assert.match((await run('deploy/entrypoint', ['--help'], { cwd })).stdout, /Usage: strata/);
 });
 
-describe('starting is refused with the next step', () => {
-  test('without a C compiler', async () => {
+describe('startup errors', () => {
+  test('strata start fails with a hint if there is no C compiler', async () => {
     const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
     const bin = mkdtempSync(join(tmpdir(), 'strata-bin-'));
     for (const tool of ['sh', 'dirname', 'readlink'])
@@ -216,7 +216,7 @@ describe('starting is refused with the next step', () => {
     rmSync(bin, { recursive: true });
   });
 
-  test('on a port in use, named', async () => {
+  test('strata start names a port that is in use, and the option that changes it', async () => {
     const server = createServer();
     await new Promise<void>((done) => server.listen(0, '127.0.0.1', done));
     const address = server.address();
@@ -235,7 +235,7 @@ describe('starting is refused with the next step', () => {
     rmSync(dataDir, { recursive: true });
   });
 
-  test('on a port in use at one of all addresses, when services are still starting', async () => {
+  test('strata start on 0.0.0.0 fails if the port is in use on a single address', async () => {
     const port = await freePort();
     const server = createServer();
     await new Promise<void>((done) => server.listen(port, '127.0.0.2', done));
@@ -247,7 +247,7 @@ describe('starting is refused with the next step', () => {
     rmSync(dataDir, { recursive: true });
   });
 
-  test('with a data directory that cannot be made, a version without binaries, and nonsense values', async () => {
+  test('strata start rejects a bad data directory, missing binaries and invalid values', async () => {
     const file = join(mkdtempSync(join(tmpdir(), 'strata-test-')), 'file');
     writeFileSync(file, '');
     assert.match(await refusal(['--data-dir', join(file, 'below')]), /below.*--data-dir/s);
@@ -262,7 +262,7 @@ describe('starting is refused with the next step', () => {
   });
 
   test(
-    'the platform starts below a folder that only root may enter',
+    'the platform starts below a directory that only root may enter',
     { skip: process.geteuid?.() !== 0 && 'only root can make one' },
     async () => {
       const closed = mkdtempSync(join(tmpdir(), 'strata-closed-'));

@@ -44,7 +44,7 @@ async function branchesOf(which = platform): Promise<string[]> {
 
 const fileOf = (name: string): string => join(platform.dataDir, name);
 
-test('a start that names a Postgres brings the state there, with everything, and later ones find it', async () => {
+test('STRATA_STATE moves all metadata to Postgres, and later starts find it there', async () => {
   await platform.stop();
   await platform.start([], { STRATA_STATE: url });
   assert(!existsSync(fileOf('state.db')));
@@ -60,7 +60,7 @@ test('a start that names a Postgres brings the state there, with everything, and
   assert.match((await platform.cli(['doctor'])).stdout, /./);
 });
 
-test('the Postgres may be started anew while the platform works, and sessions commit meanwhile', async () => {
+test('sessions keep committing while the metadata Postgres restarts', async () => {
   const client = await platform.connect();
   await server.stop('immediate');
   const added = addBranch('meanwhile');
@@ -71,23 +71,23 @@ test('the Postgres may be started anew while the platform works, and sessions co
   assert((await branchesOf()).includes('meanwhile'));
 });
 
-test('there is one safekeeper, as with several commits would wait for the Postgres', async () => {
+test('with metadata in Postgres, adding a second safekeeper is rejected', async () => {
   await assert.rejects(platform.cli(['safekeepers', 'add']), /one safekeeper, not 3/);
 });
 
-test('another platform is refused, and told who has the state', async () => {
+test('a second platform on the same metadata database fails, naming the holder', async () => {
   const dataDir = join(folder, 'other');
   await assert.rejects(TestPlatform.start({ dataDir, env: { STRATA_STATE: url } }), /\(process \d+\) since/);
 });
 
-test('a password on the command line is refused, and not repeated', async () => {
+test('a metadata URL with a password is rejected as an argument, without printing the password', async () => {
   await assert.rejects(platform.cli(['start', '--state', url]), ({ stderr }: { stderr: string }) => {
     assert.match(stderr, /PGPASSWORD/);
     return !stderr.includes(PASSWORD);
   });
 });
 
-test('a backup has the state as a file, from which a platform of its own starts', async () => {
+test('a backup stores the metadata as a file, and starts as an independent platform', async () => {
   const dataDir = join(folder, 'backup');
   await platform.cli(['backup', dataDir]);
   const copy = await TestPlatform.start({ dataDir });
@@ -95,7 +95,7 @@ test('a backup has the state as a file, from which a platform of its own starts'
   await copy.destroy();
 });
 
-test('a platform that has lost its state to another stops in order, and says why', async () => {
+test('a platform stops cleanly and says why if another has taken its metadata database', async () => {
   const admin = await server.connect();
   await admin.query(`UPDATE state_holder SET session = 'of another'`);
   await admin.query(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'strata'`);
@@ -110,7 +110,7 @@ test('a platform that has lost its state to another stops in order, and says why
   assert.equal(await platform.psql('SELECT n FROM notes WHERE n = 1'), '1');
 });
 
-test('it comes back to the data directory, and the Postgres takes it again later', async () => {
+test('metadata moves from Postgres back to the data directory, and to Postgres again', async () => {
   assert.equal(await platform.stop(), 0);
   await platform.start(['--state', 'file']);
   assert(!existsSync(fileOf('state.json')));

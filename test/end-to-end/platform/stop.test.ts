@@ -16,7 +16,7 @@ function platformLog(platform: TestPlatform): string {
   return readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8');
 }
 
-test('signals to every process of the platform but Postgres are a clean end', async (context) => {
+test('the platform stops cleanly when its services also receive termination signals', async (context) => {
   const platform = await startPlatform(context);
   const services = platform
     .descendants()
@@ -42,7 +42,7 @@ test('signals to every process of the platform but Postgres are a clean end', as
   });
 });
 
-test('without a quorum the end comes, says what it waits for, and what was acknowledged is kept', async (context) => {
+test('without a quorum, shutdown reports what it waits for, ends, and loses no commit', async (context) => {
   const platform = await startPlatform(context);
   const held = platform.descendants().filter(({ command }) => /main\.[jt]s safekeeper [23]$/.test(command));
   for (const { pid } of held) process.kill(pid, 'SIGSTOP');
@@ -52,7 +52,7 @@ test('without a quorum the end comes, says what it waits for, and what was ackno
   assert.equal(await platform.psql('SELECT count(*) FROM t'), '1000');
 });
 
-test('a platform that npm started ends by a signal to it alone', { timeout: 120_000 }, async (context) => {
+test('a platform started by npm stops on a signal to its own process', { timeout: 120_000 }, async (context) => {
   const platform = await startPlatform(context, { env: { npm_lifecycle_event: 'start' } });
   assert.equal(await platform.stop(), 0);
 });

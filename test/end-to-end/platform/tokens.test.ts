@@ -30,7 +30,7 @@ describe('tokens with a short lifetime', () => {
     return (await get<{ uri: string }>(`${project}/connection_uri?${query}`)).uri;
   }
 
-  test('processes and computes make new connections after their first tokens have expired', async () => {
+  test('processes and computes can reconnect after their first tokens have expired', async () => {
     await platform.psql('CREATE TABLE t AS SELECT 1 AS n');
     const replica = await createReplica();
     const isReplicated = async (count: number): Promise<boolean> =>
@@ -57,7 +57,7 @@ describe('tokens with a short lifetime', () => {
     }
   });
 
-  test('WAL passwords do not expire with them, and those of earlier releases keep working', async () => {
+  test('WAL passwords outlive tokens, and those of earlier releases keep working', async () => {
     const { stdout } = await platform.cli(['wal', 'connection-string', 'main']);
     const [, port, user, password] = /port=(\d+) user=(\w+) password=(\S+)/.exec(stdout)!;
     assert(decodeJwt(password!).exp! * 1000 > Date.now() + 9 * 365 * 24 * 3600_000);

@@ -15,7 +15,7 @@ const root = resolve(import.meta.dirname, '../../..');
 /** The system programs that bin/strata and the examples need. */
 const PROGRAMS = ['dirname', 'readlink', 'uname'];
 
-test('the README, the tour and the merge of two people’s changes run word for word', async (context) => {
+test('the examples of the README, the quickstart and the merge guide run verbatim', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-tour-'));
   context.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'path');

@@ -39,7 +39,7 @@ async function withClient(work: (client: Client) => Promise<void>): Promise<void
 const terminate = (where: string, connectionString?: string): Promise<string> =>
   platform.psql(`SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE ${where}`, connectionString);
 
-test('a transaction whose session has ended is lost as a whole, and its client hears that', async () => {
+test('if a backend is terminated, its transaction is rolled back and the client gets an error', async () => {
   await withClient(async (client) => {
     await client.query('BEGIN READ WRITE');
     for (const n of [1, 2]) await client.query(`INSERT INTO notes VALUES (${n})`);
@@ -56,7 +56,7 @@ test('a transaction whose session has ended is lost as a whole, and its client h
   assert.equal(await platform.psql('SELECT count(*) FROM notes'), '0');
 });
 
-test('a statement that waits when its session is ended is answered', async () => {
+test('a forwarded statement that waits for a lock gets an error if its backend is terminated', async () => {
   const other = await platform.connect();
   await other.query('BEGIN; INSERT INTO notes VALUES (13)');
   await withClient(async (client) => {
@@ -70,7 +70,7 @@ test('a statement that waits when its session is ended is answered', async () =>
   await other.end();
 });
 
-test('after BEGIN, drivers may prepare a statement that writes before they execute it', async () => {
+test('after BEGIN, a write can be prepared and then executed in a later batch', async () => {
   const session = await RawSession.connectTo(uri);
   const ask = async (...messages: Buffer[]): Promise<string> => {
     session.send(Buffer.concat(messages));
@@ -95,7 +95,7 @@ test('after BEGIN, drivers may prepare a statement that writes before they execu
   assert.equal(await platform.psql('SELECT count(*) FROM notes WHERE n IN (31, 32)'), '2');
 });
 
-test('after BEGIN, a transaction may be told its isolation before it writes', async () => {
+test('a transaction can set its isolation level between BEGIN and a forwarded write', async () => {
   await withClient(async (client) => {
     for (const [n, isolation] of ['repeatable read', 'serializable'].entries()) {
       await client.query('BEGIN -- as some libraries do');
@@ -109,7 +109,7 @@ test('after BEGIN, a transaction may be told its isolation before it writes', as
   });
 });
 
-test('after BEGIN, a statement of any size writes', async () => {
+test('after BEGIN, a write of any size is forwarded', async () => {
   await withClient(async (client) => {
     for (const length of [1000, 100_000]) {
       for (const [text, values] of [
@@ -125,7 +125,7 @@ test('after BEGIN, a statement of any size writes', async () => {
   });
 });
 
-test('who commits without waiting for the disk sees that too', async () => {
+test('a client reads its own forwarded writes with synchronous_commit = off', async () => {
   await withClient(async (client) => {
     const count = async (): Promise<number | null> => (await client.query('SELECT FROM notes WHERE n < 0')).rowCount;
     for (let n = 1; n <= 10; n++) {
@@ -145,7 +145,7 @@ test('who commits without waiting for the disk sees that too', async () => {
   });
 });
 
-test('a statement that is forwarded is cancelled by SQL', async () => {
+test('pg_cancel_backend cancels a forwarded statement', async () => {
   await withClient(async (client) => {
     const { processID: id } = client as unknown as { processID: number };
     const cancelled = assert.rejects(client.query('INSERT INTO notes SELECT 41 FROM pg_sleep(600)'), { code: '57014' });
@@ -205,7 +205,7 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
   }).finally(() => primary.end());
 }
 
-test('a statement that the replica refuses is forwarded even if a handler catches the error', async () => {
+test('a statement that the replica rejects is forwarded even if a handler catches the error', async () => {
   const caught = [
     `SELECT nextval('ids')`,
     'SELECT txid_current()',
@@ -243,7 +243,7 @@ test('a write is forwarded after Postgres has sent the pool a few rows or a noti
   });
 });
 
-test('a refusal that cannot be forwarded fails the transaction even if a handler catches the error', async () => {
+test('a write that cannot be forwarded fails its transaction even if a handler catches the error', async () => {
   await withClient(async (client) => {
     const refused = { code: '25006', message: /cannot execute INSERT/, hint: /BEGIN READ WRITE/ };
     await client.query('BEGIN');
@@ -258,7 +258,7 @@ test('a refusal that cannot be forwarded fails the transaction even if a handler
   });
 });
 
-test('a forwarded transaction has the characteristics, settings and savepoints that Postgres gave it', async () => {
+test('a forwarded transaction keeps its characteristics, settings and savepoints', async () => {
   const state = `SELECT concat_ws(' ', mark(), current_setting('transaction_isolation'), current_setting('work_mem'))`;
   const serializable = `SELECT set_config('default_transaction_isolation', 'serializable', false)`;
   await assertLikePrimary(
@@ -285,7 +285,7 @@ test('a forwarded transaction has the characteristics, settings and savepoints t
   );
 });
 
-test('a statement that was prepared on the replica is forwarded when the default level becomes serializable', async () => {
+test('a statement prepared on the replica is forwarded once the default level is serializable', async () => {
   await withClient(async (client) => {
     const where = { name: 'where', text: 'SELECT pg_is_in_recovery() AS is' };
     for (const level of ['read committed', 'serializable', 'repeatable read', 'serializable']) {

@@ -45,7 +45,7 @@ describe('a read-only endpoint that forwards writes', () => {
   const count = async (where: string, session = client): Promise<number> =>
     (await session.query<{ n: number }>(`SELECT count(*)::int AS n FROM notes WHERE ${where}`)).rows[0]!.n;
 
-  test('writes in each way, and shows them to who wrote', async () => {
+  test('every kind of write is forwarded, and is visible to its client at once', async () => {
     for (let n = 1; n <= 30; n++) {
       await client.query(
         n % 3 === 0 ? `INSERT INTO notes VALUES (${n})` : { text: 'INSERT INTO notes VALUES ($1)', values: [n] },
@@ -68,18 +68,18 @@ describe('a read-only endpoint that forwards writes', () => {
     assert(await isReader());
   });
 
-  test('takes COPY', async () => {
+  test('COPY FROM STDIN is forwarded', async () => {
     await copyIn(client, 'notes', ['100\ta\n', '101\tb\n']);
     assert.equal(await count('n IN (100, 101)'), 2);
   });
 
-  test('answers with the errors of the compute that writes, and goes on', async () => {
+  test('errors of the primary reach the client, and the session continues', async () => {
     await assert.rejects(client.query('INSERT INTO notes VALUES (1)'), { code: '23505' });
     await assert.rejects(client.query('SELECT add_note(1)'), { code: '23505' });
     assert.equal(await count('n = 1'), 1);
   });
 
-  test('runs a transaction where it can be right, and says what to do otherwise', async () => {
+  test('a transaction is forwarded if it writes first, and gets a hint if it read first', async () => {
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
     await client.query('INSERT INTO notes VALUES (200)');
     assert.deepEqual((await client.query('SHOW transaction_isolation')).rows, [
@@ -106,7 +106,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 203'), 1);
   });
 
-  test('refuses who has asked for no writes', async () => {
+  test('writes of a session or transaction that is set to read-only are rejected', async () => {
     const careful = await platform.connect(uri);
     await careful.query('SET default_transaction_read_only = on');
     await assert.rejects(careful.query('INSERT INTO notes VALUES (300)'), READ_FIRST);
@@ -124,7 +124,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 300'), 0);
   });
 
-  test('takes lastval and a new role to a replica that has not replayed the role yet', async () => {
+  test("a read waits until a lagging replica has the session's new role, and keeps lastval", async () => {
     const [session, replica] = [await platform.connect(uri), await platform.connectAdmin(endpointId)];
     await replica.query('SELECT pg_wal_replay_pause()');
     await session.query(`CREATE ROLE recent; GRANT recent TO current_user; CREATE SEQUENCE recent_ids START 7;
@@ -136,7 +136,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await Promise.all([session.end(), replica.end()]);
   });
 
-  test('takes settings along, and keeps a session that has something at the compute where it is', async () => {
+  test('settings follow a session to the primary, and a temporary table pins it there', async () => {
     const session = await platform.connect(uri);
     await session.query(`SET application_name = 'kept'; SET my.tenant = 'seven'`);
     await session.query(
@@ -160,7 +160,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await session.end();
   });
 
-  test('serves drivers that send ahead, or wait between the messages of a statement', async () => {
+  test('forwarding works with drivers that pipeline, or that wait within a statement', async () => {
     const sql = postgres(uri, { max: 1, onnotice: () => {} });
     await Promise.all([500, 501].map((n) => sql`INSERT INTO notes VALUES (${n})`));
     const rows = await Promise.all([
@@ -178,7 +178,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await sql.end();
   });
 
-  test('a statement that is forwarded can be cancelled', async () => {
+  test('a cancel request ends a forwarded statement', async () => {
     const sql = postgres(uri, { max: 1 });
     const slow = sql`INSERT INTO notes SELECT 600 FROM pg_sleep(600)`.execute();
     const isUnderWay = `SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'INSERT%pg_sleep(600)%'`;
@@ -189,7 +189,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await sql.end();
   });
 
-  test('refuses again when it is told to, and always on connections of the client’s own', async () => {
+  test('writes are rejected on direct connections, and after forwarding is turned off', async () => {
     const direct = (await platform.cli(['connection-string', endpointId])).stdout.trim();
     await assert.rejects(platform.psql('INSERT INTO notes VALUES (700)', direct), {
       message: READ_FIRST,

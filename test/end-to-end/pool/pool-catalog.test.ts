@@ -74,7 +74,7 @@ test('a pinned client keeps its database in use, as a direct session does', asyn
   await Promise.all([pinned, idle, other].map((client) => client.end()));
 });
 
-test('after each change, a new pooled client gets what a new direct connection gets', async () => {
+test('after each catalog change, a new pooled client behaves like a new direct connection', async () => {
   const look = `SELECT concat_ws(' ', session_user, current_user, current_setting('work_mem'))`;
   await admin.query(`CREATE ROLE bob LOGIN PASSWORD 'secret'; CREATE ROLE team`);
   await admin.query('CREATE DATABASE shop');
@@ -128,7 +128,7 @@ test('a role in the startup options is checked for each new client', async () =>
   await assert.rejects(create().connect(), { code: '42501' });
 });
 
-test('a connected client outlives a password change, but never uses the sessions of the new password', async () => {
+test('a client survives a password change, but never uses backends of the new password', async () => {
   await admin.query(`CREATE ROLE carol LOGIN PASSWORD 'secret'`);
   const [old, busy] = [await connect('carol'), await connect('carol')];
   await busy.query('BEGIN');
@@ -143,7 +143,7 @@ test('a connected client outlives a password change, but never uses the sessions
   await busy.end();
 });
 
-test('idle sessions of earlier logins do not use up a connection limit', async () => {
+test('idle backends of earlier logins do not use up a connection limit', async () => {
   await admin.query(`CREATE ROLE dave LOGIN PASSWORD 'secret' CONNECTION LIMIT 1`);
   const stayer = await connect('dave');
   await admin.query(`ALTER ROLE dave SET work_mem = '5MB'`);

@@ -103,7 +103,7 @@ for (let round = 0; round < ROUNDS; round++) {
   });
 }
 
-test('a statement whose result has changed fails on every server connection', async (context) => {
+test('a prepared statement whose result type has changed fails on every server connection', async (context) => {
   const [old, late, other] = (await begin(context, 3)) as [TwinSession, TwinSession, TwinSession];
   const text = 'SELECT * FROM things WHERE id = 1';
   await old.run([parse('all', text), parse('', text), SYNC]);
@@ -131,7 +131,7 @@ test('a binary parameter keeps its inferred type on every server connection', as
   for (const responses of all) assert(responses.includes('C SELECT 1|'));
 });
 
-test('a statement does not use an older one that still refers to a shadowed table', async (context) => {
+test('a new prepared statement does not reuse an older one that refers to a shadowed table', async (context) => {
   const [old, late, other] = (await begin(context, 3)) as [TwinSession, TwinSession, TwinSession];
   const run = [bind('count'), EXECUTE, SYNC];
   for (const client of [old, late]) await client.query('SET search_path = other, public');
@@ -152,7 +152,7 @@ test(`a client cannot use or close another client's statement by its name on the
   await owner.run([query('BEGIN'), bind('mine', '1'), EXECUTE, SYNC, query('COMMIT')]);
 });
 
-test('DEALLOCATE drops a statement of the protocol if and when Postgres executes it', async (context) => {
+test('DEALLOCATE drops a protocol-level prepared statement only when Postgres executes it', async (context) => {
   const [client, other] = await begin(context, 2);
   const name = 'n'.repeat(70);
   await other!.run([parse('mine', 'SELECT 1'), SYNC]);
@@ -172,7 +172,7 @@ test('DEALLOCATE drops a statement of the protocol if and when Postgres executes
   }
 });
 
-test(`SQL does not find another client's statement by counting`, async (context) => {
+test("SQL cannot reach another client's prepared statement by guessing its number", async (context) => {
   const [client, other] = await begin(context, 2);
   await other!.run([parse('theirs', `SELECT 'not by counting'`), SYNC]);
   const name = `strata_${Number(new Statement(Buffer.alloc(3)).name.split('_').at(-1)) - 1}`;
@@ -214,7 +214,7 @@ test('a cancelled COPY, and a query during COPY, leave the pool intact', async (
   await onBothServers(client, other, [query('SELECT count(*) FROM loaded')]);
 });
 
-test('a client that leaves before its Sync commits nothing', async (context) => {
+test('a client that disconnects before its Sync commits nothing', async (context) => {
   const [observer, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   const copy = [...extended('COPY loaded FROM STDIN'), SYNC, copyData('1\n')];
   for (const [messages, last] of [

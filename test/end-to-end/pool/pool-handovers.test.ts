@@ -62,7 +62,7 @@ async function look(client: Client, isPrepared: boolean): Promise<unknown[]> {
   return (await client.query<unknown[]>({ ...name, text: LOOK, rowMode: 'array' })).rows[0]!;
 }
 
-test(`what one client leaves is never seen by another, in ${HANDOVERS} handovers`, async () => {
+test(`no session state leaks between clients in ${HANDOVERS} backend switches`, async () => {
   await pooled.admin.query(
     `ALTER ROLE alice CONNECTION LIMIT ${WITNESSES + SERVERS}; CREATE ROLE guest; GRANT guest TO alice`,
   );

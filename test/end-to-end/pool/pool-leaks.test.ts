@@ -136,7 +136,7 @@ for (const [name, { set, look, clean = isolated, retires = false }] of Object.en
   }
 }
 
-test('when a session cannot be cleared, the next client has another one, and each of its statements is executed once', async () => {
+test("if a backend cannot be cleared, the next client's statements run once on a new backend", async () => {
   const one = await connect();
   await one.query('CREATE TABLE done (n int, tenant text)');
   await one.query(`CREATE FUNCTION burden() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN
@@ -178,7 +178,7 @@ test('when a session cannot be cleared, the next client has another one, and eac
   await Promise.all([one.end(), owner.end()]);
 });
 
-test('the random seed of one client says nothing about what the next one gets', async () => {
+test("one client's setseed does not determine the next client's random numbers", async () => {
   const seen = new Set<unknown>();
   for (let round = 0; round < 3; round++) {
     const one = await connect();
@@ -191,7 +191,7 @@ test('the random seed of one client says nothing about what the next one gets', 
   assert.equal(seen.size, 3);
 });
 
-test('a statement runs once when the client before it had dropped its own by SQL', async () => {
+test('a statement runs only once after the previous client used DEALLOCATE', async () => {
   const owner = await connect();
   await owner.query('CREATE TABLE once (n int)');
   for (let n = 0; n < 10; n++) {
@@ -206,7 +206,7 @@ test('a statement runs once when the client before it had dropped its own by SQL
   await owner.end();
 });
 
-test('the constants of a prepared statement are those of its own client', async () => {
+test("constants in a prepared statement are parsed with its own client's settings", async () => {
   const owner = await connect();
   await owner.query(`CREATE FUNCTION zone() RETURNS int LANGUAGE plpgsql AS $f$ BEGIN
     PERFORM set_config('TimeZone', 'Asia/Tokyo', false); RETURN 1; END $f$`);
@@ -228,7 +228,7 @@ test('the constants of a prepared statement are those of its own client', async 
   }
 });
 
-test('a client that replaces the prepared statements of the pool hands nothing on', async () => {
+test("a client that replaces the pool's prepared statements leaks no state to the next client", async () => {
   const one = await connect();
   await one.query(`CREATE FUNCTION replace_reset() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN
     EXECUTE 'DEALLOCATE ALL'; EXECUTE 'PREPARE strata_clear AS SELECT 1'; SET app.tenant_id = 'seven'; RETURN NULL; END $f$`);

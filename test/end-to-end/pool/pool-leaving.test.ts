@@ -21,7 +21,7 @@ async function count(sql: string): Promise<number> {
   return (await pooled.admin.query<{ count: number }>(`SELECT count(*)::int FROM ${sql}`)).rows[0]!.count;
 }
 
-test('an answer that nobody reads any more does not keep its connection', async () => {
+test('a server connection is freed if its client disconnects without reading the response', async () => {
   const busy = `pg_stat_activity WHERE usename = 'alice' AND state = 'active'`;
   const { client, socket } = await connect();
   client.query(`SELECT repeat('x', 1000000) FROM generate_series(1, 1000)`).catch(() => {});
@@ -31,14 +31,14 @@ test('an answer that nobody reads any more does not keep its connection', async 
   await waitUntil(async () => (await count(busy)) === 0, 'Postgres has gone on');
 });
 
-test('the locks of a client end with it', async () => {
+test("a client's advisory locks are released when it disconnects", async () => {
   const { client } = await connect();
   await client.query('SELECT pg_advisory_lock(7)');
   await client.end();
   await waitUntil(async () => (await count(`pg_locks WHERE locktype = 'advisory'`)) === 0, 'nothing is locked', 5_000);
 });
 
-test('a client that leaves before its Sync frees a connection that it took over from another client', async () => {
+test('a client that disconnects before its Sync frees a backend that just switched to it', async () => {
   const parameters = { user: 'alice', application_name: 'unfinished', options: 'endpoint=ep-test-pooler' };
   const address = { host: '127.0.0.1', port: pooled.port, password: 'secret', parameters };
   const [first, second] = [await RawSession.connect(address), await RawSession.connect(address)];

@@ -30,7 +30,7 @@ async function addressOf(database: string): Promise<RawSession> {
   return RawSession.connect({ ...place, password: 'secret' });
 }
 
-test(`random pipelines are answered as by Postgres itself (seed ${SEED}, ${ROUNDS} rounds)`, async () => {
+test(`random pipelines get the responses of plain Postgres (seed ${SEED}, ${ROUNDS} rounds)`, async () => {
   const random = randomFrom(SEED);
   const setUp = encodeMessage('Q', cstring('DROP TABLE IF EXISTS numbers; CREATE TABLE numbers (n int)'));
   for (let round = 0; round < ROUNDS; round++) {

@@ -111,7 +111,7 @@ test('a terminated SQL over HTTP request is not sent again', async () => {
   assert.equal(await numberOf(admin, 'SELECT count(*) FROM payouts'), 1);
 });
 
-test('the API port asks to repeat an SQL request only if the proxy has not received it', async () => {
+test('the API port reports an SQL request as retryable only if the proxy has not received it', async () => {
   const socketPath = join(socketDir, 'proxy');
   await using api = createHttpServer();
   forwardSql(api, socketPath);
@@ -127,7 +127,7 @@ test('the API port asks to repeat an SQL request only if the proxy has not recei
   assert.deepEqual(await post(), [400, '08006']);
 });
 
-test('a function that raises the error of a missing prepared statement is not called again', async () => {
+test('a function that raises "prepared statement does not exist" is not called again', async () => {
   const client = await connect();
   for (const count of [1, 2, 3]) {
     await assert.rejects(client.query({ name: 'missing', text: 'SELECT missing()' }), { code: '26000' });

@@ -38,7 +38,7 @@ async function show(client: Client): Promise<PoolRow[]> {
   return (await client.query<PoolRow>('SHOW strata.pool')).rows;
 }
 
-test('SHOW strata.pool names who is pinned, by what and since when, until the reason is gone', async () => {
+test('SHOW strata.pool lists each pinned client with the reason and time, until it is unpinned', async () => {
   const [client, observer] = [await connect(), await connect()];
   for (const [begin, end, reason] of [
     ['CREATE TEMP TABLE t ()', 'DROP TABLE t', /temporary tables/],
@@ -64,7 +64,7 @@ test('SHOW strata.pool names who is pinned, by what and since when, until the re
   await observer.end();
 });
 
-test('killed clients give all connections back, and nothing of their transactions is left', async () => {
+test('killed clients release all server connections, and their transactions are rolled back', async () => {
   const observer = await connect();
   await observer.query('CREATE TABLE begun (n int)');
   const program = `
@@ -98,7 +98,7 @@ test('killed clients give all connections back, and nothing of their transaction
   await observer.end();
 });
 
-test('whoever waits in vain hears how many connections there are, who holds them and what to change', async () => {
+test('a pool wait timeout reports the number of connections, their holders and a hint', async () => {
   await using full = await PooledPostgres.start({ max_connections: '10' }, { waitMaxMs: 2_000 });
   const connectTo = async (): Promise<Client> => {
     const client = new Client({ connectionString: full.connectionString() });
@@ -126,7 +126,7 @@ test('whoever waits in vain hears how many connections there are, who holds them
   assert.equal((await operator.query('SELECT 1')).rowCount, 1);
 });
 
-test('when a table changes under load, clients get its rows or 0A000, and go on after they prepare again', async () => {
+test('after a table changes under load, clients get rows or 0A000, and can prepare again', async () => {
   const clients = await Promise.all(Array.from({ length: 16 }, connect));
   const owner = await connect();
   await owner.query('CREATE TABLE changing (n int); INSERT INTO changing VALUES (1)');
@@ -156,7 +156,7 @@ test('when a table changes under load, clients get its rows or 0A000, and go on 
   await Promise.all([...clients, owner].map((client) => client.end()));
 });
 
-test('a query that waits for a connection is cancelled too, with those of its batch and no others', async () => {
+test('a cancel request ends a query that waits for a connection, and only its own batch', async () => {
   const holders = await Promise.all(Array.from({ length: SERVERS }, connect));
   for (const holder of holders) await holder.query('BEGIN');
   const client = await connect();
@@ -174,7 +174,7 @@ test('a query that waits for a connection is cancelled too, with those of its ba
   await Promise.all([...holders, client].map((each) => each.end()));
 });
 
-test('a cancel request ends the query that its client has under way, or none', async () => {
+test('a cancel request never ends the query of another client', async () => {
   const rounds = Number(process.env['STRATA_TEST_RUNS'] ?? 60);
   const address = {
     host: '127.0.0.1',

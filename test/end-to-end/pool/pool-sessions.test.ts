@@ -181,7 +181,7 @@ for (const [name, script] of Object.entries(SCRIPTS)) {
   });
 }
 
-test('a function does not keep the literals of the last client', async () => {
+test("a function does not keep literals parsed with the previous client's settings", async () => {
   const [one, other] = [await connect(), await connect()];
   const read = 'SELECT midnight()';
   const expected = await outcomeOf(other, read);
@@ -198,7 +198,7 @@ test('a function does not keep the literals of the last client', async () => {
   await Promise.all([one.end(), other.end()]);
 });
 
-test('a function does not keep the variable types of the last search path', async () => {
+test("a function does not keep the variable types of the previous client's search path", async () => {
   const [one, other] = [await connect(), await connect()];
   await other.query('SET search_path = fine');
   for (const [change, end] of [
@@ -213,7 +213,7 @@ test('a function does not keep the variable types of the last search path', asyn
   await Promise.all([one.end(), other.end()]);
 });
 
-test(`a function does not keep the variable types of the last role's schema`, async () => {
+test("a function does not keep the variable types of the previous role's schema", async () => {
   await admin.query('CREATE ROLE coarse ROLE alice; CREATE ROLE fine ROLE alice');
   const [one, other] = [await connect(), await connect()];
   await one.query('GRANT USAGE ON SCHEMA coarse, fine TO PUBLIC');
@@ -230,7 +230,7 @@ test(`a function does not keep the variable types of the last role's schema`, as
   await Promise.all([one.end(), other.end()]);
 });
 
-test('a client does not get the foreign server connections of the last one', async () => {
+test("a client does not inherit the previous client's foreign server connections", async () => {
   await admin.query(`ALTER ROLE guest LOGIN PASSWORD 'secret'`);
   const superuser = await postgres.connect('alice');
   await superuser.query(`
@@ -255,7 +255,7 @@ async function pinsOf(client: Client): Promise<string> {
   return rows.map((row) => row.pinned_by).join('');
 }
 
-test('state that cannot move pins its client from the transaction that creates it to the one that removes it', async () => {
+test('session state that cannot move pins its client until the state is removed', async () => {
   const client = await connect();
   await client.query(`SET search_path = ''; SET client_min_messages = debug5`);
   for (const [begin, end, reason] of [
@@ -279,7 +279,7 @@ test('state that cannot move pins its client from the transaction that creates i
   await client.end();
 });
 
-test('state that survives a rollback pins its client', async () => {
+test('session state that survives a rollback pins its client', async () => {
   for (const [statement, reason] of [
     ['SELECT pg_advisory_lock(1)', /advisory/],
     ['PREPARE one AS SELECT 1', /PREPARE/],
@@ -362,7 +362,7 @@ test('a client cannot send a message to the shim', async () => {
   session.close();
 });
 
-test('a session whose role is gone ends with the reason, and does not continue as another role', async () => {
+test('a session whose role was dropped ends with an error, and never runs as another role', async () => {
   await admin.query('CREATE ROLE passing; GRANT passing TO alice');
   const [one, other] = [await connect(), await connect()];
   await one.query('SET ROLE passing');
@@ -372,7 +372,7 @@ test('a session whose role is gone ends with the reason, and does not continue a
   await other.end();
 });
 
-test('each client starts with the settings of a login event trigger', { skip: version < 17 }, async () => {
+test('each client gets the settings made by a login event trigger', { skip: version < 17 }, async () => {
   await admin.query('CREATE DATABASE greeting');
   const superuser = await postgres.connect('greeting');
   await superuser.query(`

@@ -16,7 +16,7 @@ describe('pooled clients', () => {
     await platform?.destroy();
   });
 
-  test('that are idle let their endpoint suspend, and their next query wakes it', async () => {
+  test('idle pooled clients let their endpoint suspend, and their next query wakes it', async () => {
     const clients = await Promise.all(Array.from({ length: 20 }, () => platform.connect(uri)));
     await clients[0]!.query(`SET application_name = 'before'; CREATE TABLE kept (n int)`);
     await clients[1]!.query({ name: 'count', text: 'SELECT count(*)::int AS n FROM kept' });
@@ -30,7 +30,7 @@ describe('pooled clients', () => {
     await Promise.all(clients.map((client) => client.end()));
   });
 
-  test('hear of a compute that is killed only if they were in a transaction or a statement', async () => {
+  test('a killed compute fails only clients that were in a transaction or statement', async () => {
     const readers = await Promise.all(Array.from({ length: 10 }, () => platform.connect(uri)));
     const writer = await platform.connect(uri);
     const [idle, inTransaction] = [await platform.connect(uri), await platform.connect(uri)];

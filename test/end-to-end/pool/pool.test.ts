@@ -13,7 +13,7 @@ async function connect(connectionString = pooled.connectionString()): Promise<Cl
   return client;
 }
 
-test('whoever knows the password comes in, with and without TLS; nobody else does', async () => {
+test('the pool accepts only the correct password, with and without TLS', async () => {
   const client = await connect();
   assert.deepEqual((await client.query('SELECT current_user, session_user')).rows, [
     { current_user: 'alice', session_user: 'alice' },
@@ -27,7 +27,7 @@ test('whoever knows the password comes in, with and without TLS; nobody else doe
   await assert.rejects(connect(pooled.connectionString('postgres', 'secret')), /is reserved for the platform/);
 });
 
-test('a role that Postgres does not let in hears so in its words', async () => {
+test("a login that Postgres rejects fails with Postgres's own error", async () => {
   const { admin } = pooled;
   await admin.query(`CREATE ROLE bob PASSWORD 'secret' NOLOGIN`);
   await assert.rejects(connect(pooled.connectionString('bob')), /role "bob" is not permitted to log in/);
@@ -39,7 +39,7 @@ test('a role that Postgres does not let in hears so in its words', async () => {
   await assert.rejects(connect(pooled.connectionString('bob')), { code: '28P01' });
 });
 
-test('state of one client never reaches another', async () => {
+test("one client's settings never reach another client", async () => {
   const [one, other] = [await connect(), await connect()];
   await one.query(`SET work_mem = '7MB'`);
   assert.equal((await other.query<{ work_mem: string }>('SHOW work_mem')).rows[0]!.work_mem, '4MB');
@@ -48,7 +48,7 @@ test('state of one client never reaches another', async () => {
   await other.end();
 });
 
-test('many statements in one packet are answered in order, prepared ones too, and what follows an error is skipped', async () => {
+test('pipelined statements get their responses in order, also around an error', async () => {
   const client = await connect();
   const results = await Promise.allSettled([
     client.query('SELECT 1 AS n'),
@@ -63,7 +63,7 @@ test('many statements in one packet are answered in order, prepared ones too, an
   await client.end();
 });
 
-test('a client that goes away in a transaction leaves nothing of it, and its server connection serves others', async () => {
+test('a client that disconnects in a transaction is rolled back, and its backend is reused', async () => {
   const [one, other] = [await connect(), await connect()];
   await other.query('CREATE TABLE left_behind (n int)');
   await one.query('BEGIN');
@@ -76,7 +76,7 @@ test('a client that goes away in a transaction leaves nothing of it, and its ser
   await other.end();
 });
 
-test('who cancels by the id that another client was told ends what that one does, if both have the same role', async () => {
+test("pg_cancel_backend with a pooled client's process ID works only for the same role", async () => {
   const [slow, other] = [await connect(), await connect()];
   await pooled.admin.query(`RESET password_encryption; CREATE ROLE eve LOGIN PASSWORD 'secret'`);
   const eve = await connect(pooled.connectionString('eve'));

@@ -72,7 +72,7 @@ test(
   },
 );
 
-test('psql describes the tables', { skip: noPsql }, async () => {
+test('psql describes the tables of a sharded database', { skip: noPsql }, async () => {
   const { stdout } = await run('psql', ['-X', url, '-v', 'ON_ERROR_STOP=1', '-c', '\\dt+', '-c', '\\d+ plans']);
   assert.match(stdout, /Referenced by:\s+TABLE "tenants"/);
   assert.doesNotMatch(stdout, /strata_/);

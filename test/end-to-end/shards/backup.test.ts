@@ -52,7 +52,7 @@ after(async () => {
   }
 });
 
-test('a dump has whole commits of all shards, and restores into Postgres', async () => {
+test('a dump has each cross-shard commit entirely or not at all, and restores into Postgres', async () => {
   const promised = await writers.progress();
   const file = join(folder, 'dump.sql');
   await platform.cli(['dump', '--file', file, '--', '--no-owner', '--no-acl']);
@@ -72,7 +72,7 @@ test('a dump has whole commits of all shards, and restores into Postgres', async
   }
 });
 
-test('a dump that is imported and split again repeats no ID', async (context) => {
+test('after a dump is imported and split again, sequences repeat no ID', async (context) => {
   await platform.cli(['import', '--from', join(folder, 'dump.sql'), '--name', 'again']);
   context.after(() => platform.cli(['projects', 'delete', '--now', '--yes', 'again']));
   const project = ['--project', 'again'];
@@ -81,13 +81,13 @@ test('a dump that is imported and split again repeats no ID', async (context) =>
   await assertWritable(await platform.connect(await urlOf(platform, ...project)));
 });
 
-test('the other ways to read a whole database say what to do instead', async () => {
+test('export, import and dump --inserts reject a sharded database with a hint', async () => {
   await assert.rejects(platform.cli(['export', '--pgdata', join(folder, 'pgdata')]), /sharded: use "strata dump"/);
   await assert.rejects(platform.cli(['import', '--from', await urlOf(platform)]), /sharded: .*"strata dump"/);
   await assert.rejects(platform.cli(['dump', '--', '--inserts']), /sharded database with --inserts/);
 });
 
-test('a backup waits for a commit that is being decided, and has whole commits of all shards', async () => {
+test('a backup waits for a pending commit decision, and has no partial cross-shard commit', async () => {
   const { shards } = await platform.cliJson<ShardList>(['shards', 'list']);
   const promised = await writers.progress();
   const admin = await platform.connectAdmin(shards[0]!.endpoint_id!);
@@ -98,7 +98,7 @@ test('a backup waits for a commit that is being decided, and has whole commits o
   for (let round = 0; round < (testsAll ? 2 : 0); round++) await checkBackup(await writers.progress());
 });
 
-test('a backup has the layout of its points when a split or an undo runs meanwhile', { skip: unlessAll }, async () => {
+test('a backup taken during a split or an undo has the shard layout of its LSNs', { skip: unlessAll }, async () => {
   await checkBackup(await writers.progress(), () => platform.cli(['shards', 'split', '--timeout', '60']));
   // A write to a reference table would make an undo fail.
   await writers.stop();

@@ -118,7 +118,7 @@ test('a cancel request ends the wait for a connection, and fails the transaction
   waiter.close();
 });
 
-test('a client that leaves at any stage has no effect, and leaves no transaction behind', async () => {
+test('a client that disconnects at any stage has no effect, and leaves no transaction behind', async () => {
   const update = `UPDATE items SET x = 9 WHERE k = ${key}`;
   const stages: [messages: Buffer[], lastResponse: string][] = [
     [[query('BEGIN')], 'Z'],
@@ -174,7 +174,7 @@ test('a COPY that waits while its table becomes sharded loads nothing', async ()
   session.close();
 });
 
-test('SQL over HTTP and over a WebSocket is routed', async () => {
+test('SQL over HTTP and over a WebSocket is routed to the right shard', async () => {
   neon.neonConfig.fetchEndpoint = (host, port) => `http://${host}:${port}/sql`;
   neon.neonConfig.wsProxy = (host, port) => `${host}:${port}/v2`;
   neon.neonConfig.useSecureWebSocket = false;

@@ -88,7 +88,7 @@ async function mark(): Promise<string> {
   return time;
 }
 
-test('a branch has all shards and its own writes, and keeps them through a deletion and a recovery', async () => {
+test('a child branch has all shards and its own writes, also after deletion and recovery', async () => {
   const id = await createBranch();
   const uri = await uriOf(id);
   await addOrders(uri, 'x');
@@ -105,7 +105,7 @@ test('a branch has all shards and its own writes, and keeps them through a delet
   await api('DELETE', `${project}/branches/${id}?hard_delete=true`);
 });
 
-test('copies of the head and of a time have each write to a reference table and each DDL on all shards or on none', async () => {
+test('a branch has each reference table write and each DDL on all shards or on none', async () => {
   const client = await platform.connect(mainUri);
   let isDone = false;
   const writing = (async () => {
@@ -144,7 +144,7 @@ test('copies of the head and of a time have each write to a reference table and 
   assert(prices.size > 1, 'the writes went on between the copies');
 });
 
-test('a restore brings back the shards and rows of a time before a split or an undo, and can be taken back', async () => {
+test('a restore to before a split or an undo brings back the shards, and is reversible', async () => {
   const shards = `${project}/branches/${mainId}/shards`;
   const beforeSplit = await mark();
   await api('POST', `${shards}/s2/split`);
@@ -172,7 +172,7 @@ test('a restore brings back the shards and rows of a time before a split or an u
   assert.deepEqual(await state(), ['s1,s3', 'abcd']);
 });
 
-test('a snapshot of all shards survives a crash, and takes the place of its branch', async () => {
+test('a snapshot of all shards survives a crash, and can replace its branch', async () => {
   const kept = await notesOf(mainUri);
   const { snapshot } = await api<SnapshotCreated>('POST', `${project}/branches/${mainId}/snapshot`);
   await addOrders(mainUri, 'z');
@@ -186,7 +186,7 @@ test('a snapshot of all shards survives a crash, and takes the place of its bran
   assert.equal(await notesOf(mainUri), `${kept}y`);
 });
 
-test('what would see only one shard is rejected, and a schema-only branch is not sharded', async () => {
+test('operations that would see only one shard are rejected; a schema-only branch is unsharded', async () => {
   const rejects = (...args: string[]) => assert.rejects(platform.cli(args), /because it is (or was )?sharded/);
   await rejects('export', '--pgdata', `${platform.dataDir}/exported`);
   await rejects('branches', 'create', '--name', 'past', '--at', '0/1A00000');
@@ -199,7 +199,7 @@ test('what would see only one shard is rejected, and a schema-only branch is not
   );
 });
 
-test('a role of the API can use every shard, and the branch can become an ordinary one again', async () => {
+test('a role created by the API can use every shard, and the branch can be unsharded', async () => {
   const { role } = await api<{ role: { password: string } }>('POST', `${project}/branches/${mainId}/roles`, {
     role: { name: 'ann' },
   });

@@ -50,7 +50,7 @@ async function runPgbench(isDone: () => boolean): Promise<number> {
   return count;
 }
 
-test('clients see no error during splits, cleanups and undos', { skip: noPgbench }, async (context) => {
+test('clients see no error during shard splits, cleanups and undos', { skip: noPgbench }, async (context) => {
   let isDone = false;
   const changeAll = async (): Promise<void> => {
     for (let round = 0; round < rounds(1, 5); round++) {
@@ -69,7 +69,7 @@ test('clients see no error during splits, cleanups and undos', { skip: noPgbench
   context.diagnostic(`${count} transactions of pgbench, and ${ledger.acknowledgedCount} of the other clients`);
 });
 
-test('DDL or a delete from a reference table ends an undo, and other writes to it do not', async () => {
+test('DDL or a delete from a reference table aborts an undo, but other writes do not', async () => {
   const undo = `${await haveShards(2)}/undo`;
   ledger.start();
   for (const sql of [
@@ -93,7 +93,7 @@ test('DDL or a delete from a reference table ends an undo, and other writes to i
   assert.equal(await shop.sql(joined), 'plus');
 });
 
-test('an undo gives way to DDL that waits for its snapshot', { skip: unlessAll }, async () => {
+test('an undo of a split yields to DDL that waits for its snapshot', { skip: unlessAll }, async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   let altered: Promise<unknown> | undefined;
@@ -139,7 +139,7 @@ test('a snapshot from before an undo is not used for the moved rows', async () =
   await client.end();
 });
 
-test('a single read that is running on the removed shard outlasts the undo', async () => {
+test('a read that is running on the removed shard completes despite the undo', async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   const { stream } = client.connection;

@@ -70,7 +70,7 @@ test('a scatter read can use the functions that an extension has overloaded', ()
     "SELECT replace(name, 'A', 'x'), strpos(name::text, 'B') FROM folders ORDER BY k",
   ));
 
-test('reference tables are written whatever their key, their checks and the privileges of their owner', () =>
+test('reference table writes work with any key, check constraints and owner privileges', () =>
   succeed(
     "INSERT INTO topics VALUES ('x.y', 'old'), ('x.z', 'gone')",
     "UPDATE topics SET name = 'new' WHERE path = 'x.y'; DELETE FROM topics WHERE path = 'x.z'",
@@ -78,7 +78,7 @@ test('reference tables are written whatever their key, their checks and the priv
     'SELECT k, t::text, r.id FROM folders, topics t, books.rates r ORDER BY k',
   ));
 
-test('these tables are cleaned up and moved, and keep their privileges', async () => {
+test('tables with policies and revoked privileges keep them through a cleanup and a move', async () => {
   await succeed('ALTER TABLE folders ADD note text', 'INSERT INTO books.ledger VALUES (1, 11)');
   await twins.resize(1);
   await succeed('SELECT k, folders::text FROM folders ORDER BY k', 'TABLE books.ledger ORDER BY amount', PRIVILEGES);

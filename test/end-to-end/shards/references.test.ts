@@ -18,7 +18,7 @@ before(async () => {
 });
 after(() => shop.destroy());
 
-test('a new column of a reference table has the values of the home shard on all shards', async () => {
+test("a new column of a reference table has the home shard's values on all shards", async () => {
   await shop.sql(`
     INSERT INTO plans VALUES (2, 'pro');
     CREATE DOMAIN token AS uuid DEFAULT gen_random_uuid();
@@ -37,7 +37,7 @@ test('a new column of a reference table has the values of the home shard on all 
   }
 });
 
-test('the triggers of a cascade have the role and the settings of the client on all shards', async () => {
+test("cascade triggers run with the client's role and settings on all shards", async () => {
   await shop.sql(`
     CREATE ROLE clerk; GRANT clerk TO current_user; CREATE SCHEMA app;
     CREATE TABLE tags (id int PRIMARY KEY, made timestamptz DEFAULT now());
@@ -61,7 +61,7 @@ test('the triggers of a cascade have the role and the settings of the client on 
   assert.match(seen, /^\w+ 02\.01\.2020 12:00:00 JST 0\.33333\|3$/);
 });
 
-test('doctor reports a copy that differs', async () => {
+test('doctor reports a copy of a reference table that differs', async () => {
   assert.deepEqual(await findings(), []);
   const admin = await shop.platform.connectAdmin((await shop.shards())[1]!.endpoint_id!);
   await admin.query("SET strata.reference_part = copy; UPDATE public.plans SET name = 'stale' WHERE id = 2");
@@ -71,7 +71,7 @@ test('doctor reports a copy that differs', async () => {
   assert.deepEqual(await findings(), []);
 });
 
-test('the IDs of a key increase and stay unique across undos, also after a failed or interrupted one', async () => {
+test("a key's IDs increase and stay unique across undos, even failed or interrupted ones", async () => {
   await shop.sql(`
     CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial);
     CREATE SEQUENCE job_ids;

@@ -51,7 +51,7 @@ after(async () => {
   await platform.destroy();
 });
 
-test('each key has its rows, on one of three shards', async () => {
+test('the rows of each shard key are on one of three shards', async () => {
   const shards = new Set<string>();
   await forEachTenant(async (tenant) => {
     assert.deepEqual(await rows(`SELECT total FROM orders WHERE tenant_id = ${tenant}`), [[10 * tenant]]);
@@ -67,11 +67,11 @@ test('each key has its rows, on one of three shards', async () => {
   assert.deepEqual([...shards].sort(), ['s1', 's2', 's3']);
 });
 
-test('the direct connection string is rejected', async () => {
+test('a sharded branch rejects the direct connection string', async () => {
   await assert.rejects(platform.connect(direct), /would reach only one shard/);
 });
 
-test('the endpoint of another shard accepts no client', async () => {
+test('the endpoint of a non-home shard accepts no clients', async () => {
   const { shards } = JSON.parse((await platform.cli(['shards', 'list', '-o', 'json'])).stdout);
   const { endpoint_id: endpoint } = shards.find(({ name }: ShardSummary) => name === 's2');
   const { username: user, password, port, pathname } = new URL(direct);
@@ -91,7 +91,7 @@ test('the endpoint of another shard accepts no client', async () => {
   }
 });
 
-test('a rejection has a code, a position and a hint, and fails the transaction', async () => {
+test('a router rejection has a code, a position and a hint, and fails the transaction', async () => {
   await assert.rejects(client.query('SELECT 1; SELECT * FROM orders'), {
     code: '0A000',
     position: '25',
@@ -181,7 +181,7 @@ test('a new table has unique IDs and the OIDs of the home shard on all shards', 
   assert.ok([...ids].every(Number.isSafeInteger));
 });
 
-test('scatter reads and transactions with several keys work only when they are turned on', async () => {
+test('scatter reads and multi-key transactions work only when they are turned on', async () => {
   await rejects('SELECT count(*) FROM orders', /^ST-S001/);
   await client.query('SET strata.scatter = on; SET strata.multi_shard = on');
   assert.deepEqual(await rows('SELECT count(*), sum(total) FROM orders'), [['12', '780']]);
@@ -197,7 +197,7 @@ test('scatter reads and transactions with several keys work only when they are t
   await client.query('RESET ALL');
 });
 
-test('COPY puts each row on its shard, or none anywhere', { skip: noPsql }, async () => {
+test('COPY puts each row on its shard, or loads nothing on any shard', { skip: noPsql }, async () => {
   const psql = (input: string, ...commands: string[]): string =>
     execFileSync('psql', ['-XAtq', url, ...commands.flatMap((command) => ['-c', command])], {
       input,
@@ -228,7 +228,7 @@ test('a pinned session keeps its lock and notifications while it uses other shar
   await other.end();
 });
 
-test("the router's function is closed to clients", async () => {
+test("clients cannot call the router's internal function", async () => {
   await rejects(`SELECT strata_shards.call('{"action": "take"}')`, /only the router/, '42501');
 });
 

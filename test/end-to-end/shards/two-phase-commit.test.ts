@@ -176,7 +176,7 @@ for (const [steps, count] of [
   });
 }
 
-test('the home shard deletes the decisions of finished commits, and keeps one that a shard still needs', async () => {
+test('the home shard prunes decisions of finished commits, but not those that a shard needs', async () => {
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);

@@ -24,7 +24,7 @@ const SECRET = randomBytes(32);
 const MB = 1024 * 1024;
 
 test(
-  'commits slow down as pages lag, wait at the limit, and go on when storage does',
+  'commits slow down as ingest lags, block at the limit, and resume when it catches up',
   { timeout: 120_000 },
   async (context) => {
     const root = mkdtempSync(join(tmpdir(), 'strata-pressure-'));
@@ -115,7 +115,7 @@ test(
 );
 
 test(
-  'one record that is larger than the room for WAL is written and committed',
+  'a WAL record that is larger than the backpressure limit is written and committed',
   { timeout: 120_000 },
   async (context) => {
     const platform = await TestPlatform.start({ args: QUORUM });

@@ -11,7 +11,7 @@ import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
 import type { Fault } from '../../pageserver/faulty-disk.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('a platform whose pageserver’s disk fails', () => {
+describe('a platform with a failing pageserver disk', () => {
   let scratch: string;
   let platform: TestPlatform | undefined;
   let disk: FaultyDisk | undefined;
@@ -42,7 +42,7 @@ describe('a platform whose pageserver’s disk fails', () => {
     ['no space', 'ENOSPC'],
     ['failing fsync', 'EIO'],
   ] as const satisfies readonly (readonly [Fault, string])[]) {
-    test(`${fault}: commits go on, a flush says why it fails, and works again afterwards`, async (context) => {
+    test(`${fault}: commits continue, and a flush reports the cause and later recovers`, async (context) => {
       if (platform === undefined || disk === undefined) return context.skip('there is no C compiler');
       await commit();
       disk.fail(fault);
@@ -68,7 +68,7 @@ describe('a platform whose pageserver’s disk fails', () => {
     });
   }
 
-  test('garbage in every layer: ingest goes on after a repair, and every row is right from nothing', async (context) => {
+  test('after every delta layer is corrupted, a repair restores ingest and all rows', async (context) => {
     if (platform === undefined) return context.skip('there is no C compiler');
     await platform.cli(['storage', '--collect']);
     // Stop the pageserver, because a running compaction would replace the corrupt layers with intact ones.

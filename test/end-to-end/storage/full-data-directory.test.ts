@@ -89,7 +89,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       unmount(disk);
     });
 
-    test('caches are counted, and are removed when their branch is deleted or they have no owner', async () => {
+    test('caches are counted, and removed if their branch is deleted or they are orphaned', async () => {
       const branch = await createBranch('cached');
       await platform.psql('SELECT * FROM t', branch.uri);
       assert((await storage()).find(({ name }) => name === 'cached')!.compute_cache_size > 100_000);
@@ -106,7 +106,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await deletePermanently(branch);
     });
 
-    test('the cache of a branch that was reset is removed, and internal branches have labels', async () => {
+    test('resetting a branch removes its cache, and internal branches have labels', async () => {
       const branch = await createBranch('reset');
       const path = `${project}/branches/${branch.id}`;
       await platform.psql('SELECT * FROM t', branch.uri);
@@ -143,7 +143,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await free();
     });
 
-    test('status, doctor and deletions work with no byte free, also after a restart, and no commit is lost', async () => {
+    test('status, doctor and deletions work on a completely full disk, and no commit is lost', async () => {
       const [written, idle] = [await createBranch('written'), await createBranch('idle')];
       await platform.psql('INSERT INTO t VALUES (2)');
       await platform.psql('INSERT INTO t SELECT generate_series(1, 1000)', written.uri);
@@ -166,7 +166,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       assert.equal(await platform.psql('INSERT INTO t VALUES (3); SELECT * FROM t ORDER BY i'), '1\n2\n3');
     });
 
-    test('a metadata transaction that does not fit is repeated after space is released', () => {
+    test('a metadata transaction that finds the disk full is retried after space is freed', () => {
       const database = new SqliteDatabase(join(disk, 'other.db'));
       database.migrate(['CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)']);
       fill();
@@ -180,7 +180,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       database.close();
     });
 
-    test('a branch can be deleted with no inode free', async () => {
+    test('a branch can be deleted when no inode is free', async () => {
       const branch = await createBranch('inodes');
       mkdirSync(ballast);
       untilFull((index) => appendFileSync(join(ballast, String(index)), ''));

@@ -19,7 +19,7 @@ import { SafekeeperProcess } from '../../harness/safekeeper-process.ts';
 const SECRET = randomBytes(32);
 const DISK_MB = 40;
 
-test('a full disk of one safekeeper stops neither commits nor, for long, that safekeeper', async (context) => {
+test("commits continue while one safekeeper's disk is full, and it catches up afterwards", async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-full-'));
   const small = join(root, '3');
   mkdirSync(small);

@@ -15,16 +15,16 @@ async function runSome(
   context.diagnostic(JSON.stringify(report));
 }
 
-test('nothing acknowledged is lost while processes die, stop and are cut off', { timeout: 300_000 }, (context) =>
+test('no acknowledged commit is lost when processes are killed, stopped or partitioned', { timeout: 300_000 }, (context) =>
   runSome(context, runFaults),
 );
 
-test('nor where commits return with the flush of Postgres, and the power is cut', { timeout: 300_000 }, (context) =>
+test('with one safekeeper, no acknowledged commit is lost in crashes and power cuts', { timeout: 300_000 }, (context) =>
   runSome(context, runOwnWalFaults),
 );
 
 test(
-  'nor while an endpoint is suspended under load, and woken by its clients, again and again',
+  'no acknowledged commit is lost when an endpoint is repeatedly suspended under load',
   { timeout: 300_000 },
   (context) => runSome(context, (options) => runOwnWalFaults({ ...options, choice: SUSPENDS }), testsAll ? 30 : 10),
 );

@@ -127,7 +127,7 @@ describe('safekeepers that have lost their disks', () => {
     return (await platform.cliJson<Status>(['status'])).rebuilt_logs;
   }
 
-  test('all of them, with everything offloaded: nothing is lost', async () => {
+  test('losing all safekeeper disks loses nothing if all WAL was offloaded', async () => {
     await write(20_000);
     await offloaded();
     assert.deepEqual(await rebuilt(), []);
@@ -145,7 +145,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('all of them, with the pageserver ahead of what is offloaded: its pages are the truth', async () => {
+  test('after losing all disks, the WAL is rebuilt from the pageserver if it is ahead', async () => {
     await write(5_000);
     await uploaded();
     await platform.killEverything();
@@ -158,7 +158,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('two of three: the third one’s log is the truth; one alone is given it by the others, without a word', async () => {
+  test('two lost disks are rebuilt from the third, and one lost disk is refilled silently', async () => {
     await write(500);
     await platform.killEverything();
     loseDisks(2, 3);
@@ -175,7 +175,7 @@ describe('safekeepers that have lost their disks', () => {
     assert.equal((await rebuilt()).length, count);
   });
 
-  test('two that will not come back: given up when an operator says so, who is told before what is kept', async () => {
+  test('an operator can abandon two dead safekeepers, and first sees what will be retained', async () => {
     const rebuild = async (...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> =>
       platform.cli(['safekeepers', 'rebuild', ...args]).then(
         (result) => ({ ...result, code: 0 }),
@@ -251,7 +251,7 @@ describe('safekeepers that have lost their disks', () => {
     return timelineId;
   }
 
-  test('two of three, and the third one’s disk has silently damaged what others have too: it is healed, and told', async () => {
+  test('corruption on the last surviving disk is repaired from other copies, and reported', async () => {
     const timelineId = await firstTimeline();
     await write(500);
     const lsn = await walEnd();
@@ -272,7 +272,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('two of three, and what only the third one has is damaged: nothing is given up before an operator was told', async () => {
+  test('corrupt WAL that only the last disk has is not discarded without an operator', async () => {
     const timelineId = await firstTimeline();
     const client = await platform.connect();
     const insert = async (): Promise<void> => {
@@ -322,7 +322,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('a branch of it, and WAL after all that, are read as ever', async () => {
+  test('branching and wal dump work after the WAL was rebuilt', async () => {
     await platform.cli(['branches', 'create', '--name', 'later']);
     const later = (await platform.cli(['connection-string', 'later'])).stdout.trim();
     assert.equal(await platform.psql('SELECT count(*) FROM kept', later), String(rows));

@@ -10,7 +10,7 @@ import type { MinioServer } from '../../object-store/s3-servers.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, type StoreStatus, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
-describe('with the object store in S3', { skip: noMinio }, () => {
+describe('a platform with the object store in S3', { skip: noMinio }, () => {
   let server: MinioServer;
   let proxy: FaultProxy;
   let platform: TestPlatform;
@@ -31,13 +31,13 @@ describe('with the object store in S3', { skip: noMinio }, () => {
     process.env = environment;
   });
 
-  test('a pageserver whose directory was removed serves every branch, old LSNs too', { timeout: 240_000 }, async () => {
+  test('a pageserver with an empty disk serves every branch, also at old LSNs', { timeout: 240_000 }, async () => {
     await survivesEmptyDisk(platform);
     const { object_store: store } = await platform.cliJson<StoreStatus>(['status']);
     assert.match(store?.location ?? '', /^s3:/);
   });
 
-  test('a portal’s page is not taken for an empty store', { timeout: 240_000 }, async () => {
+  test("a captive portal's HTML page is not mistaken for an empty object store", { timeout: 240_000 }, async () => {
     const branches = await platform.cliJson<readonly { readonly name: string }[]>(['branches', 'list']);
     const names = branches.map(({ name }) => name);
     assert(names.length >= 4, names.join());
@@ -62,7 +62,7 @@ describe('with the object store in S3', { skip: noMinio }, () => {
     assert.deepEqual(await sums(), before);
   });
 
-  test('while the store is away commits and reads go on, and it is caught up with', { timeout: 240_000 }, async () => {
+  test('commits and reads continue during an S3 outage, and uploads catch up afterwards', { timeout: 240_000 }, async () => {
     await platform.psql('SELECT 1');
     proxy.chooseFault = () => ({ kind: 'refuse' });
     await platform.psql("INSERT INTO orders SELECT i, 'while it was away' FROM generate_series(1, 2000) AS i");

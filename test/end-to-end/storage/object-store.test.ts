@@ -9,7 +9,7 @@ import { parseIndexName } from '../../../src/pageserver/remote/object-names.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
-describe('with the object store in a directory', () => {
+describe('a platform with the object store in a directory', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -19,11 +19,11 @@ describe('with the object store in a directory', () => {
     await platform.destroy();
   });
 
-  test('a pageserver whose directory was removed serves every branch, old LSNs too', { timeout: 240_000 }, async () => {
+  test('a pageserver with an empty disk serves every branch, also at old LSNs', { timeout: 240_000 }, async () => {
     await survivesEmptyDisk(platform);
   });
 
-  test('a store that is empty or another is refused', { timeout: 120_000 }, async () => {
+  test('the platform refuses to start on an empty or different object store', { timeout: 120_000 }, async () => {
     await platform.stop();
     const other = mkdtempSync(join(tmpdir(), 'strata-other-'));
     const refused = new RegExp(`${other} does not have the contents of .*object-store: start with --object-store`);
@@ -37,7 +37,7 @@ describe('with the object store in a directory', () => {
   });
 
   test(
-    'one whose content is lost is filled again from the local disk, when that is said',
+    '--refill-object-store refills a lost object store from the local disk',
     { timeout: 240_000 },
     async () => {
       const dev2 = await connectionString(platform, 'dev2');

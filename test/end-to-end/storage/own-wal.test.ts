@@ -12,7 +12,7 @@ import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.t
 
 const ROUNDS = Number(process.env['STRATA_TEST_ROUNDS'] ?? 3);
 
-describe('with one safekeeper', () => {
+describe('a platform with one safekeeper', () => {
   let platform: TestPlatform;
   let next = 0;
   const acknowledged: number[] = [];
@@ -54,13 +54,13 @@ describe('with one safekeeper', () => {
     );
   }
 
-  test('Postgres flushes its WAL itself, and waits for nobody', async () => {
+  test('Postgres flushes its own WAL, and waits for no synchronous standby', async () => {
     assert.equal(await platform.psql('SHOW fsync'), 'on');
     assert.equal(await platform.psql('SHOW synchronous_standby_names'), '');
     assert.equal(marks().length, 1);
   });
 
-  test('a branch of the head has every commit from before it was asked for', async () => {
+  test('a branch of the head has every commit acknowledged before the request', async () => {
     const writing = write(4);
     await waitUntil(() => acknowledged.length > 100, 'the writers commit');
     const wanted = [...acknowledged];
@@ -72,7 +72,7 @@ describe('with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('commits go on while the safekeeper is silent, and whatever is killed then, nothing acknowledged is lost', async () => {
+  test('commits continue while the safekeeper is stopped, and survive any crash meanwhile', async () => {
     for (let round = 0; round < ROUNDS; round++) {
       const writing = write(1 + (round % 8));
       await sleep(Math.random() * 300);
@@ -92,7 +92,7 @@ describe('with one safekeeper', () => {
     }
   });
 
-  test('a transaction that outlives its postmaster is not acknowledged, or is there', async () => {
+  test('a commit acknowledged by a backend that outlives its postmaster is not lost', async () => {
     for (let round = 0; round < ROUNDS; round++) {
       const client = await platform.connect();
       const n = next++;
@@ -109,7 +109,7 @@ describe('with one safekeeper', () => {
     }
   });
 
-  test('what Postgres had not sent yet when its stream broke in a suspend is brought over', async () => {
+  test('WAL that is unsent when the stream breaks during a suspend reaches the safekeeper', async () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     for (let round = 0; round < ROUNDS; round++) {
@@ -132,7 +132,7 @@ describe('with one safekeeper', () => {
     }
   });
 
-  test('who asks for the head of a branch that is just being suspended lets its Postgres end', async () => {
+  test('branching an endpoint that is being suspended lets its Postgres stop cleanly', async () => {
     await platform.psql('CREATE SEQUENCE turns');
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
@@ -147,7 +147,7 @@ describe('with one safekeeper', () => {
     }
   });
 
-  test('a branch that is requested during a slow suspend waits for it', async () => {
+  test('a branch request during a slow suspend waits for the suspend', async () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     await platform.psql('SELECT 1');
@@ -176,7 +176,7 @@ describe('with one safekeeper', () => {
     assert.equal((await suspended).status, 200);
   });
 
-  test('a suspend leaves nothing that only the compute has', async () => {
+  test('a suspend leaves no WAL that only the compute has', async () => {
     for (const { id } of await platform.cliJson<{ id: string }[]>(['endpoints', 'list'])) {
       await platform.cli(['endpoints', 'suspend', id]);
     }
@@ -184,7 +184,7 @@ describe('with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('what only a folder had that is gone is missed by name, and found when it is back', async () => {
+  test('a missing compute directory with unsent WAL is named, and used once it is back', async () => {
     const before = acknowledged.length;
     const writing = write(2);
     await waitUntil(() => acknowledged.length > before + 20, 'the writers commit');
@@ -199,7 +199,7 @@ describe('with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('who knows what is lost can go on without it', async () => {
+  test('an operator can accept the loss of unsent WAL by removing its marker file', async () => {
     const { pid, dataDir } = platform.postmasters()[0]!;
     await platform.killEverything();
     rmSync(dirname(dataDir), { recursive: true, force: true, maxRetries: 20 });

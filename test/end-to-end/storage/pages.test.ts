@@ -117,7 +117,7 @@ describe('pages of a pgbench run', () => {
     await platform?.destroy();
   });
 
-  test('are the same as the images of wal_consistency_checking, at the end and in the past', async (t) => {
+  test('served pages equal the images of wal_consistency_checking, also at past LSNs', async (t) => {
     const [port] = platform.listeningPorts('safekeeper 1');
     assert(port !== undefined);
     const token = await signToken(platform.platformSecret, { scope: 'control' });
@@ -160,7 +160,7 @@ describe('pages of a pgbench run', () => {
     }
   });
 
-  test('are the same as those that the running Postgres has: tables, indexes, catalogs and visibility maps', async (t) => {
+  test('served table, index, catalog and visibility map pages equal those of Postgres', async (t) => {
     const differences: string[] = [];
     let count = 0;
     for (const relation of await storedRelations(admin)) {

@@ -8,7 +8,7 @@ import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('a compute started from nothing', () => {
+describe('a compute restarted without its local files', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -36,7 +36,7 @@ describe('a compute started from nothing', () => {
     return before;
   }
 
-  test('tables, indexes, sequences and large TOASTed values', async () => {
+  test('tables, indexes, sequences and large TOASTed values survive a cold restart', async () => {
     await platform.psql(`
       CREATE TABLE docs (id serial PRIMARY KEY, tag text, body text);
       INSERT INTO docs (tag, body)
@@ -49,7 +49,7 @@ describe('a compute started from nothing', () => {
     assert.equal(await platform.psql("INSERT INTO docs (tag) VALUES ('new') RETURNING id > 200"), 't');
   });
 
-  test('VACUUM, VACUUM FULL, HOT updates and truncation at the end of a table', async () => {
+  test('VACUUM, VACUUM FULL, HOT updates and truncation survive a cold restart', async () => {
     await platform.psql(
       'CREATE TABLE v (id int PRIMARY KEY, n int, pad text) WITH (fillfactor = 70, autovacuum_enabled = off)',
     );
@@ -73,7 +73,7 @@ describe('a compute started from nothing', () => {
     await sameAfterRestart(...queries);
   });
 
-  test('a database that was copied as files, and the copy of that', async () => {
+  test('a database copied with FILE_COPY, and a copy of that copy, survive a cold restart', async () => {
     const inDatabase = (name: string): string => {
       const url = new URL(platform.connectionString);
       url.pathname = `/${name}`;
@@ -106,7 +106,7 @@ describe('a compute started from nothing', () => {
     assert.deepEqual(await sums(), before);
   });
 
-  test('more than 64 subtransactions, some rolled back', async () => {
+  test('the outcomes of more than 64 subtransactions survive a cold restart', async () => {
     await platform.psql('CREATE TABLE subs (n int)');
     const statements = Array.from(
       { length: 150 },
@@ -118,7 +118,7 @@ describe('a compute started from nothing', () => {
     assert.equal(answer?.split('|')[0], '100');
   });
 
-  test('row locks shared by two sessions (multixact)', async () => {
+  test('rows that two sessions locked (multixacts) survive a cold restart', async () => {
     await platform.psql(
       'CREATE TABLE shared (id int PRIMARY KEY, n int); INSERT INTO shared SELECT i, 0 FROM generate_series(1, 500) AS i',
     );
@@ -137,7 +137,7 @@ describe('a compute started from nothing', () => {
     assert.equal(await platform.psql('SELECT sum(n) FROM shared'), '600');
   });
 
-  test('transactions prepared before and finished after the restart', async () => {
+  test('transactions prepared before a cold restart can be finished after it', async () => {
     await platform.psql('CREATE TABLE prepared (n int)');
     await platform.psql("BEGIN; INSERT INTO prepared VALUES (1); PREPARE TRANSACTION 'keep'");
     await platform.psql("BEGIN; INSERT INTO prepared VALUES (2); PREPARE TRANSACTION 'drop'");
@@ -151,7 +151,7 @@ describe('a compute started from nothing', () => {
     assert.deepEqual(answers, ['1|1', '0']);
   });
 
-  test('CREATE DATABASE with both strategies, and DROP DATABASE', async () => {
+  test('CREATE DATABASE with both strategies and DROP DATABASE survive a cold restart', async () => {
     const other = (name: string): string => platform.connectionString.replace(/[^/]+$/, name);
     await platform.psql('CREATE DATABASE by_log STRATEGY wal_log');
     await platform.psql(
@@ -170,7 +170,7 @@ describe('a compute started from nothing', () => {
     await sameAfterRestart('SELECT count(*) FROM pg_database');
   });
 
-  test('rewrites by ALTER TABLE, DDL that was rolled back, and a dropped table whose file is gone', async () => {
+  test('table rewrites, rolled-back DDL and dropped tables are correct after a cold restart', async () => {
     await platform.psql('CREATE TABLE rewritten AS SELECT i AS id, i::text AS word FROM generate_series(1, 5000) AS i');
     await platform.psql('ALTER TABLE rewritten ALTER COLUMN id TYPE bigint');
     await platform.psql('ALTER TABLE rewritten ADD COLUMN made timestamptz DEFAULT clock_timestamp()');
@@ -187,7 +187,7 @@ describe('a compute started from nothing', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM dropped'), '10');
   });
 
-  test('unlogged tables are empty, temporary tables are gone', async () => {
+  test('after a cold restart, unlogged tables are empty and temporary tables are gone', async () => {
     await platform.psql(
       'CREATE UNLOGGED TABLE fleeting (n int PRIMARY KEY); INSERT INTO fleeting SELECT generate_series(1, 1000)',
     );
@@ -199,7 +199,7 @@ describe('a compute started from nothing', () => {
     await assert.rejects(platform.psql('SELECT * FROM brief'), /does not exist/);
   });
 
-  test('ANALYZE and CREATE INDEX CONCURRENTLY', async () => {
+  test('ANALYZE statistics and a concurrently built index survive a cold restart', async () => {
     await platform.psql('CREATE TABLE stats AS SELECT i % 100 AS k, i AS v FROM generate_series(1, 20000) AS i');
     await platform.psql('ANALYZE stats');
     await platform.psql('CREATE INDEX CONCURRENTLY stats_k ON stats (k)');
@@ -211,7 +211,7 @@ describe('a compute started from nothing', () => {
     );
   });
 
-  test('COPY of 100 MB', async () => {
+  test('a COPY of 100 MB survives a cold restart', async () => {
     const megabytes = Number(process.env['STRATA_TEST_COPY_MB'] ?? 100);
     await platform.psql('CREATE TABLE bulk (id int, pad text)');
     await platform.copyIn('bulk', megabytes * 1000, (n) => `${n}\t${String(n).padStart(990, 'x')}\n`);

@@ -22,7 +22,7 @@ interface Listing {
   readonly change?: { readonly members: readonly number[] };
 }
 
-describe('a platform that began with one safekeeper', () => {
+describe('membership changes, starting from one safekeeper', () => {
   let platform: TestPlatform;
   let committed = 0;
 
@@ -64,7 +64,7 @@ describe('a platform that began with one safekeeper', () => {
     assert.equal(Number(await platform.psql('SELECT sum(abalance) FROM pgbench_accounts')), sum);
   }
 
-  test('grows to three when it is started with --safekeepers 3, while clients write', async () => {
+  test('--safekeepers 3 grows the quorum to three while clients write', async () => {
     await platform.stop();
     await platform.start(['--safekeepers', '3']);
     await underLoad(async () => {
@@ -74,7 +74,7 @@ describe('a platform that began with one safekeeper', () => {
     assert.deepEqual(await ids(), [1, 2, 3]);
   });
 
-  test('goes on when the first safekeeper loses its disk, as the others have everything', async () => {
+  test('commits continue when the original safekeeper loses its disk', async () => {
     await underLoad(async () => {
       rmSync(join(platform.dataDir, 'safekeeper-1'), { recursive: true, force: true, maxRetries: 20 });
       platform.killService('safekeeper 1');
@@ -87,7 +87,7 @@ describe('a platform that began with one safekeeper', () => {
     );
   });
 
-  test('a safekeeper whose disk is emptied beneath it is given everything anew by itself, while clients write', async () => {
+  test('a safekeeper whose disk is wiped while it runs is refilled automatically', async () => {
     const pid = (): number | undefined =>
       platform.descendants().find(({ command }) => command.endsWith('safekeeper 2'))?.pid;
     const before = pid();
@@ -104,7 +104,7 @@ describe('a platform that began with one safekeeper', () => {
     assert.deepEqual(new Set(wal.map(({ state }) => state)), new Set(['ok']));
   });
 
-  test('replaces a safekeeper, while clients write', async () => {
+  test('a safekeeper is replaced while clients write', async () => {
     await underLoad(async () => {
       const { stderr } = await platform.cli(['safekeepers', 'replace', '2']);
       assert.match(stderr, /changing to 1, 3, 4/);
@@ -123,7 +123,7 @@ describe('a platform that began with one safekeeper', () => {
     assert(!platform.descendants().some(({ command }) => command.endsWith('safekeeper 2')));
   });
 
-  test('a change that everything was killed in goes on after the next start', async () => {
+  test('a membership change resumes after all processes were killed', async () => {
     const load = platform.pgbench({ clients: 4, seconds: 30 }).catch(() => undefined);
     const removal = platform.cli(['safekeepers', 'remove', '1', '3']).catch(() => undefined);
     await waitUntil(async () => (await list()).change !== undefined || (await ids()).length === 1, 'it has begun');
@@ -138,7 +138,7 @@ describe('a platform that began with one safekeeper', () => {
     committed++;
   });
 
-  test('says what is wrong with a change that cannot be', async () => {
+  test('an invalid membership change is rejected with the reason', async () => {
     const failure = async (...args: string[]): Promise<string> => {
       const error = (await platform.cli(['safekeepers', ...args]).catch((thrown: unknown) => thrown)) as {
         stderr: string;
@@ -152,7 +152,7 @@ describe('a platform that began with one safekeeper', () => {
     assert.match(await failure('cancel'), /no safekeeper membership change is in progress/);
   });
 
-  test('replaces the only one, and a branch that slept all the while wakes with its data', async () => {
+  test('a suspended branch keeps its data when the only safekeeper is replaced', async () => {
     await platform.cli(['safekeepers', 'replace', '4']);
     assert.deepEqual(await ids(), [5]);
     const { stdout } = await platform.cli(['connection-string', 'asleep']);

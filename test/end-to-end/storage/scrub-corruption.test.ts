@@ -32,7 +32,7 @@ async function settledLayer(): Promise<string> {
   }
 }
 
-test('a layer that is damaged or gone here is named, and repaired when that is asked for', async () => {
+test('scrub reports a corrupt or missing local layer, and --repair restores it', async () => {
   const path = await settledLayer();
   const bytes = readFileSync(path);
   const damaged = Buffer.from(bytes);
@@ -50,7 +50,7 @@ test('a layer that is damaged or gone here is named, and repaired when that is a
   assert(!existsSync(path) || readFileSync(path).equals(bytes));
 });
 
-test('damaged and missing objects are named, and orphans are deleted when that is asked for', async () => {
+test('scrub reports corrupt and missing objects, and deletes orphans on request', async () => {
   const root = join(platform.dataDir, 'object-store');
   const name = readdirSync(join(root, 'layers'))
     .flatMap((tenant) => readdirSync(join(root, 'layers', tenant)).map((id) => join('layers', tenant, id)))
@@ -86,7 +86,7 @@ test('damaged and missing objects are named, and orphans are deleted when that i
   assert(!existsSync(join(root, orphan)));
 });
 
-test('damaged and missing objects of WAL are named, and come again from the safekeepers’ disks when that is asked for', async () => {
+test('scrub reports corrupt and missing WAL objects, and repairs them from the safekeepers', async () => {
   const root = join(platform.dataDir, 'object-store');
   const list = (): string[] =>
     readdirSync(join(root, 'wal'), { recursive: true, encoding: 'utf8' })
@@ -115,7 +115,7 @@ test('damaged and missing objects of WAL are named, and come again from the safe
   assert.deepEqual((await scrub('--sample', '0')).report.findings, []);
 });
 
-test('a wrong page in a layer whose checksums are right is found by replaying WAL', async () => {
+test('scrub finds a wrong page in a layer with valid checksums by replaying WAL', async () => {
   // Stop all writes. Otherwise the pageserver would rewrite its index, and scrub would make it flush.
   const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);

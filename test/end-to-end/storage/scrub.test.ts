@@ -7,7 +7,7 @@ import { startScrubbedPlatform } from './scrubbed-platform.ts';
 const { platform, pageserver, timelineId, stored, scrub } = await startScrubbedPlatform();
 
 describe('scrub', () => {
-  test('a clean platform passes, and most of it is compared with its WAL', async () => {
+  test('scrub passes on a healthy platform, and verifies sampled pages against the WAL', async () => {
     await platform.cli(['branches', 'create', '--name', 'side']);
     const { code, report, error } = await scrub('--seed', '7', '--sample', '600');
     assert.equal(code, 0, `${JSON.stringify(report)} ${error}`);
@@ -25,7 +25,7 @@ describe('scrub', () => {
     assert.match(stdout, /^no corruption found$/m);
   });
 
-  test('there is no false alarm while it is written to', async () => {
+  test('scrub reports no false positive during writes and flushes', async () => {
     await platform.fillPgbench(1);
     const scrubs = testsAll ? 3 : 1;
     const load = platform.pgbench({ clients: 2, seconds: 5 * scrubs });
@@ -43,7 +43,7 @@ describe('scrub', () => {
     await stored();
   });
 
-  test('nor when a database is copied under the number of one that is gone', async () => {
+  test("scrub reports no false positive for a database copied with a dropped one's OID", async () => {
     const url = new URL(platform.connectionString);
     url.pathname = '/first';
     await platform.psql('CREATE DATABASE first OID 70000');

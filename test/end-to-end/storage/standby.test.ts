@@ -30,7 +30,7 @@ const STANDBY_SETTINGS = 'hot_standby = on\nwal_receiver_status_interval = 1\nwa
 
 for (const binDir of BIN_DIRS) {
   test(
-    `a hot standby follows safekeepers and is equal under load (${binDir ?? 'npm'})`,
+    `a hot standby that streams from safekeepers equals the primary (${binDir ?? 'npm'})`,
     { timeout: 180_000 },
     async (context) => {
       const root = mkdtempSync(join(tmpdir(), 'strata-standby-'));

@@ -31,7 +31,7 @@ function assertBalanced(line: string): number {
   return Number(count);
 }
 
-describe('with a loaded pgbench database', () => {
+describe('crashes under pgbench load', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -42,7 +42,7 @@ describe('with a loaded pgbench database', () => {
     await platform.destroy();
   });
 
-  test('clients go on while a safekeeper and then the pageserver are killed, and all is there after the Postgres and its directory are gone', async () => {
+  test('no commit is lost when a safekeeper, the pageserver and then Postgres are killed', async () => {
     const load = platform.pgbench({ clients: 8, seconds: SECONDS });
     await sleep(SECONDS * 200);
     platform.killService('safekeeper 1');
@@ -58,7 +58,7 @@ describe('with a loaded pgbench database', () => {
     assert.equal(assertBalanced(await balances(platform)), committed);
   });
 
-  test('with two of three safekeepers gone commits wait, and go on when one is back', async () => {
+  test('commits wait while two of three safekeepers are down, and resume when they return', async () => {
     await platform.psql('CREATE TABLE IF NOT EXISTS waits (n int)');
     const paused = [...platform.descendants()].filter((found) => /safekeeper [12]$/.test(found.command));
     assert.equal(paused.length, 2);
@@ -72,7 +72,7 @@ describe('with a loaded pgbench database', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM waits'), '1');
   });
 
-  test('after kill -9 of everything under load, the next start has every acknowledged commit', async () => {
+  test('every acknowledged commit survives SIGKILL of all processes under load', async () => {
     const acknowledged: number[] = [];
     await platform.psql('CREATE TABLE marks (n int PRIMARY KEY)');
     const writers = Array.from({ length: 4 }, async (_, writer) => {
@@ -99,7 +99,7 @@ describe('with a loaded pgbench database', () => {
     assertBalanced(await balances(platform));
   });
 
-  test('a killed Postgres comes back for the same connection string, again and again, with an intact B-tree and heap', async () => {
+  test('a repeatedly killed Postgres restarts with a consistent heap and B-tree', async () => {
     for (let round = 0; round < (testsAll ? 3 : 2); round++) {
       const load = platform.pgbench({ clients: 4, seconds: 3 }).catch(() => undefined);
       await sleep(1500);
@@ -119,7 +119,7 @@ describe('with a loaded pgbench database', () => {
     assert.equal(seen, expected);
   });
 
-  test('after all of that, and from nothing again, amcheck finds no fault in any heap or B-tree', async () => {
+  test('after all crashes and a cold restart, amcheck finds no corruption', async () => {
     const [postmaster] = platform.postmasters();
     assert(postmaster !== undefined);
     kill(postmaster.pid);
@@ -146,7 +146,7 @@ describe('with a loaded pgbench database', () => {
     }
   });
 
-  test('SIGTERM stops everything cleanly and the next start has all the data', async () => {
+  test('SIGTERM stops all processes cleanly, and the next start has all data', async () => {
     const before = await balances(platform);
     const pids = platform.descendants().map((process) => process.pid);
     assert.equal(await platform.stop(), 0);

@@ -14,7 +14,7 @@ import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 const ROWS = 24_000;
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 
-describe('WAL that is in the object store only', () => {
+describe('WAL that is only in the object store', () => {
   let platform: TestPlatform;
   let timelineId: string;
   let tenantId: string;
@@ -58,7 +58,7 @@ describe('WAL that is in the object store only', () => {
     return readdirSync(directory).filter((name) => /^[0-9A-F]{24}$/.test(name)).length;
   }
 
-  test('leaves the disks of all safekeepers once its pages are in the store', async () => {
+  test('safekeepers remove WAL from their disks once its pages are in the object store', async () => {
     await withServices(async (_, pageserver) => {
       await waitUntil(async () => {
         const { lastRecordLsn, commitLsn } = await pageserver.timelineStatus(timelineId);
@@ -73,7 +73,7 @@ describe('WAL that is in the object store only', () => {
     assert(wal.find((each) => each.timeline_id === timelineId)!.kept_size < 70_000_000);
   });
 
-  test('is printed from its beginning, and found by LSN', async () => {
+  test('wal dump and branching at an LSN work on offloaded WAL', async () => {
     const { stdout } = await platform.cli(['wal', 'dump', '--rmgr', 'Transaction', '--output', 'json']);
     const lines = stdout.trim().split('\n');
     assert(lines.length >= 3, `${lines.length} transactions`);
@@ -82,7 +82,7 @@ describe('WAL that is in the object store only', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM long', half), String(ROWS / 2));
   });
 
-  test('is not needed to give a safekeeper its log anew: it begins where the others’ disks do', async () => {
+  test("a safekeeper that lost its disk is refilled only with the WAL on its peers' disks", async () => {
     await platform.stop();
     rmSync(join(platform.dataDir, 'safekeeper-2'), { recursive: true });
     await platform.start();
@@ -103,7 +103,7 @@ describe('WAL that is in the object store only', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM long'), String(ROWS));
   });
 
-  test('is not needed to replace a safekeeper either, when it has left the object store too', async () => {
+  test('a safekeeper can be replaced after old WAL was removed from the object store too', async () => {
     await waitUntil(async () => {
       const { safekeepers } = await platform.cliJson<{ safekeepers: { state: string }[] }>(['safekeepers']);
       return safekeepers.every(({ state }) => state === 'up');

@@ -50,7 +50,7 @@ describe('strata wal dump', () => {
   }
 
   test(
-    'a connection string opens the WAL of its branch, the same one after a restart, and nothing else',
+    "a WAL connection string opens only its own branch's WAL, and survives a restart",
     { skip: noPsql },
     async () => {
       const text = async (...args: string[]): Promise<string> =>
@@ -73,7 +73,7 @@ describe('strata wal dump', () => {
     },
   );
 
-  test("shows a branch's records in order, filtered by relation, resource manager and count", async () => {
+  test('wal dump prints records in order, filtered by relation, resource manager and count', async () => {
     const all = await dump();
     for (let i = 1; i < all.length; i++) assert.equal(all[i]!.prev_lsn, all[i - 1]!.lsn);
     assert(all.some(({ rmgr, type }) => rmgr === 'Transaction' && type === 'COMMIT'));
@@ -91,7 +91,7 @@ describe('strata wal dump', () => {
     );
   });
 
-  test('begins where a branch does, and goes back through its parent when asked to', async () => {
+  test("wal dump starts at the branch point, and reads the parent's WAL with --start", async () => {
     const lsn = await platform.psql('SELECT pg_current_wal_flush_lsn()');
     await platform.psql('INSERT INTO noted VALUES (2)');
     await platform.cli(['branches', 'create', '--name', 'dev']);
@@ -141,7 +141,7 @@ describe('strata wal verify', () => {
     });
   }
 
-  test('prints what was compared and exits with 0 when nothing differs', async () => {
+  test('wal verify prints its counts and exits with 0 if no page differs', async () => {
     const { code, stdout, stderr } = await verify();
     assert.equal(code, 0, stderr);
     assert.match(stdout, /^RESOURCE MANAGER +TYPE +RECORDS +COMPARED/);
@@ -153,7 +153,7 @@ describe('strata wal verify', () => {
     assert(Number(json['compared']) > 2000);
   });
 
-  test('says where WAL is damaged, and exits with 1', async () => {
+  test('wal verify reports the LSN of corrupt WAL and exits with 1', async () => {
     const name = readdirSync(directory)
       .filter((each) => /^[0-9A-F]{24}$/.test(each))
       .sort()
@@ -169,7 +169,7 @@ describe('strata wal verify', () => {
     assert.match(stderr, /WAL at 0\/[0-9A-F]+: .*valid records resume at 0\/[0-9A-F]+/);
   });
 
-  test('refuses what is no directory of WAL', async () => {
+  test('wal verify rejects a directory without WAL segments', async () => {
     const executable = resolve(import.meta.dirname, '../../../bin/strata');
     const failure = await new Promise<string>((done) => {
       execFile(executable, ['wal', 'verify', import.meta.dirname], (error, _stdout, stderr) => {
