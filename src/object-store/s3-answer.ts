@@ -1,17 +1,22 @@
 /**
- * Whether what came back is S3's answer to what was asked. A captive portal, a proxy, a web server or a console on the same port answer too, often with HTTP 200,
- * and a client that looks for known elements only takes their page for an empty list. So every answer passes here before the client reads it:
+ * Validates that a response really is S3's response to the request. A captive portal, proxy, web server or console on
+ * the same port also responds, often with HTTP 200, and a client that only looks for known XML elements would read such
+ * a page as an empty listing. Every response is therefore checked before the client parses it:
  *
- * - a list, a deletion of many and the steps of an upload are XML with the root element that belongs to them, to its end;
- * - an object, and the answer to a put, has an ETag; what is put or deleted is answered without a body;
- * - nothing comes packed (gzip): we ask for none;
- * - an error is XML, too. Only then is "not found" believed, but for HEAD, whose answer has no body.
+ * - Listings, batch deletions and the start and end of a multipart upload return complete XML with the expected root
+ *   element.
+ * - Reads and puts return an ETag. Puts and single deletions return no body.
+ * - No response is compressed, because we never ask for compression.
+ * - Errors are XML too. A 404 is trusted only with such a body, except for HEAD, whose response has none.
  *
- * `<Error>` with HTTP 200, which S3 sends when it fails after it has begun to answer, becomes an error.
+ * S3 sends `<Error>` with HTTP 200 if it fails after starting its response. That is converted to an error.
  */
 import type { S3Client } from '@aws-sdk/client-s3';
 
-/** What root elements begin with, by the client's command. S3's end in `Result`, those of some servers in `Output`. */
+/**
+ * The expected prefix of the root element, by SDK command. The names end in `Result` on S3 and in `Output` on some
+ * other servers.
+ */
 const ROOT_OF: Readonly<Record<string, string>> = {
   ListObjectsV2Command: 'ListBucketResult',
   ListMultipartUploadsCommand: 'ListMultipartUploads',
@@ -34,7 +39,7 @@ interface Answer {
   body?: AsyncIterable<Uint8Array> | Uint8Array;
 }
 
-/** Who answered is not S3, or not to this question; it may be another time. */
+/** The response did not come from S3 or does not match the request. A retry may succeed. */
 class NoAnswerError extends Error {
   override readonly name = 'NoAnswer';
 
@@ -78,19 +83,23 @@ async function checkAnswer(command: string, answer: Answer): Promise<void> {
     return;
   }
   const expected = isSuccess ? ROOT_OF[command] : undefined;
-  // An error without a body is told by its status alone, but for one that would make us believe that something is not there.
+  // An error without a body is classified by its status. The exception is 404, which could falsely report an object as
+  // missing.
   const isRight =
     expected === undefined ? text.trim() === '' && statusCode !== 404 : root?.startsWith(expected) === true;
   if (!isRight) throw new NoAnswerError(answer, described(text));
 }
 
-/** By its headers: some servers say so of every answer, but tell a request id, as S3 does. */
+/**
+ * Returns whether the headers indicate a web page. Some S3 servers label every response as HTML, but they also send
+ * `x-amz` headers.
+ */
 function isPage({ headers }: Answer): boolean {
   const isHtml = headers['content-type']?.startsWith('text/html') === true;
   return isHtml && !Object.keys(headers).some((name) => name.startsWith('x-amz'));
 }
 
-/** The whole body; the client finds it in the answer again. */
+/** Reads the whole body, and puts it back into the response for the client. */
 async function readBody(answer: Answer): Promise<string> {
   const chunks: Uint8Array[] = [];
   let length = 0;
@@ -107,7 +116,7 @@ async function readBody(answer: Answer): Promise<string> {
   return bytes.toString();
 }
 
-/** The name of the root element of XML that is there to its end. */
+/** Returns the name of the XML root element, or undefined if the text is not XML or is truncated. */
 function rootOf(text: string): string | undefined {
   const [, name, end] = /^\s*(?:<\?xml[^>]*>\s*)?<([A-Za-z]+)(?:\s[^>]*?)?(\/?)>/.exec(text) ?? [];
   if (name === undefined) return undefined;

@@ -1,14 +1,14 @@
-/** Checksums as S3 has them in headers: in base64; a CRC32 (that of zlib and Ethernet) big-endian. */
+/** Checksums in S3's header format, which is base64. A CRC32 (the zlib and Ethernet polynomial) is big-endian. */
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 
 /**
- * How a server is told what a body should be. `md5`: in Content-MD5, which every server takes. `crc32`: in a header of its own, whose value the server keeps with
- * the object and tells when it is read.
+ * Which checksum accompanies an upload. `md5` uses Content-MD5, which every server accepts. `crc32` uses its own
+ * header, whose value the server stores with the object and returns on reads.
  */
 export type S3Checksums = 'crc32' | 'md5' | 'none';
 
-/** The parameters of a put that carry the checksum of its body. */
+/** Returns the put parameters that carry the body's checksum. */
 export function checksumOf(
   bytes: Uint8Array,
   kind: S3Checksums,
@@ -27,7 +27,10 @@ export function checksumToBase64(checksum: number): string {
   return bytes.toString('base64');
 }
 
-/** The checksum of the whole object, if the server told that: one of the parts' checksums (`COMPOSITE`, "…-3") says nothing about the whole. */
+/**
+ * Returns the full-object checksum, if the server reported one. A checksum of the parts' checksums (`COMPOSITE`, "…-3")
+ * is ignored.
+ */
 export function wholeChecksum(output: { ChecksumCRC32?: string; ChecksumType?: string }): number | undefined {
   const text = output.ChecksumCRC32;
   if (text === undefined || text.length !== 8 || output.ChecksumType === 'COMPOSITE') return undefined;

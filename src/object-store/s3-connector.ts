@@ -1,9 +1,9 @@
 /**
- * The connection to an S3 server, which signs requests as the server wants them.
+ * A connection to an S3 server that adapts how it signs requests.
  *
- * - *Region:* a server that wants another one tells which, and gets it from then on.
- * - *Credentials:* when a request is denied, they are looked up anew, as the files and programs that give them may have others since. With others it is tried
- *   again.
+ * - *Region:* if the server reports a different region, that region is used from then on.
+ * - *Credentials:* if a request is denied, the credentials are reloaded, because the file or program that supplies them
+ *   may have rotated them. If they changed, the request is retried.
  */
 import { S3Client } from '@aws-sdk/client-s3';
 import type { S3ClientConfig } from '@aws-sdk/client-s3';
@@ -14,15 +14,15 @@ import { md5ToBase64 } from './s3-checksum.ts';
 import { regionToldBy, toObjectError } from './s3-error.ts';
 
 export interface S3ConnectorOptions {
-  /** Absent: AWS. */
+  /** The server's URL. Defaults to AWS. */
   readonly endpoint?: string;
-  /** To begin with. Absent: AWS_REGION or the profile's; where there is none, us-east-1. */
+  /** The initial region. Defaults to AWS_REGION or the profile's region, and otherwise to us-east-1. */
   readonly region?: string;
-  /** `endpoint/bucket/name` instead of `bucket.endpoint/name`. Default: true with an endpoint, false without. */
+  /** Uses `endpoint/bucket/name` instead of `bucket.endpoint/name`. Defaults to true if `endpoint` is set. */
   readonly pathStyle?: boolean;
-  /** Absent: the environment, the profile, the container's or the machine's role, as with every AWS tool. */
+  /** Defaults to the standard AWS sources: the environment, the profile, or the role of the container or machine. */
   readonly credentials?: S3Credentials;
-  /** A profile of ~/.aws. Absent: AWS_PROFILE or `default`. */
+  /** The profile in ~/.aws. Defaults to AWS_PROFILE or `default`. */
   readonly profile?: string;
 }
 
@@ -34,7 +34,7 @@ export interface S3Credentials {
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const SOCKETS_MAX = 64;
-/** The first, one for another region, and one for other credentials. */
+/** The first attempt, plus one retry for a new region and one for new credentials. */
 const SIGNATURES_MAX = 3;
 
 export class S3Connector {
@@ -46,16 +46,19 @@ export class S3Connector {
     this.#client = connect(this.#config);
   }
 
-  /** To be asked for with each request: it may be another one. */
+  /** The current client. Get it for each request, because a region change replaces it. */
   get client(): S3Client {
     return this.#client;
   }
 
-  /** Runs a request, and again when it failed and would be signed in another way now. Rejects with what the client throws. */
+  /**
+   * Runs a request, and retries it if it fails and the region or credentials have changed. Rejects with the client's
+   * error.
+   */
   async run<T>(signal: AbortSignal, request: () => Promise<T>): Promise<T> {
     for (let count = 1; ; count++) {
       const client = this.#client;
-      // That there are none is told by the request.
+      // If there are no credentials, the request itself reports that.
       const credentials = await client.config.credentials().catch(() => undefined);
       try {
         return await request();
@@ -72,7 +75,7 @@ export class S3Connector {
     this.#client.destroy();
   }
 
-  /** Whether the server told that it wants another region than the client's. */
+  /** Switches to the region that the error reports. Returns whether that region differs from `client`'s. */
   async #followRegion(client: S3Client, error: unknown): Promise<boolean> {
     const told = regionToldBy(error);
     if (told === undefined || told === (await regionOf(client))) return false;
@@ -83,7 +86,7 @@ export class S3Connector {
   }
 }
 
-/** As a step of the client has it before it is signed. */
+/** A request as SDK middleware sees it, before signing. */
 export interface SentRequest {
   headers: Record<string, string>;
   body?: string | Uint8Array;
@@ -96,11 +99,11 @@ function clientConfig(options: S3ConnectorOptions): S3ClientConfig {
     region: options.region ?? (hasEndpoint ? (process.env['AWS_REGION'] ?? 'us-east-1') : undefined),
     forcePathStyle: options.pathStyle ?? hasEndpoint,
     credentials: options.credentials,
-    // Its own would read each file once.
+    // The SDK's default provider would cache the credential files.
     credentialDefaultProvider: (init: object) => defaultProvider({ ...init, ignoreCache: true }),
     profile: options.profile,
     maxAttempts: 1,
-    // Ours are in headers that we set; the client would append its own behind the body.
+    // We send checksums in headers ourselves. The SDK would append its own as a trailer after the body.
     requestChecksumCalculation: 'WHEN_REQUIRED',
     responseChecksumValidation: 'WHEN_REQUIRED',
     requestHandler: {
@@ -119,16 +122,16 @@ function connect(config: S3ClientConfig): S3Client {
 }
 
 function regionOf(client: S3Client): Promise<string | undefined> {
-  return client.config.region().catch(() => undefined); // There is none.
+  return client.config.region().catch(() => undefined); // No region is configured.
 }
 
-/** Looks them up anew; the client has them from then on. */
+/** Reloads the client's credentials and returns whether they changed. */
 async function hasOtherCredentials(client: S3Client, before: S3Credentials): Promise<boolean> {
   const now = await client.config.credentials({ forceRefresh: true }).catch(() => before);
   return now.secretAccessKey !== before.secretAccessKey || now.sessionToken !== before.sessionToken;
 }
 
-/** In the way that all servers know. */
+/** Makes batch deletions carry Content-MD5, which all servers support, instead of the SDK's checksum headers. */
 function identifyDeletionsByMd5(client: S3Client): void {
   client.middlewareStack.add(
     (next, context) => (args) => {

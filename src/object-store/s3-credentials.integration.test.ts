@@ -30,7 +30,7 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
-/** From now on only requests with this key are served. */
+/** Makes the server accept only requests signed with this access key. */
 function accept(accessKeyId: string): void {
   server.answer = ({ headers }) => {
     return headers.authorization?.includes(`Credential=${accessKeyId}/`) === true

@@ -1,28 +1,28 @@
 /**
- * What an S3 server or the way to it said, as our kinds of errors.
- * Codes: https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
+ * Maps S3 and network errors to object store error kinds. The codes are listed at
+ * https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
  */
 import { S3ServiceException } from '@aws-sdk/client-s3';
 import { ObjectStoreError } from './object-store.ts';
 import type { ObjectErrorKind } from './object-store.ts';
 
-/** Codes whose status alone would mislead. */
+/** Error codes that cannot be classified by their HTTP status alone. */
 const KIND_OF_CODE: Readonly<Record<string, ObjectErrorKind>> = {
   NoSuchKey: 'not-found',
-  NotFound: 'not-found', // HEAD has no body to say more
+  NotFound: 'not-found', // a HEAD response has no body with a more specific code
   NoSuchBucket: 'no-store',
   NoSuchUpload: 'rejected',
   PreconditionFailed: 'exists',
   ConditionalRequestConflict: 'transient',
   OperationAborted: 'transient',
   InvalidRange: 'damaged',
-  // The bytes changed on the way there; ours are still whole.
+  // The data was corrupted in transit. The local copy is intact, so a retry can succeed.
   BadDigest: 'transient',
   XAmzContentChecksumMismatch: 'transient',
   XAmzContentSHA256Mismatch: 'transient',
   IncompleteBody: 'transient',
   RequestTimeout: 'transient',
-  // The client has learnt the server's clock from this answer.
+  // The SDK has corrected its clock offset from this response.
   RequestTimeTooSkewed: 'transient',
   SlowDown: 'transient',
   InternalError: 'transient',
@@ -36,7 +36,7 @@ const KIND_OF_CODE: Readonly<Record<string, ObjectErrorKind>> = {
   AccountProblem: 'denied',
 };
 
-/** The kind that belongs to an error code of S3 and its HTTP status (0: none known). */
+/** Returns the error kind for an S3 error code and HTTP status. A status of 0 means unknown. */
 export function kindOfS3Error(code: string, httpStatus: number): ObjectErrorKind {
   const known = KIND_OF_CODE[code];
   if (known !== undefined) return known;
@@ -48,7 +48,10 @@ export function kindOfS3Error(code: string, httpStatus: number): ObjectErrorKind
   return 'transient';
 }
 
-/** Any error of the S3 client as ours. What is not from the server is the network's (also an answer that broke off), or the credentials'. */
+/**
+ * Converts an error of the S3 client to an `ObjectStoreError`. Errors that do not come from the server are mostly
+ * network errors, including truncated responses, or credential errors.
+ */
 export function toObjectError(error: unknown, what: string): unknown {
   if (error instanceof ObjectStoreError) return error;
   if (!(error instanceof Error)) return error;
@@ -58,21 +61,22 @@ export function toObjectError(error: unknown, what: string): unknown {
     const message = `${what}: ${error.name} (HTTP ${status}): ${error.message}`;
     return new ObjectStoreError(kindOfS3Error(error.name, status), message, cause);
   }
-  // No credentials anywhere, or a profile that is not there: waiting does not help.
+  // The credentials or the profile are missing, so a retry will not help.
   if (error.name === 'CredentialsProviderError')
     return new ObjectStoreError('denied', `${what}: ${error.message}`, cause);
   const code = (error as NodeJS.ErrnoException).code;
-  // The local file's errors, in getToFile and putFile.
+  // Errors on the local file in `getToFile` and `putFile`.
   if (code !== undefined && FILE_ERRORS.has(code)) {
     return new ObjectStoreError('rejected', `${what}: ${error.message}`, cause);
   }
-  // A bug of ours is no weather.
+  // A programming error must not be retried as a transient failure.
   if (code === undefined && (error instanceof TypeError || error instanceof RangeError)) return error;
   return new ObjectStoreError('transient', `${what}: ${code ?? error.name}: ${error.message}`, cause);
 }
 
 /**
- * The region that the request should have been signed for, where the server tells it, or `us-east-1` where none was known: AWS answers that with the right one.
+ * Returns the correct signing region if the server's error reports it. If no region is configured, returns `us-east-1`,
+ * where AWS responds with the correct one. See
  * https://docs.aws.amazon.com/AmazonS3/latest/userguide/VirtualHosting.html
  */
 export function regionToldBy(error: unknown): string | undefined {

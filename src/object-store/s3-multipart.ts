@@ -1,8 +1,8 @@
 /**
  * Multipart uploads: https://docs.aws.amazon.com/AmazonS3/latest/userguide/mpuoverview.html
  *
- * An object appears when its upload is completed. Until then its parts take space but nobody sees them: an upload that fails is aborted at
- * once, one that a crash left is aborted when it is old.
+ * An object appears only when its upload is completed. Until then its parts are invisible but use storage. A failed
+ * upload is therefore aborted immediately, and an upload abandoned by a crash is aborted once it is old.
  */
 import { crc32 } from 'node:zlib';
 import {
@@ -19,16 +19,16 @@ import { checksumOf, checksumToBase64 } from './s3-checksum.ts';
 import type { S3Checksums } from './s3-checksum.ts';
 
 export interface S3Connection {
-  /** Another one after the server told us more. */
+  /** Returns the current client, which is replaced when the server reports another region. */
   readonly client: () => S3Client;
   readonly bucket: string;
-  /** Before every name; '' or ending in '/'. */
+  /** Prepended to every object name. It is '' or ends in '/'. */
   readonly prefix: string;
-  /** Sends with retries and makes errors ours. */
+  /** Sends a request with retries, and converts errors to `ObjectStoreError`. */
   request<T>(what: string, signal: AbortSignal, run: (signal: AbortSignal) => Promise<T>): Promise<T>;
 }
 
-/** What is read of a file. */
+/** The part of a file handle that an upload needs. */
 export interface Source {
   read(bytes: Buffer, offset: number, length: number, position: number): Promise<{ readonly bytesRead: number }>;
 }
@@ -48,7 +48,9 @@ export interface Upload {
 const UPLOAD_ATTEMPTS = 3;
 const ABORT_TIMEOUT_MS = 10_000;
 
-/** Uploads the file. When the upload vanished from the server before we learnt its end, it is made once more. */
+/**
+ * Uploads the file in parts. Starts over if the server no longer knows the upload before its completion is confirmed.
+ */
 export async function uploadInParts(connection: S3Connection, upload: Upload): Promise<void> {
   for (let attempt = 1; ; attempt++) {
     try {
@@ -59,7 +61,7 @@ export async function uploadInParts(connection: S3Connection, upload: Upload): P
   }
 }
 
-/** Aborts uploads below the prefix that began before `beforeMs`; tells how many. */
+/** Aborts the uploads under the prefix that began before `beforeMs`, and returns their number. */
 export async function abortStaleUploads(
   connection: S3Connection,
   beforeMs: number,
@@ -67,7 +69,8 @@ export async function abortStaleUploads(
 ): Promise<number> {
   const { prefix } = connection;
   let uploads = await listUploads(connection, prefix, signal);
-  // MinIO takes the prefix for a whole name, and lists all without one. Elsewhere there are none, and keys may not allow to ask so.
+  // MinIO treats the prefix as an exact name, so list again without a prefix. On other servers the credentials may not
+  // permit that, and the empty result was correct.
   if (uploads.length === 0) {
     uploads = await listUploads(connection, undefined, signal).catch((error: unknown) => {
       if (isObjectError(error, 'denied')) return [];
@@ -121,13 +124,14 @@ async function uploadOnce(connection: S3Connection, upload: Upload): Promise<voi
     const { parts, crc32: wholeCrc32 } = await sendParts(connection, upload, id);
     await complete(connection, upload, id, parts, wholeCrc32);
   } catch (error) {
-    // With its own deadline: the caller's may be what ended us. If it fails too, the upload is left for abortStaleUploads.
+    // Abort with a new deadline, because the caller's may have expired. If the abort fails, `abortStaleUploads` cleans
+    // up later.
     await abort(connection, at.Key, id, AbortSignal.timeout(ABORT_TIMEOUT_MS)).catch(() => {});
     throw error;
   }
 }
 
-/** Sends all parts, some at a time. The first failure ends the others. */
+/** Uploads all parts with limited concurrency. The first failure cancels the others. */
 async function sendParts(
   connection: S3Connection,
   upload: Upload,
@@ -142,7 +146,7 @@ async function sendParts(
   let whole = 0;
   let reading: Promise<unknown> = Promise.resolve();
 
-  /** Parts are read in order, so that the whole's checksum grows with them. */
+  /** Parts are read in order, so that the full-object checksum can be computed incrementally. */
   const readNext = async (index: number): Promise<Buffer> => {
     const start = index * partSizeBytes;
     const bytes = Buffer.allocUnsafe(Math.min(partSizeBytes, sizeBytes - start));
@@ -215,7 +219,7 @@ async function complete(
     });
   } catch (error) {
     if (attempts === 1 || !isUploadGone(error) || upload.checksums !== 'crc32') throw error;
-    // An earlier attempt may have ended it, and its reply was lost.
+    // An earlier attempt may have completed the upload and lost its response.
     const info = await upload.head().catch(() => undefined);
     if (info?.sizeBytes !== upload.sizeBytes || info.crc32 !== wholeCrc32) throw error;
   }

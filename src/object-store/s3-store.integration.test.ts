@@ -16,7 +16,7 @@ import type { RetriedFailure, RetryPolicy } from './retry.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
-const PART_BYTES = 5 * 1024 * 1024; // the least that S3 takes
+const PART_BYTES = 5 * 1024 * 1024; // S3's minimum part size
 const RETRY: RetryPolicy = {
   attempts: 4,
   firstDelayMs: 5,
@@ -117,7 +117,7 @@ function testFaults(server: S3Server): void {
         await store.delete('lost/object');
         proxy.failOnce(/^POST .*delete/, fault);
         await store.deleteMany(['lost/object', 'lost/other']);
-        // The code is in the body, which the answer to a HEAD has not.
+        // A HEAD response has no body to carry the error code.
         const headFault = fault.kind === 'answer' ? ({ ...fault, status: 503 } as const) : fault;
         proxy.failOnce(/^HEAD /, headFault);
         await rejectsWith(store.head('lost/object'), 'not-found');

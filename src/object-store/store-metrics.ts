@@ -1,4 +1,4 @@
-/** What a process counts of its requests to the object store, each attempt for itself. */
+/** Metrics for this process's object store requests. Each attempt counts separately. */
 import { counters, histograms } from '../base/metrics.ts';
 import { ObjectStoreError } from './object-store.ts';
 
@@ -13,7 +13,7 @@ const durations = histograms(
   ['operation'],
 );
 
-/** `what` begins with the operation: `put a/b`. */
+/** Runs a request and records its outcome and duration. `what` begins with the operation, as in `put a/b`. */
 export async function measured<T>(what: string, now: () => number, request: () => Promise<T>): Promise<T> {
   const [operation = ''] = what.split(' ', 1);
   const startMs = now();
