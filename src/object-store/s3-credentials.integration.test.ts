@@ -51,7 +51,7 @@ function writeSources(accessKeyId: string): void {
 }
 
 for (const profile of ['file', 'program']) {
-  test(`credentials that have expired are looked up anew in what gave them: a ${profile}`, async () => {
+  test(`expired credentials are reloaded from the ${profile} that supplied them`, async () => {
     writeSources('FIRST');
     accept('FIRST');
     const store = new S3Store({ bucket: server.bucket, endpoint: server.endpoint, region: 'us-east-1', profile });
@@ -73,7 +73,7 @@ for (const profile of ['file', 'program']) {
   });
 }
 
-test('where no region is known, one is tried that tells the right one', async () => {
+test('without a configured region, us-east-1 is tried first', async () => {
   const client = new S3Client({});
   const error = await client.config.region().then(assert.fail, (reason: unknown) => reason);
   assert.equal(regionToldBy(error), 'us-east-1');

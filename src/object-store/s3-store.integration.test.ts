@@ -39,7 +39,7 @@ function storeOf(server: S3Server, more: Partial<S3StoreOptions> = {}): S3Store 
 }
 
 const servers = await Promise.all([noMinio === false ? startMinio() : undefined, namedServer()]);
-test('MinIO is there', { skip: noMinio }, () => {});
+test('MinIO is installed', { skip: noMinio }, () => {});
 for (const server of servers) if (server !== undefined) testServer(server);
 
 function testServer(server: S3Server): void {
@@ -60,7 +60,7 @@ function testServer(server: S3Server): void {
 }
 
 function testFaults(server: S3Server): void {
-  describe('behind a bad network', () => {
+  describe('with network faults', () => {
     let proxy: FaultProxy;
     let store: S3Store;
     let directory: string;
@@ -93,7 +93,7 @@ function testFaults(server: S3Server): void {
       return proxy.requests.filter((line) => pattern.test(line));
     }
 
-    test('each way in which a request or its reply can get lost is overcome by another attempt', async () => {
+    test('a retry recovers from every kind of lost request or response', async () => {
       const faults: ProxyFault[] = [
         { kind: 'refuse' },
         { kind: 'lose-reply' },
@@ -126,7 +126,7 @@ function testFaults(server: S3Server): void {
       }
     });
 
-    test('an answer that breaks off is no object, and leaves no file', async () => {
+    test('a truncated response is never returned as an object and leaves no file', async () => {
       const bytes = patternOf(300_000);
       await store.put('cut/object', bytes);
       for (const afterBytes of [10, 600, 100_000, 300_000]) {
@@ -144,7 +144,7 @@ function testFaults(server: S3Server): void {
       }
     });
 
-    test('a bit that changes on the way is noticed where the server keeps checksums', async (context) => {
+    test('a bit flipped in transit is detected if the server stores checksums', async (context) => {
       if (server.abilities.checksums !== 'crc32') return context.skip('this server keeps no checksums');
       const bytes = patternOf(100_000);
       await store.put('bit/object', bytes);
@@ -159,7 +159,7 @@ function testFaults(server: S3Server): void {
       assert.equal((await store.head('bit/large')).crc32, crc32(large));
     });
 
-    test('a server that never answers costs the deadline, a caller who gives up nothing more', async () => {
+    test('a call to a hung server ends at its timeout or when it is aborted', async () => {
       proxy.chooseFault = () => ({ kind: 'hang' });
       await assert.rejects(store.get('hang/object', { timeoutMs: 150 }), { kind: 'transient', code: 'timeout' });
       const patient = open({ retry: { ...RETRY, attempts: 2, attemptTimeoutMs: 60 } });
@@ -171,7 +171,7 @@ function testFaults(server: S3Server): void {
       patient.close();
     });
 
-    test('errors that another attempt would not change come at once', async () => {
+    test('permanent errors are returned without a retry', async () => {
       const cases = [
         [403, 'AccessDenied', 'denied'],
         [403, 'SignatureDoesNotMatch', 'denied'],
@@ -188,7 +188,7 @@ function testFaults(server: S3Server): void {
       assert.equal(failures.length, 0);
     });
 
-    test('a part that fails is sent again by itself', async () => {
+    test('a failed part is retried without restarting the upload', async () => {
       proxy.failOnce(/^PUT .*partNumber=2/, { kind: 'cut-request', afterBytes: 1_000_000 });
       await store.putFile('parts/object', file);
       assert.ok(large.equals(await store.get('parts/object')));
@@ -196,7 +196,7 @@ function testFaults(server: S3Server): void {
       assert.equal(uploadRequests(/^POST .*uploads/).length, 1);
     });
 
-    test('an upload that cannot be ended is aborted', async () => {
+    test('a multipart upload that cannot be completed is aborted', async () => {
       proxy.chooseFault = (line) => (/^PUT .*partNumber=3/.test(line) ? { kind: 'refuse' } : undefined);
       await rejectsWith(store.putFile('aborted/object', file), 'transient');
       assert.ok(uploadRequests(/^DELETE .*uploadId=/).length > 0);
@@ -205,7 +205,7 @@ function testFaults(server: S3Server): void {
       assert.equal(await store.removeUnfinished(-60_000), 0);
     });
 
-    test('an upload that a crash left is aborted when it is old', async () => {
+    test('an upload abandoned by a crash is aborted once it is old', async () => {
       proxy.chooseFault = (line) => (/^DELETE |partNumber=3/.test(line) ? { kind: 'refuse' } : undefined);
       await rejectsWith(store.putFile('left/object', file), 'transient');
       proxy.chooseFault = () => undefined;
@@ -214,14 +214,14 @@ function testFaults(server: S3Server): void {
       assert.equal(await store.removeUnfinished(-60_000), 0);
     });
 
-    test('a lost reply to the end of an upload does not lose the object', async () => {
+    test('an upload succeeds even if the response to its completion is lost', async () => {
       proxy.failOnce(/^POST .*uploadId=/, { kind: 'lose-reply' });
       await store.putFile('ended/object', file);
       assert.ok(large.equals(await store.get('ended/object')));
       assert.equal(uploadRequests(/^POST .*uploads/).length, 1);
     });
 
-    test('without checksums and with deletions by MD5 everything works as well', async () => {
+    test('uploads, reads and batch deletions work with checksums disabled', async () => {
       const plain = open({ checksums: 'none' });
       await plain.putFile('plain/large', file);
       await plain.put('plain/small', Buffer.from('x'));
@@ -231,7 +231,7 @@ function testFaults(server: S3Server): void {
       plain.close();
     });
 
-    test('more than a thousand are deleted in batches', async () => {
+    test('more than 1,000 objects are deleted in batches', async () => {
       const names = Array.from({ length: 2001 }, (_, index) => `batch/${index}`);
       await store.put('batch/2000', Buffer.from('x'));
       await store.deleteMany(names);
