@@ -42,9 +42,9 @@ export interface CheckPoint {
   readonly timelineId: number;
   readonly prevTimelineId: number;
   readonly fullPageWrites: boolean;
-  /** WAL_LEVEL_*; in 15 and 16, whose struct has no such field, always 0. */
+  /** A WAL_LEVEL_* constant. Always 0 in Postgres 15 and 16, whose struct lacks this field. */
   readonly walLevel: number;
-  /** From 19, where a logical slot enables decoding even with wal_level = replica. */
+  /** Present from Postgres 19, where a logical slot enables decoding even with wal_level = replica. */
   readonly logicalDecodingEnabled?: boolean;
   /** Full transaction id: epoch * 2^32 + xid. */
   readonly nextXid: number;
@@ -66,7 +66,7 @@ export function checkPointSize(version: PgVersion): number {
   return layoutOf(version).size;
 }
 
-/** Decodes the bytes at `offset`; throws a RangeError when they are not there. */
+/** Decodes the CheckPoint struct at `offset`. Throws a RangeError if the buffer is too short. */
 export function decodeCheckPoint(bytes: Buffer, offset: number, version: PgVersion): CheckPoint {
   const { next, oldest, time, size } = layoutOf(version);
   if (offset + size > bytes.length) {
@@ -124,7 +124,7 @@ function hasWalLevel(version: PgVersion): boolean {
   return version >= 17;
 }
 
-/** Where each group of fields begins. */
+/** Returns the offset of each group of fields, and the struct's size. */
 function layoutOf(version: PgVersion): { next: number; oldest: number; time: number; size: number } {
   return version >= 19 ? { next: 32, oldest: 56, time: 72, size: 96 } : { next: 24, oldest: 44, time: 64, size: 88 };
 }

@@ -1,5 +1,6 @@
 /**
- * The control file, global/pg_control (ControlFileData in pg_control.h). 8192 bytes, of which the first few hundred are used:
+ * The control file, global/pg_control (ControlFileData in pg_control.h). It has 8192 bytes, of which the first few
+ * hundred are used:
  *
  *   0    u64  system identifier
  *   8    u32  control file version: 1300 in 15 and 16, 1700 in 17, 1800 in 18, 1905 in 19
@@ -23,10 +24,11 @@
  *   15, 16, 17:                                    256  32 bytes of nonce, 288  u32  CRC32C of all before it
  *   18:        256  u8  default char signedness,   257  32 bytes of nonce, 292  u32  CRC32C of all before it
  *
- * 19 is like 18 with three insertions, which move all later fields: 8 more bytes of checkpoint, a u32 with the pages in
- * an SLRU segment before 224, and a u32 with initdb's data checksum version before 252.
+ * Postgres 19 is like 18 with three insertions, which move all later fields: 8 more bytes of checkpoint, a u32 with the
+ * pages in an SLRU segment before 224, and a u32 with initdb's data checksum version before 252.
  *
- * What a build fixes (alignment, sizes) is checked when decoding, not kept: only builds with the usual ones are supported.
+ * Compile-time constants (alignment, sizes) are checked when decoding and then discarded, because only builds with the
+ * default values are supported.
  */
 
 import { crc32c } from '../base/crc32c.ts';
@@ -50,9 +52,9 @@ export const DB_IN_CRASH_RECOVERY = 4;
 export const DB_IN_ARCHIVE_RECOVERY = 5;
 export const DB_IN_PRODUCTION = 6;
 
-/** Settings that the control file repeats, so that a standby can see that its own suffice. */
+/** Settings that are recorded in the control file, so that a standby can check that its own values are high enough. */
 export interface ControlFileParameters {
-  /** WAL_LEVEL_*. */
+  /** A WAL_LEVEL_* constant. */
   readonly walLevel: number;
   readonly walLogHints: boolean;
   readonly maxConnections: number;
@@ -66,9 +68,9 @@ export interface ControlFileParameters {
 export interface ControlFile extends ControlFileParameters {
   readonly version: PgVersion;
   readonly systemId: bigint;
-  /** DB_*. */
+  /** The cluster state, a DB_* constant. */
   readonly state: number;
-  /** Seconds since 1970. */
+  /** The time of the last update, in seconds since 1970. */
   readonly time: number;
   readonly checkPoint: Lsn;
   readonly checkPointCopy: CheckPoint;
@@ -79,20 +81,23 @@ export interface ControlFile extends ControlFileParameters {
   readonly backupEndPoint: Lsn;
   readonly backupEndRequired: boolean;
   readonly dataChecksumVersion: number;
-  /** From 19: the data checksum version that initdb chose. It is only reported. */
+  /** The data checksum version that initdb chose. Present from Postgres 19, and informational only. */
   readonly initialChecksumVersion?: number;
-  /** From 18; true before. */
+  /** Stored from Postgres 18. Decoded as true for earlier versions. */
   readonly defaultCharSignedness: boolean;
-  /** 32 bytes. */
+  /** A nonce of 32 bytes. */
   readonly mockAuthenticationNonce: Buffer;
 }
 
-/** A control file that is damaged, of another version, or of a build with other sizes. */
+/** Thrown for a control file that is corrupt, or comes from an unsupported version or build. */
 export class ControlFileError extends Error {
   override readonly name = 'ControlFileError';
 }
 
-/** Decodes a control file of any supported version; the catalog version tells which. Throws ControlFileError naming what is wrong. */
+/**
+ * Decodes a control file of any supported Postgres version, which is identified by the catalog version. Throws a
+ * `ControlFileError` that names the problem.
+ */
 export function decodeControlFile(bytes: Buffer): ControlFile {
   if (bytes.length < 512) throw new ControlFileError(`control file has an invalid size of ${bytes.length} bytes`);
   const catalogVersion = bytes.readUInt32LE(12);
@@ -143,7 +148,7 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
   };
 }
 
-/** The 8192 bytes of the file. */
+/** Encodes a control file as its full 8192 bytes. */
 export function encodeControlFile(file: ControlFile): Buffer {
   const facts = versionFacts(file.version);
   const at = (offset: number): number => fieldOffset(offset, file.version);
@@ -185,7 +190,7 @@ const INITIAL_CHECKSUM_OFFSET = 264;
 
 type BuildConstant = readonly [at: number, value: number, what: string];
 
-/** What a usual build has at these offsets. The double at 208 is checked as its two halves. */
+/** The values that a default build stores at these offsets. The double at 208 is checked as two u32 halves. */
 const BUILD_CONSTANTS: readonly BuildConstant[] = [
   [204, 8, 'maximum alignment'],
   [208, 0, 'floating point format'],
@@ -206,7 +211,10 @@ function buildConstants(version: PgVersion): readonly BuildConstant[] {
   return version >= 19 ? [...moved, [232, 32, 'SLRU segment size']] : moved;
 }
 
-/** The position of a field that follows the checkpoint, given its offset in the table above. */
+/**
+ * Returns the offset in `version` of a field after the checkpoint, given its offset in the table at the top of this
+ * file.
+ */
 function fieldOffset(offset: number, version: PgVersion): number {
   return version < 19 ? offset : offset + 8 + (offset >= 224 ? 4 : 0) + (offset >= 252 ? 4 : 0);
 }

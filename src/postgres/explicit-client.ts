@@ -1,9 +1,9 @@
 /**
- * A `pg` client that uses only its own configuration. `pg` fills every missing or empty parameter from the PG* variables and
- * from ~/.pgpass, which describe the user's other servers. Where these defaults are wanted, the caller resolves them first
- * (pg-tools/source/connection-defaults.ts).
+ * A `pg` client that uses only its explicit configuration. A plain `pg` client fills every missing or empty parameter
+ * from the PG* variables and ~/.pgpass, which describe the user's other servers. A caller that wants these defaults
+ * resolves them first (pg-tools/source/connection-defaults.ts).
  *
- * A lint rule keeps the rest of `src/` from creating a plain client.
+ * A lint rule prevents the rest of `src/` from creating a plain client.
  */
 import { isAscii } from 'node:buffer';
 import type { EventEmitter } from 'node:events';
@@ -18,7 +18,8 @@ export class ExplicitClient extends Client {
   readonly #connectTimeoutMs: number;
 
   constructor(config: ClientConfig) {
-    // `pg` has no option for this. It reads the variables only in its constructor, which is synchronous.
+    // `pg` has no option to ignore the PG* variables, so hide them. It reads them only in its constructor, which is
+    // synchronous.
     const environment = process.env;
     process.env = withoutPgVariables(environment);
     try {
@@ -30,7 +31,7 @@ export class ExplicitClient extends Client {
     this.#connectTimeoutMs = config.connectionTimeoutMillis ?? 0;
   }
 
-  /** At `connectionTimeoutMillis`, `pg` would say only "timeout expired". */
+  /** Applies the connection timeout with a descriptive error. `pg` itself would report only "timeout expired". */
   override connect = ((callback?: (error: Error) => void): Promise<Client> | void => {
     if (callback !== undefined) return super.connect(callback);
     if (this.#connectTimeoutMs === 0) return super.connect();
@@ -51,7 +52,7 @@ function noPassword(): never {
 type SaslHandler = (message: { readonly data: string }) => unknown;
 
 interface PgInternals {
-  /** A function has been called by the time that the server answers the first message. */
+  /** If the password was given as a function, `pg` has resolved it by the time the server answers the first message. */
   readonly password: string;
   readonly saslSession: { readonly mechanism: string; readonly response: string } | null | undefined;
   readonly connection: EventEmitter & { readonly stream: TLSSocket; sendSCRAMClientFinalMessage(text: string): void };

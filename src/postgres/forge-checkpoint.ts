@@ -1,9 +1,9 @@
 /**
- * A forged shutdown checkpoint: the record and the control file that make an unmodified Postgres start at an LSN without any recovery, as
- * after a clean shutdown at that LSN.
+ * Forges a shutdown checkpoint: a WAL record and a control file that let an unmodified Postgres start at an LSN without
+ * recovery, as if it had shut down cleanly there.
  *
- * The record is placed at the end of the branch's WAL, linked to the true record before it, and is thereby the first record of the new
- * compute's WAL. It is its own redo point, as in every shutdown checkpoint.
+ * The record is appended to the branch's WAL and links back to the real preceding record, so it becomes the first
+ * record of the new compute's WAL. Like every shutdown checkpoint, it is its own redo point.
  */
 
 import { encodeCheckPoint } from './checkpoint.ts';
@@ -21,30 +21,32 @@ const XLOG_CHECKPOINT_SHUTDOWN = 0x00;
 const FIRST_NORMAL_XID = 3;
 
 export interface ForgeCheckpoint {
-  /** The cluster's control file, from initdb or any later one: version, system identifier and parameters are taken from it. */
+  /**
+   * Any control file of the cluster, from initdb or later. It supplies the version, system identifier and parameters.
+   */
   readonly controlFile: ControlFile;
-  /** What the checkpoint is to say. Redo, timeline, wal_level, time and running xids are set here. */
+  /** The checkpoint's contents. The redo LSN, timeline, wal_level, time and oldest running xid are overwritten. */
   readonly state: CheckPoint;
-  /** End of the last whole record. */
+  /** The end of the last complete WAL record. */
   readonly lsn: Lsn;
-  /** Start of the last whole record. */
+  /** The start of the last complete WAL record. */
   readonly prevLsn: Lsn;
-  /** Seconds since 1970. */
+  /** The checkpoint's time, in seconds since 1970. */
   readonly time: number;
-  /** Settings of the server that will start, so that it need not log that they changed. */
+  /** The settings of the server that will start, so that it need not write a parameter-change record. */
   readonly parameters?: Partial<ControlFileParameters>;
 }
 
 export interface ForgedCheckpoint {
   /** The 8192 bytes of global/pg_control. */
   readonly controlFile: Buffer;
-  /** WAL from `lsn` to `endLsn`. */
+  /** The WAL bytes from `lsn` to `endLsn`. */
   readonly wal: Buffer;
-  /** Start of the record, which is also its redo point. */
+  /** The start of the checkpoint record, which is also its redo point. */
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
   readonly checkPoint: CheckPoint;
-  /** The files of pg_wal that Postgres starts from. */
+  /** The pg_wal segment files that Postgres needs to start. */
   readonly segments: readonly SparseSegment[];
 }
 

@@ -1,4 +1,4 @@
-/** Wherever a crash comes, transactions of several databases are all committed afterwards, or none. */
+/** Tests that transactions in several databases commit atomically, at every possible crash point. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
@@ -26,7 +26,10 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** Nothing more is done after the step. Resolves to the number of the transaction that decides. */
+/**
+ * Runs a joint commit that stops after `step`, as if the caller had crashed. Returns the xid of the deciding
+ * transaction.
+ */
 async function commitUntil(step: (typeof STEPS)[number]): Promise<string> {
   let isDead = false;
   const end = (done: string): void => {
@@ -129,7 +132,7 @@ test('while the commit that decides waits to be durable nothing is decided, and 
   await admin.query('SET synchronous_commit = local');
   await setStandby('nobody');
   const isWaiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-  // Its answer is lost.
+  // Simulate losing the response to the deciding commit.
   const query = first!.query.bind(first) as (text: string) => Promise<unknown>;
   first!.query = (async (text: string): Promise<unknown> => {
     if (text !== 'COMMIT') return query(text);

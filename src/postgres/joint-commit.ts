@@ -1,25 +1,31 @@
 /**
- * Transactions in several databases of one cluster that are all committed, or none. One of them decides: the others are prepared (PREPARE TRANSACTION) under names that
- * have its number, then it commits, then they do. So the decision is in the cluster itself, and in every copy and past of it: whoever finds one that is still
- * prepared ends it as the one that decides has ended.
+ * Atomically commits transactions in several databases of one cluster. One transaction decides the outcome. The others
+ * are first prepared (PREPARE TRANSACTION) under names that contain its xid. Then the deciding transaction commits,
+ * followed by the prepared ones.
+ *
+ * The decision is thus stored in the cluster itself, including every copy and past state of it. Any leftover prepared
+ * transaction can be resolved by looking up the status of the deciding xid.
  */
 import { type Client, DatabaseError } from 'pg';
 import { StrataError } from '../base/errors.ts';
 import { literal } from './sql-text.ts';
 
-/** Of the one that decides, and a number among its own. */
+/** Builds a prepared transaction's name from the deciding xid and a sequence number within the joint commit. */
 const nameOf = (xid: string, number: number): string => `strata: as ${xid} ends, ${number}`;
-/** Others may give such names too. */
+/** Filters by owner, because users can prepare transactions with the same name pattern. */
 const PREPARED = `SELECT gid AS name, database, substring(gid FROM '^strata: as (\\d+) ends, ') AS xid
   FROM pg_catalog.pg_prepared_xacts WHERE gid ~ '^strata: as \\d+ ends, ' AND owner = current_user`;
-/** undefined_object */
+/** SQLSTATE undefined_object: the prepared transaction has already ended. */
 const IS_ENDED = '42704';
 const NOT_DECIDED =
   'a transaction across several databases has not committed yet, and this operation must wait for it: try again';
 
 /**
- * Sessions of a superuser, each in a transaction that has written something. `willCommit` is told the number of the one that decides: by then no crash gives it to
- * another. `idle`: one more session, in no transaction. `open` gives another, in any database or in the named one.
+ * Commits the clients' transactions atomically. Each client is a superuser session in a transaction that has written
+ * something.
+ *
+ * `willCommit` receives the deciding xid before the commit, at a point when no crash can cause that xid to be reused.
+ * `idle` is an extra session outside any transaction. `open` opens a new session, in the named database or else in any.
  */
 export async function commitTogether(
   [first, ...others]: readonly Client[],
@@ -36,7 +42,8 @@ export async function commitTogether(
       await client.query(`PREPARE TRANSACTION ${name}`);
       prepared.push({ client, name });
     }
-    // Whatever is durable makes all durable that was written before.
+    // Make the xid durable: flushing any later record flushes all earlier WAL. With several transactions, PREPARE has
+    // done that.
     if (others.length === 0) await idle.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
     await willCommit(xid);
   } catch (error) {
@@ -47,7 +54,8 @@ export async function commitTogether(
   try {
     await first.query('COMMIT');
   } catch (error) {
-    // Users' deferred triggers can refuse it; and who loses the session does not know how it ended.
+    // A user's deferred trigger may have rejected the commit, or the session was lost and the outcome is unknown. Look
+    // it up.
     const client = await open();
     try {
       await endJointCommits(client, open, false);
@@ -68,7 +76,10 @@ function refusal(error: unknown): unknown {
   return new StrataError('conflict', text, { cause: error });
 }
 
-/** What a crash or a failure has left. `isUndone`: as if none had been decided yet. Throws `unavailable` when one is not decided. */
+/**
+ * Resolves the prepared transactions that a crash or failure left behind. With `isUndone`, all are rolled back
+ * regardless of the decision. Otherwise, throws `unavailable` if a deciding transaction is still in progress.
+ */
 export async function endJointCommits(
   client: Client,
   open: (database: string) => Promise<Client>,
@@ -86,7 +97,10 @@ export async function endJointCommits(
   }
 }
 
-/** False as well when it is too long ago for Postgres to know. Throws `unavailable` while it is not decided: a commit that waits to be durable is not. */
+/**
+ * Returns whether a transaction committed, and false if it is too old for Postgres to know. Throws `unavailable` while
+ * it is in progress, which includes a commit that is waiting to become durable.
+ */
 export async function isCommitted(client: Client, xid: string): Promise<boolean> {
   const text = `SELECT pg_catalog.pg_xact_status(${literal(xid)}::pg_catalog.xid8) AS status`;
   const { status } = (await client.query<{ status: string | null }>(text)).rows[0]!;

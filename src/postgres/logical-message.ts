@@ -1,17 +1,18 @@
 /**
- * Logical messages in WAL: bytes under a prefix, which every Postgres passes over when it replays them. (replication/message.h; the resource manager is RM_LOGICALMSG.)
+ * Logical messages in WAL: a prefix and arbitrary bytes, which Postgres ignores during replay. See
+ * replication/message.h. The resource manager is RM_LOGICALMSG.
  *
  *   offset  size  field
- *        0     4  database; in ours 0, which no session can write, and no subscriber is told of
+ *        0     4  database OID; 0 in Strata's messages, so sessions cannot forge them and subscribers never see them
  *        4     4  zero: not transactional
- *        8     8  length of the prefix, with its final zero byte
+ *        8     8  length of the prefix, including its terminating zero byte
  *       16     8  length of the message
  *       24        the prefix, a zero byte, the message
  */
 
 const HEADER_BYTES = 24;
 
-/** The main data of a record with a message of ours. */
+/** Returns the main data of a WAL record that carries a Strata message. */
 export function encodeLogicalMessage(prefix: string, message: Buffer): Buffer {
   const name = Buffer.from(`${prefix}\0`);
   const header = Buffer.alloc(HEADER_BYTES);
@@ -20,7 +21,7 @@ export function encodeLogicalMessage(prefix: string, message: Buffer): Buffer {
   return Buffer.concat([header, name, message]);
 }
 
-/** Undefined when it is another message. */
+/** Returns the message in a record's main data, or undefined unless it is a Strata message with this prefix. */
 export function logicalMessageOf(prefix: string, mainData: Buffer): Buffer | undefined {
   const name = Buffer.from(`${prefix}\0`);
   const start = HEADER_BYTES + name.length;

@@ -1,12 +1,13 @@
 /**
- * WAL positions (LSNs) and the arithmetic of WAL pages and segments.
+ * WAL positions (LSNs), and arithmetic on WAL pages and segments.
  *
- * An LSN is a byte position in the WAL of a branch. Postgres keeps it in 64 bits; here it is a number, exact up to 2^53, which at 1 GB/s
- * of WAL lasts a hundred days short of three centuries. Its low 32 bits are exact in bitwise operators too (`lsn & mask`), because those
- * work modulo 2^32; divisions by powers of two are exact in floating point.
+ * An LSN is a byte position in a branch's WAL. Postgres stores it in 64 bits. Here it is a JavaScript number, which is
+ * exact up to 2^53 (8 PiB): about 285 years of WAL at 1 MB/s, or 104 days at 1 GB/s. Bitwise operators such as `lsn &
+ * mask` are exact for the low 32 bits, because they work modulo 2^32. Division by a power of two is exact in floating
+ * point.
  *
- * The byte stream is cut into pages of 8192 bytes, each of which begins with a header of 24 bytes (40 bytes on the first page of a
- * segment of 16 MiB). Headers count in LSNs: an LSN points at a byte of the stream including headers. (Postgres: xlog_internal.h.)
+ * The WAL is divided into pages of 8192 bytes. Each page begins with a 24-byte header, or a 40-byte header on the first
+ * page of a 16 MiB segment. LSNs count header bytes too. See xlog_internal.h in Postgres.
  */
 
 export type Lsn = number;
@@ -23,12 +24,12 @@ export const INVALID_LSN: Lsn = 0;
 const TWO_32 = 2 ** 32;
 const SEGMENTS_PER_LOG_ID = TWO_32 / WAL_SEGMENT_SIZE;
 
-/** `1/6B374D48`: the text form, as pg_lsn prints it. */
+/** Formats an LSN as pg_lsn prints it, for example `1/6B374D48`. */
 export function formatLsn(lsn: Lsn): string {
   return `${lsnHigh(lsn).toString(16).toUpperCase()}/${lsnLow(lsn).toString(16).toUpperCase()}`;
 }
 
-/** Parses `X/Y`; throws a RangeError that names the text when it is not an LSN or is above 2^53 - 1. */
+/** Parses `X/Y`. Throws a RangeError that quotes the text if it is not an LSN or exceeds 2^53 - 1. */
 export function parseLsn(text: string): Lsn {
   const match = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/.exec(text);
   const lsn = match ? parseInt(match[1]!, 16) * TWO_32 + parseInt(match[2]!, 16) : NaN;
@@ -36,12 +37,12 @@ export function parseLsn(text: string): Lsn {
   return lsn;
 }
 
-/** 16 upper-case hex digits: the form in file names, which sorts as text the way LSNs sort. */
+/** Formats an LSN as 16 upper-case hex digits for file names, so that text order equals LSN order. */
 export function lsnToHex(lsn: Lsn): string {
   return lsn.toString(16).toUpperCase().padStart(16, '0');
 }
 
-/** The inverse of lsnToHex; throws a RangeError that names the text. */
+/** The inverse of `lsnToHex`. Throws a RangeError that quotes the text if it is invalid. */
 export function lsnFromHex(text: string): Lsn {
   const lsn = /^[0-9A-Fa-f]{16}$/.test(text) ? parseInt(text, 16) : NaN;
   if (!Number.isSafeInteger(lsn)) throw new RangeError(`not an LSN of 16 hex digits: ${JSON.stringify(text)}`);
@@ -56,13 +57,16 @@ export function lsnLow(lsn: Lsn): number {
   return lsn >>> 0;
 }
 
-/** An LSN stored as a plain little-endian u64 (records, control file, protocol messages of ours). Exact below 2^53. */
+/**
+ * Reads an LSN stored as a little-endian u64, as in WAL records, the control file and Strata's protocols. Exact below
+ * 2^53.
+ */
 export function readLsn(bytes: Buffer, offset: number): Lsn {
   if (offset + 8 > bytes.length) throw new RangeError(`LSN at byte ${offset} does not fit in ${bytes.length} bytes`);
   return readU32(bytes, offset + 4) * TWO_32 + readU32(bytes, offset);
 }
 
-/** As Buffer.readUInt32LE, whose checks cost more than the loads: this is done twice for each WAL record. */
+/** Like Buffer.readUInt32LE, but without its checks, which cost more than the loads. This runs twice per WAL record. */
 function readU32(bytes: Buffer, at: number): number {
   return (bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24)) >>> 0;
 }
@@ -72,7 +76,7 @@ export function writeLsn(bytes: Buffer, lsn: Lsn, offset: number): void {
   bytes.writeUInt32LE(lsnHigh(lsn), offset + 4);
 }
 
-/** Rounds up to 8, where records begin (MAXALIGN). */
+/** Rounds up to a multiple of 8, the alignment of WAL records (MAXALIGN). */
 export function maxAlign(value: number): number {
   return value + (-value & 7);
 }
@@ -107,14 +111,18 @@ export function pageHeaderSize(lsn: Lsn): number {
   return segmentOffset(lsn) < WAL_PAGE_SIZE ? WAL_LONG_HEADER_SIZE : WAL_SHORT_HEADER_SIZE;
 }
 
-/** Where a byte written "at" `lsn` really goes: past the page header when `lsn` is exactly a page's start, else `lsn` itself. */
+/**
+ * Returns where the next data byte at `lsn` is written: after the page header if `lsn` is a page boundary, otherwise at
+ * `lsn`.
+ */
 export function skipPageHeader(lsn: Lsn): Lsn {
   return pageOffset(lsn) === 0 ? lsn + pageHeaderSize(lsn) : lsn;
 }
 
 /**
- * Where the record before ends, when an LSN is just after a page's header, and the LSN itself otherwise: pg_current_wal_insert_lsn() gives the place
- * of the next record's first byte (XLogBytePosToRecPtr in xlog.c), but no record ends there.
+ * Maps an LSN just after a page header back to the page boundary, where the previous record ends. Other LSNs are
+ * unchanged. This is needed because pg_current_wal_insert_lsn() returns the position of the next record's first byte
+ * (XLogBytePosToRecPtr in xlog.c), where no record ends.
  */
 export function withoutPageHeader(lsn: Lsn): Lsn {
   const start = pageStart(lsn);
@@ -122,8 +130,8 @@ export function withoutPageHeader(lsn: Lsn): Lsn {
 }
 
 /**
- * The LSN just past `length` bytes of record data that begin at `lsn`, counting the page headers between them. A position that falls
- * exactly on the end of a page stays there: it is not moved past the next page's header.
+ * Returns the LSN just past `length` bytes of record data that begin at `lsn`, including intervening page headers. A
+ * result exactly on a page boundary is not moved past the next page's header.
  */
 export function advanceLsn(lsn: Lsn, length: number): Lsn {
   let at = lsn;
@@ -144,7 +152,7 @@ export function walFileName(tli: number, lsn: Lsn): string {
   return hex8(tli) + hex8(Math.floor(segment / SEGMENTS_PER_LOG_ID)) + hex8(segment % SEGMENTS_PER_LOG_ID);
 }
 
-/** Timeline and first LSN of a segment file's name, or undefined when the name is not one. */
+/** Parses a segment file name into its timeline and first LSN. Returns undefined for any other name. */
 export function parseWalFileName(name: string): { tli: number; startLsn: Lsn } | undefined {
   if (!/^[0-9A-F]{24}$/.test(name)) return undefined;
   const low = parseInt(name.slice(16), 16);

@@ -1,12 +1,18 @@
-/** SQL that finds operators in the catalogs. */
+/** SQL fragments that look up operators in the system catalogs. */
 
 const BTREE = 403;
 
-/** SQL for the oid of the operator by which a B-tree finds values equal. `opclass`: SQL for its oid. */
+/**
+ * Returns SQL for the OID of a B-tree operator class's equality operator. `opclass` is an SQL expression for the
+ * class's OID.
+ */
 export const equalityOf = (opclass: string): string => `(
   SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3)
   FROM pg_opclass WHERE oid = ${opclass} AND opcmethod = ${BTREE})`;
 
-/** SQL for an operator as a statement names it, whatever its path is. `oid`: SQL. */
+/**
+ * Returns SQL for an operator's schema-qualified `OPERATOR(…)` name, which is independent of search_path. `oid` is an
+ * SQL expression.
+ */
 export const operatorNamed = (oid: string): string =>
   `(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = ${oid})`;

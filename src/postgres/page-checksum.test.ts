@@ -3,7 +3,10 @@ import { test } from 'node:test';
 import { BLOCK_SIZE, pageChecksum } from './page.ts';
 import { computePageChecksum, stampPageChecksum, verifyPageChecksum } from './page-checksum.ts';
 
-/** Bytes of every value, the same for pageinspect: `(i * 7 + 3 + i / 256) % 256`. */
+/**
+ * Returns a page that contains every byte value. The formula `(i * 7 + 3 + i / 256) % 256` was also used with
+ * pageinspect.
+ */
 function madePage(): Buffer {
   return Buffer.from(Array.from({ length: BLOCK_SIZE }, (_, i) => (i * 7 + 3 + Math.floor(i / 256)) % 256));
 }

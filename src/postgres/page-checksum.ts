@@ -1,7 +1,8 @@
 /**
- * The checksum of a page in a cluster with data checksums (pg_checksum_page in src/include/storage/checksum_impl.h; the same in 15, 16, 17
- * and 18): 32 FNV-1a hashes side by side over the page's words, folded, mixed with the block number. It is kept in the page's own header, where
- * it counts as 0. Pages that were never initialised (upper 0) carry none.
+ * Page checksums for clusters with data checksums (pg_checksum_page in src/include/storage/checksum_impl.h, the same in
+ * Postgres 15 to 18). 32 parallel FNV-1a hashes of the page's words are folded together and mixed with the block
+ * number. The checksum is stored in the page header, and that field counts as 0 in the computation. Uninitialized pages
+ * (pd_upper = 0) have no checksum.
  */
 
 import { pageChecksum, pageUpper, setPageChecksum } from './page.ts';
@@ -19,11 +20,11 @@ const BASE_OFFSETS = new Int32Array([
 ]);
 
 const sums = new Int32Array(LANES);
-/** A copy of the page, aligned. */
+/** An aligned copy of the page. */
 const words = new Int32Array(WORDS);
 const wordBytes = Buffer.from(words.buffer);
 
-/** The checksum that the page ought to carry as block `blk` of its fork; what it carries now does not matter. */
+/** Computes the checksum of the page as block `blk` of its fork. The checksum stored in the page is ignored. */
 export function computePageChecksum(page: Buffer, blk: number): number {
   page.copy(wordBytes, 0, 0, BLOCK_SIZE);
   wordBytes.writeUInt16LE(0, 8);
@@ -44,12 +45,12 @@ export function computePageChecksum(page: Buffer, blk: number): number {
   return (((folded ^ blk) >>> 0) % 65_535) + 1;
 }
 
-/** True when the page carries the checksum that it ought to, or none is due. */
+/** Returns true if the page's checksum is correct or the page is uninitialized. */
 export function verifyPageChecksum(page: Buffer, blk: number): boolean {
   return isUninitialised(page) || pageChecksum(page) === computePageChecksum(page, blk);
 }
 
-/** Has the page carry its checksum. */
+/** Writes the correct checksum into the page, unless the page is uninitialized. */
 export function stampPageChecksum(page: Buffer, blk: number): void {
   if (!isUninitialised(page)) setPageChecksum(page, computePageChecksum(page, blk));
 }

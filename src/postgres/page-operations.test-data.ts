@@ -1,6 +1,7 @@
 /**
- * Random operations on a page for page.test.ts: from a seed, the same on every machine, so that what Postgres' own code made of them could be
- * written down once. Which operation comes next depends on the page as it is, so that most of them are possible.
+ * Random page operations for page.test.ts. A seed gives the same sequence on every machine, so the results of Postgres'
+ * own code could be recorded once. Each operation is chosen from the page's current state, so that most operations are
+ * valid.
  */
 
 import {
@@ -40,12 +41,12 @@ export type PageOperation =
 
 const OPERATIONS = 600;
 
-/** Yields operations; the caller applies each to `page` before it asks for the next. */
+/** Yields operations. The caller must apply each one to `page` before requesting the next. */
 export function* randomPageOperations(seed: number, kind: 'heap' | 'index', page: Buffer): Generator<PageOperation> {
   const random = xorshift(seed);
   const item = (): Buffer => Buffer.alloc(1 + random(random(4) === 0 ? 900 : 90), random(256));
   yield { kind: 'init', specialSize: kind === 'heap' ? 0 : 13 };
-  let holes = false; // Line pointers without storage, which some index operations do not allow.
+  let holes = false; // Whether there are line pointers without storage, which some index operations reject.
   for (let i = 0; i < OPERATIONS; i++) {
     const count = pageMaxOffset(page);
     const offset = 1 + random(Math.max(count, 1));
@@ -95,7 +96,7 @@ export function* randomPageOperations(seed: number, kind: 'heap' | 'index', page
   }
 }
 
-/** Applies an operation and returns its number, 0 where it has none. */
+/** Applies an operation and returns its numeric result, or 0 if it has none. */
 export function applyPageOperation(page: Buffer, operation: PageOperation): number {
   switch (operation.kind) {
     case 'init':
@@ -142,7 +143,7 @@ function hasUnused(page: Buffer): boolean {
   return false;
 }
 
-/** `random(n)` is in [0, n). */
+/** Returns a seeded generator whose `random(n)` is in [0, n). */
 function xorshift(seed: number): (bound: number) => number {
   let state = seed | 0 || 1;
   return (bound) => {

@@ -1,2 +1,4 @@
-/** Size of a page of a relation or SLRU (BLCKSZ). Builds with another size are refused when their control file is read. */
+/**
+ * The size of a relation or SLRU page (BLCKSZ). A build with another size is rejected when its control file is read.
+ */
 export const BLOCK_SIZE = 8192;

@@ -156,7 +156,7 @@ test('offset numbers to delete must rise and exist', () => {
 });
 
 test('random operations leave, byte for byte, the pages that Postgres 17 leaves', () => {
-  // The hashes are those of the pages after each operation as bufpage.c, compiled from Postgres 17, makes them.
+  // The expected hashes cover the page after each operation, as produced by bufpage.c from Postgres 17.
   for (const { seed, kind, sha256 } of PINNED) {
     const page = Buffer.alloc(8192);
     const hash = createHash('sha256');

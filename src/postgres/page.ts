@@ -1,22 +1,23 @@
 /**
- * Pages of heaps and indexes: the header, line pointers, and the operations that redo repeats, with exactly the bytes that Postgres makes
- * (bufpage.h, itemid.h, bufpage.c; the same in 15 to 19).
+ * Heap and index pages: the header, line pointers, and the operations that redo needs. The results are byte-identical
+ * to those of Postgres (bufpage.h, itemid.h and bufpage.c, the same in 15 to 19).
  *
  *   0   u32  LSN, high half      } the LSN after the last record that changed the page
- *   4   u32  LSN, low half       } (halves in this order, unlike an LSN anywhere else)
+ *   4   u32  LSN, low half       } (high half first, unlike LSNs elsewhere)
  *   8   u16  checksum
  *   10  u16  flags: PD_*
  *   12  u16  lower: end of the line pointers
- *   14  u16  upper: start of the items; 0 = the page was never initialised
+ *   14  u16  upper: start of the items; 0 = the page is uninitialized
  *   16  u16  special: start of the access method's own space at the end
  *   18  u16  page size | layout version (0x2004)
  *   20  u32  oldest xid whose pruning may free space, or 0
  *   24  line pointers, u32 each: bits 0..14 offset, 15..16 flags (LP_*), 17..31 length
  *
- * Offset numbers count from 1. Items are laid out downwards from `special`, each at a multiple of 8. Which bytes lie between lower and
- * upper has no meaning, yet the operations here leave there what Postgres leaves.
+ * Offset numbers start at 1. Items are laid out downwards from `special`, each at a multiple of 8. The bytes between
+ * `lower` and `upper` are meaningless, but these operations leave the same bytes there as Postgres does.
  *
- * A page that cannot be what it says throws PageError before anything is changed, so that damage does not spread.
+ * An operation on an inconsistent page throws a `PageError` before changing anything, so that corruption does not
+ * spread.
  */
 
 import { BLOCK_SIZE } from './page-size.ts';
@@ -37,14 +38,14 @@ export const LP_NORMAL = 1;
 export const LP_REDIRECT = 2;
 export const LP_DEAD = 3;
 
-/** Flags of pageAddItem. */
+/** Flags for `pageAddItem`. */
 export const PAI_OVERWRITE = 1;
 export const PAI_IS_HEAP = 2;
 
 export const MAX_HEAP_TUPLES_PER_PAGE = 291;
 export const MAX_INDEX_TUPLES_PER_PAGE = 408;
 
-/** A page whose header or line pointers contradict each other, or an operation that the page cannot take. */
+/** Thrown if a page's header and line pointers are inconsistent, or an operation is invalid for the page. */
 export class PageError extends Error {
   override readonly name = 'PageError';
 }
@@ -117,7 +118,7 @@ export function setPagePruneXid(page: Buffer, xid: number): void {
   page.writeUInt32LE(xid >>> 0, 20);
 }
 
-/** Notes that `xid` may leave something to prune, unless an older xid is noted already (PageSetPrunable). */
+/** Records `xid` as the page's prune hint, unless an older xid is already recorded (PageSetPrunable). */
 export function setPagePrunable(page: Buffer, xid: number): void {
   const noted = pagePruneXid(page);
   if (noted === 0 || xidPrecedes(xid, noted)) setPagePruneXid(page, xid);
@@ -139,7 +140,7 @@ export function pageMaxOffset(page: Buffer): number {
   return lower <= PAGE_HEADER_SIZE ? 0 : (lower - PAGE_HEADER_SIZE) >>> 2;
 }
 
-/** xid order modulo 2^32 (TransactionIdPrecedes): permanent xids (below 3) come before all others. */
+/** Compares xids modulo 2^32 (TransactionIdPrecedes). Permanent xids (below 3) precede all others. */
 export function xidPrecedes(a: number, b: number): boolean {
   if (a < 3 || b < 3) return a < b;
   return ((a - b) | 0) < 0;
@@ -147,7 +148,7 @@ export function xidPrecedes(a: number, b: number): boolean {
 
 // --- Line pointers ---
 
-/** The line pointer itself, as its 32 bits. Offset numbers count from 1. */
+/** Returns a line pointer as a 32-bit value. Offset numbers start at 1. */
 export function itemId(page: Buffer, offset: number): number {
   const at = PAGE_HEADER_SIZE - ITEM_ID_SIZE + offset * ITEM_ID_SIZE;
   if (at < 0 || at + ITEM_ID_SIZE > page.length) throw new RangeError(`line pointer ${offset} is outside of its page`);
@@ -167,7 +168,7 @@ export function makeItemId(itemOffset: number, flags: number, length: number): n
   return (itemOffset | (flags << 15) | (length << 17)) >>> 0;
 }
 
-/** Where an item lies in the page; for LP_REDIRECT the offset number it points to. */
+/** Returns an item's byte offset in the page, or the target offset number for LP_REDIRECT. */
 export function itemOffset(page: Buffer, offset: number): number {
   return itemId(page, offset) & 0x7fff;
 }
@@ -180,7 +181,10 @@ export function itemLength(page: Buffer, offset: number): number {
   return itemId(page, offset) >>> 17;
 }
 
-/** The bytes of an item: a view of the page. Throws PageError when the line pointer has no storage or points outside the page. */
+/**
+ * Returns an item's bytes as a view into the page. Throws a `PageError` if the line pointer has no storage or points
+ * outside the page.
+ */
 export function pageItem(page: Buffer, offset: number): Buffer {
   const id = offset >= 1 && offset <= pageMaxOffset(page) ? itemId(page, offset) : 0;
   const start = id & 0x7fff;
@@ -214,7 +218,7 @@ export function setItemRedirect(page: Buffer, offset: number, target: number): v
 
 // --- Operations ---
 
-/** Zeroes the page and gives it an empty page's header, with `specialSize` (rounded up to 8) bytes at its end. */
+/** Zeroes the page and writes an empty page header, reserving `specialSize` bytes (rounded up to 8) at the end. */
 export function pageInit(page: Buffer, specialSize: number): void {
   page.fill(0, 0, BLOCK_SIZE);
   const special = BLOCK_SIZE - maxAlign(specialSize);
@@ -225,9 +229,12 @@ export function pageInit(page: Buffer, specialSize: number): void {
 }
 
 /**
- * Adds an item and returns its offset number, or 0 when it does not fit or the place asked for cannot be had (PageAddItemExtended).
- * `offset` 0 takes the first free line pointer that the page's hint allows. With PAI_OVERWRITE the line pointer must be unused or one
- * past the last; without, the line pointers from `offset` on move up. PAI_IS_HEAP limits the number of line pointers.
+ * Adds an item and returns its offset number, or 0 if it does not fit or the requested position is unavailable
+ * (PageAddItemExtended).
+ *
+ * An `offset` of 0 reuses the first free line pointer if the page's hint is set, and otherwise appends. With
+ * PAI_OVERWRITE, the line pointer must be unused or one past the last. Without it, the line pointers from `offset` on
+ * are shifted up. PAI_IS_HEAP limits the number of line pointers.
  */
 export function pageAddItem(page: Buffer, item: Uint8Array, offset: number, flags: number): number {
   const at = pageReserveItem(page, item.length, offset, flags);
@@ -235,7 +242,9 @@ export function pageAddItem(page: Buffer, item: Uint8Array, offset: number, flag
   return at;
 }
 
-/** As pageAddItem, for an item of which the caller writes all `length` bytes, from the page's upper end on. */
+/**
+ * Like `pageAddItem`, but only reserves the space. The caller must write all `length` bytes at the page's new `upper`.
+ */
 export function pageReserveItem(page: Buffer, length: number, offset: number, flags: number): number {
   checkHeader(page, false);
   const limit = pageMaxOffset(page) + 1;
@@ -268,7 +277,7 @@ export function pageReserveItem(page: Buffer, length: number, offset: number, fl
   return at;
 }
 
-/** Closes the gaps between the items of a heap page and drops unused line pointers at the end (PageRepairFragmentation). */
+/** Compacts the items of a heap page and drops trailing unused line pointers (PageRepairFragmentation). */
 export function pageRepairFragmentation(page: Buffer): void {
   const { lower, upper, special } = checkHeader(page, true);
   const lineCount = pageMaxOffset(page);
@@ -276,7 +285,7 @@ export function pageRepairFragmentation(page: Buffer): void {
   let unused = 0;
   let total = 0;
   let lastUsed = 0;
-  // Every prune comes here, and looks at all line pointers.
+  // This is a hot path: every prune calls it, and it reads all line pointers.
   const view = new DataView(page.buffer, page.byteOffset, page.length);
   for (let i = 1, at = PAGE_HEADER_SIZE; i <= lineCount; i++, at += ITEM_ID_SIZE) {
     const id = view.getUint32(at, true);
@@ -303,7 +312,7 @@ export function pageRepairFragmentation(page: Buffer): void {
   setPageFlag(page, PD_HAS_FREE_LINES, unused > 0);
 }
 
-/** Drops unused line pointers at the end of a heap page, except the first one (PageTruncateLinePointerArray). */
+/** Drops trailing unused line pointers from a heap page, but keeps line pointer 1 (PageTruncateLinePointerArray). */
 export function pageTruncateLinePointerArray(page: Buffer): void {
   let count = pageMaxOffset(page);
   const before = count;
@@ -314,7 +323,9 @@ export function pageTruncateLinePointerArray(page: Buffer): void {
   setPageFlag(page, PD_HAS_FREE_LINES, hasUnused);
 }
 
-/** Removes one item of an index page and its line pointer; later offset numbers go down by one (PageIndexTupleDelete). */
+/**
+ * Removes an item and its line pointer from an index page. Later offset numbers decrease by one (PageIndexTupleDelete).
+ */
 export function pageIndexTupleDelete(page: Buffer, offset: number): void {
   checkHeader(page, true);
   const { start, size } = checkItem(page, offset);
@@ -324,7 +335,7 @@ export function pageIndexTupleDelete(page: Buffer, offset: number): void {
   moveItemsUp(page, start, size, false);
 }
 
-/** Removes items of an index page. `offsets` rise (PageIndexMultiDelete). */
+/** Removes items from an index page. `offsets` must be ascending (PageIndexMultiDelete). */
 export function pageIndexMultiDelete(page: Buffer, offsets: ArrayLike<number>): void {
   if (offsets.length <= 2) {
     for (let i = offsets.length - 1; i >= 0; i--) pageIndexTupleDelete(page, offsets[i]!);
@@ -364,8 +375,8 @@ export function pageIndexTupleDeleteNoCompact(page: Buffer, offset: number): voi
 }
 
 /**
- * Puts another item in the place of one, moving the items below it as needed; line pointer flags stay (PageIndexTupleOverwrite).
- * Returns false, with nothing changed, when it does not fit.
+ * Replaces an item, moving the items below it as needed and preserving its line pointer flags
+ * (PageIndexTupleOverwrite). Returns false and changes nothing if the new item does not fit.
  */
 export function pageIndexTupleOverwrite(page: Buffer, offset: number, item: Uint8Array): boolean {
   const { lower, upper } = checkHeader(page, true);
@@ -379,22 +390,27 @@ export function pageIndexTupleOverwrite(page: Buffer, offset: number, item: Uint
   return true;
 }
 
-/** Free space less one line pointer: what an index page can take (PageGetFreeSpace). */
+/**
+ * Returns the space available for one more item on an index page: the free space minus a line pointer
+ * (PageGetFreeSpace).
+ */
 export function pageGetFreeSpace(page: Buffer): number {
   return pageGetFreeSpaceForMultipleTuples(page, 1);
 }
 
-/** Free space less `count` line pointers (PageGetFreeSpaceForMultipleTuples). */
+/** Returns the free space minus `count` line pointers (PageGetFreeSpaceForMultipleTuples). */
 export function pageGetFreeSpaceForMultipleTuples(page: Buffer, count: number): number {
   return Math.max(0, pageUpper(page) - pageLower(page) - count * ITEM_ID_SIZE);
 }
 
-/** Free space without room for a line pointer (PageGetExactFreeSpace). */
+/** Returns the free space, without reserving room for a line pointer (PageGetExactFreeSpace). */
 export function pageGetExactFreeSpace(page: Buffer): number {
   return Math.max(0, pageUpper(page) - pageLower(page));
 }
 
-/** What a heap page can take: none when all line pointers are in use (PageGetHeapFreeSpace). */
+/**
+ * Returns the space available for a tuple on a heap page, or 0 if no line pointer is available (PageGetHeapFreeSpace).
+ */
 export function pageGetHeapFreeSpace(page: Buffer): number {
   const space = pageGetFreeSpace(page);
   const lineCount = pageMaxOffset(page);
@@ -409,9 +425,9 @@ export function copySpecial(from: Buffer, to: Buffer): void {
   from.copy(to, pageSpecial(to), pageSpecial(from), BLOCK_SIZE);
 }
 
-// --- How items are moved ---
+// --- Moving items ---
 
-// Work space of one operation: which items stay. No operation calls another one while it uses these.
+// Scratch arrays for the items that an operation retains. No operation calls another while it uses them.
 const MAX_LINES = (BLOCK_SIZE - PAGE_HEADER_SIZE) / ITEM_ID_SIZE;
 const keptOffset = new Uint16Array(MAX_LINES);
 const keptStart = new Uint16Array(MAX_LINES);
@@ -419,7 +435,7 @@ const keptSize = new Uint16Array(MAX_LINES);
 const keptIds = new Uint32Array(MAX_LINES);
 const scratch = Buffer.alloc(BLOCK_SIZE);
 
-/** Notes that an item stays, under the offset number it will have; returns its size in the page. */
+/** Records a retained item with its future offset number, and returns its aligned size. */
 function keep(index: number, offset: number, start: number, length: number): number {
   const size = maxAlign(length);
   keptOffset[index] = offset;
@@ -429,8 +445,9 @@ function keep(index: number, offset: number, start: number, length: number): num
 }
 
 /**
- * Lays the kept items out downwards from `special` in order of line pointer. Postgres has a fast path for items that are in that order
- * already; it makes the same bytes, so there is one path here: skip what is in place, copy the rest aside, put it back in runs.
+ * Lays out the retained items downwards from `special`, in line pointer order. It skips the items that are already in
+ * place, copies the rest to a scratch buffer, and copies them back in runs. Postgres has a separate fast path for
+ * presorted items, which produces the same bytes.
  */
 function compactify(page: Buffer, view: DataView, count: number): void {
   let upper = pageSpecial(page);
@@ -457,7 +474,7 @@ function compactify(page: Buffer, view: DataView, count: number): void {
   put16(page, 14, upper);
 }
 
-/** Moves the items below `start` up by `shift` (down when negative), and their line pointers with them. */
+/** Moves the items below `start` up by `shift` bytes (down if negative), and adjusts their line pointers. */
 function moveItemsUp(page: Buffer, start: number, shift: number, onlyWithStorage: boolean): void {
   const upper = pageUpper(page);
   page.copyWithin(upper + shift, upper, start);
@@ -487,7 +504,7 @@ function checkHeader(page: Buffer, aligned: boolean): { lower: number; upper: nu
   return { lower, upper, special };
 }
 
-/** Where an item of an index page lies; `size` is its length rounded up to 8. */
+/** Validates and locates an item on an index page. `size` is its length rounded up to 8. */
 function checkItem(page: Buffer, offset: number): { start: number; length: number; size: number } {
   if (offset < 1 || offset > pageMaxOffset(page))
     throw new PageError(`invalid item ${offset} on a page with ${pageMaxOffset(page)} items`);

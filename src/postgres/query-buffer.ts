@@ -1,16 +1,20 @@
 /**
- * psql's query buffer: collects lines until a statement is complete (statement-scanner.ts), and substitutes variables (`:name`, `:'name'`, `:"name"`).
- * It takes one line at a time, because a statement in the middle of a script may change a variable or read the following lines as data.
+ * psql's query buffer: collects lines until a statement is complete (statement-scanner.ts), and substitutes variables
+ * (`:name`, `:'name'`, `:"name"`). It takes one line at a time, because a statement in the middle of a script may
+ * change a variable or read the following lines as data.
  */
 import { skipBlanks, StatementScanner } from './statement-scanner.ts';
 
 export interface Scanned {
-  /** `command`: a backslash command begins with `rest`; `line`: the line is used up. */
+  /** Why scanning stopped: a statement is complete, `rest` begins with a backslash command, or the line has ended. */
   readonly stop: 'statement' | 'command' | 'line';
   readonly rest: string;
 }
 
-/** A variable's text as it stands in SQL. Undefined: there is none, and the source stays as it is. */
+/**
+ * Returns the SQL text to substitute for a variable. If the variable is unset, returns undefined and the source is left
+ * unchanged.
+ */
 export type ReadVariable = (name: string, as: 'text' | 'literal' | 'identifier') => string | undefined;
 
 /** A variable whose value is being read. The value ends where `left` characters of the line remain. */
@@ -23,7 +27,7 @@ const VARIABLE = /:(?:([\w\u0080-\uffff]+)|'([\w\u0080-\uffff]+)'|"([\w\u0080-\u
 const PROMPT_MARKS = { string: "'", identifier: '"', dollar: '$', comment: '*', parenthesis: '(' } as const;
 
 export class QueryBuffer {
-  /** The statement so far. */
+  /** The text of the current statement so far. */
   #text = '';
   #scanner = new StatementScanner({ stopsAtColons: true });
   readonly #variable: ReadVariable;
@@ -43,7 +47,7 @@ export class QueryBuffer {
     return this.#text === '' ? '=' : '-';
   }
 
-  /** Ends the statement, and returns it. */
+  /** Returns the current statement and resets the buffer. */
   take(): string {
     const text = this.#text;
     this.#text = '';
@@ -51,7 +55,7 @@ export class QueryBuffer {
     return text;
   }
 
-  /** Reads a line, or the rest of one. `isStart`: `source` is a whole line. */
+  /** Scans a line or the remainder of a line. `isStart` is true if `source` is a whole line. */
   scan(source: string, isStart: boolean): Scanned {
     const before = this.#text;
     if (isStart && before !== '') this.#text += '\n';
@@ -97,7 +101,7 @@ export class QueryBuffer {
       this.#text += value ?? line.slice(0, length);
       return rest;
     }
-    // An unquoted value is scanned too: it may contain a semicolon.
+    // An unquoted value is scanned too, because it may contain a semicolon.
     expansions.push({ name: variable[1], left: rest.length });
     return value + rest;
   }

@@ -1,8 +1,9 @@
 /**
- * Against real servers: the WAL and control file that Postgres writes, and Postgres started from a checkpoint that we forged.
+ * Tests against real servers: decodes the WAL and control file that Postgres writes, and starts Postgres from a forged
+ * checkpoint.
  *
- * The server from npm is always used. STRATA_TEST_PG_BIN_DIRS may name more bin folders, separated by colons; where one has pg_waldump,
- * its view of the WAL is compared with ours, record by record.
+ * The server from npm is always tested. STRATA_TEST_PG_BIN_DIRS may list more bin directories, separated by colons. If
+ * a directory has pg_waldump, its output is compared with our decoding, record by record.
  */
 
 import assert from 'node:assert/strict';
@@ -116,7 +117,8 @@ for (const pgBinDir of BIN_DIRS) {
         let lsn = last.endLsn;
         let prevLsn = last.startLsn;
         for (const place of places) {
-          // Places past the true end leave a gap in the WAL, which Postgres cannot see: it reads nothing before the checkpoint.
+          // A position past the real end leaves a gap in the WAL. Postgres does not notice, because it reads nothing
+          // before the checkpoint.
           if (place > lsn) [prevLsn, lsn] = [place - 128, place];
           const state = decodeControlFile(readFileSync(join(dataDir, CONTROL_FILE_PATH))).checkPointCopy;
           const forged = forgeShutdownCheckpoint({
@@ -139,7 +141,7 @@ for (const pgBinDir of BIN_DIRS) {
   });
 }
 
-/** Starts the cluster from the forged files, asks for its rows, writes something, and shuts it down. */
+/** Starts the cluster from the forged files, queries its rows, writes some data and shuts it down. */
 async function startFrom(
   dataDir: string,
   forged: ReturnType<typeof forgeShutdownCheckpoint>,
@@ -178,7 +180,7 @@ interface Wal {
   readonly bytes: Buffer;
 }
 
-/** The WAL in pg_wal, from its start or from an LSN on. */
+/** Reads the WAL in pg_wal, from its start or from `fromLsn`. */
 function readWal(recorded: RecordedWal, fromLsn?: Lsn): Wal {
   const files = readdirSync(recorded.directory)
     .map((name) => ({ name, startLsn: parseWalFileName(name)?.startLsn ?? -1 }))
@@ -241,7 +243,7 @@ function runWaldump(waldump: string, recorded: RecordedWal, startLsn: Lsn, endLs
   });
 }
 
-/** pg_waldump pads the low half. */
+/** Formats an LSN like pg_waldump, which zero-pads the low half. */
 function paddedLsn(lsn: Lsn): string {
   return `${lsnHigh(lsn).toString(16).toUpperCase()}/${lsnLow(lsn).toString(16).toUpperCase().padStart(8, '0')}`;
 }

@@ -1,8 +1,9 @@
 /**
- * Which table a relation's file belongs to: asked of a cluster's catalogs. Indexes belong to their table, TOAST tables and their indexes to the table
- * whose values they hold.
+ * Maps relation files to tables by querying a cluster's catalogs. An index is attributed to its table. A TOAST table
+ * and its index are attributed to the table that owns them.
  *
- * The catalogs say what is so now. A file that is gone is known only when its number is still that of a relation, which was rewritten then.
+ * The catalogs describe only the current state. A file that no longer exists can be identified only if its number is
+ * the OID of an existing relation, which means that it was that relation's original file.
  */
 export interface RelationFile {
   readonly databaseOid: number;
@@ -14,29 +15,32 @@ export type RelationRole = 'heap' | 'index' | 'toast';
 export interface NamedRelation {
   readonly database: string;
   readonly schema: string;
-  /** The table that it belongs to, or itself. */
+  /** The owning table, or the relation itself if it is a table. */
   readonly table: string;
   readonly isCatalog: boolean;
   readonly role: RelationRole;
   readonly relation: string;
-  /** The relation has another file now. */
+  /** True if the relation now uses a different file. */
   readonly wasReplaced: boolean;
-  /** The file is not the relation's first. */
+  /** True if the relation has been rewritten, so its current file is not its original file. */
   readonly isRewritten: boolean;
 }
 
 export interface CatalogNames<File extends RelationFile = RelationFile> {
   find(file: File): NamedRelation | undefined;
-  /** Undefined when there is none. */
+  /** Returns undefined if the database is unknown. */
   databaseName(oid: number): string | undefined;
-  /** A database that it does not know is not there. */
+  /** True if all databases are known, so an unknown database does not exist. */
   readonly isComplete: boolean;
 }
 
-/** Every value as Postgres writes it. */
+/** A result row with every value in Postgres' text format. */
 export type TextRow = readonly (string | null)[];
 
-/** Runs read-only statements in a database, or, without a name, in any that lets us in. Resolves to the rows of each. */
+/**
+ * Runs read-only statements in the named database, or in any accessible database if none is named. Returns the rows of
+ * each statement.
+ */
 export type RunStatements = (
   database: string | undefined,
   statements: readonly { readonly query: string; readonly params: readonly string[] }[],
@@ -44,11 +48,14 @@ export type RunStatements = (
 
 const SHARED = 0;
 
-/** Columns: oid, name, whether it lets us in. */
+/** Selects each database's OID and name, and whether this role can connect to it. */
 const DATABASES = `SELECT oid, datname, datallowconn AND pg_catalog.has_database_privilege(oid, 'CONNECT')
   FROM pg_catalog.pg_database`;
 
-/** Columns: oid, file, name, role, the table's schema and name, whether it is a catalog, whether its file's number is kept elsewhere (RelationMapper). */
+/**
+ * Selects each relation's OID, file number, name and role, its table's schema and name, whether it is a system catalog,
+ * and whether its file number is in the relation map (RelationMapper).
+ */
 const RELATIONS = `
   SELECT c.oid, pg_catalog.pg_relation_filenode(c.oid), c.relname,
     CASE WHEN owner.oid IS NOT NULL THEN 'toast' WHEN i.indexrelid IS NOT NULL THEN 'index' ELSE 'heap' END,
@@ -110,7 +117,7 @@ function addRelations(
       wasReplaced: isFirst,
       isRewritten: isMapped !== 't' && filenode !== oid,
     });
-  // Those whose file it is come last, and win over those whose first file it was.
+  // Add current file numbers last, so that they take precedence over original file numbers (OIDs).
   for (const row of rows) add(row, true);
   for (const row of rows) if (row[1] !== null) add(row, false);
 }

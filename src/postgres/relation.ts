@@ -1,12 +1,13 @@
 /**
- * Relation files: how a relation fork is named, and which file and offset hold a block of it. (Postgres: relpath.c, md.c.)
+ * Relation files: the path of a relation fork, and the file and offset of each block. See relpath.c and md.c in
+ * Postgres.
  *
  *   global/<rel>                                    tablespace 1664, database 0: relations shared by all databases
  *   base/<db>/<rel>                                 tablespace 1663, the default
  *   pg_tblspc/<spc>/PG_<major>_<catalog>/<db>/<rel> any other tablespace
  *
- * followed by `_fsm`, `_vm` or `_init` for forks other than the main one, and by `.<n>` for segments from the second on. A segment
- * holds 131072 blocks (1 GiB). Files of temporary relations (`t<backend>_<rel>`) are local to a session and have no key here.
+ * Forks other than the main fork add `_fsm`, `_vm` or `_init`. Segments after the first add `.<n>`. A segment holds
+ * 131072 blocks (1 GiB). Files of temporary relations (`t<backend>_<rel>`) are local to a session and have no key here.
  */
 
 import { BLOCK_SIZE } from './page-size.ts';
@@ -18,7 +19,7 @@ export const FORK_FSM = 1;
 export const FORK_VM = 2;
 export const FORK_INIT = 3;
 
-/** FirstNormalObjectId: below it, everything is Postgres' own. */
+/** FirstNormalObjectId. Lower OIDs belong to Postgres' built-in objects. */
 export const FIRST_NORMAL_OID = 16_384;
 
 export const DEFAULT_TABLESPACE = 1663;
@@ -27,7 +28,7 @@ export const GLOBAL_TABLESPACE = 1664;
 export const BLOCKS_PER_SEGMENT = 131072;
 export const RELATION_SEGMENT_SIZE = BLOCKS_PER_SEGMENT * BLOCK_SIZE;
 
-/** A relation of a cluster (RelFileLocator): `rel` is its file number, not its oid. */
+/** Identifies a relation in a cluster (RelFileLocator). `rel` is its file number, not its OID. */
 export interface RelationKey {
   readonly spc: number;
   readonly db: number;
@@ -39,9 +40,9 @@ export interface RelationForkKey extends RelationKey {
   readonly fork: number;
 }
 
-/** A file of a relation fork. */
+/** One segment file of a relation fork. */
 export interface RelationFile extends RelationForkKey {
-  /** 0 for the first GiB. */
+  /** The segment number, which is 0 for the first GiB. */
   readonly segment: number;
 }
 
@@ -54,7 +55,10 @@ export function forkName(fork: number): string {
   return name;
 }
 
-/** `base/5/16384`, `global/1262_vm`, …: the path of the fork's first segment, relative to the data directory. */
+/**
+ * Returns the path of a fork's first segment relative to the data directory, such as `base/5/16384` or
+ * `global/1262_vm`.
+ */
 export function relationPath(key: RelationForkKey, version: PgVersion): string {
   const suffix = FORK_SUFFIXES[key.fork];
   if (suffix === undefined) throw new RangeError(`fork ${key.fork} does not exist`);
@@ -74,7 +78,7 @@ export function databasePath(spc: number, db: number, version: PgVersion): strin
   return `pg_tblspc/${spc}/${tablespaceVersionDirectory(version)}/${db}`;
 }
 
-/** `PG_17_202406281`: the directory inside a tablespace that belongs to a major version. */
+/** Returns a major version's directory inside a tablespace, such as `PG_17_202406281`. */
 export function tablespaceVersionDirectory(version: PgVersion): string {
   return `PG_${version}_${versionFacts(version).catalogVersion}`;
 }
@@ -82,7 +86,10 @@ export function tablespaceVersionDirectory(version: PgVersion): string {
 const FILE_NAME = /^(\d{1,10})(?:_(fsm|vm|init))?(?:\.(\d{1,5}))?$/;
 const DIRECTORY = /^(?:(global)|base\/(\d{1,10})|pg_tblspc\/(\d{1,10})\/PG_\d+_\d+\/(\d{1,10}))$/;
 
-/** What a path relative to the data directory is, or undefined when it is no relation file (other files, temporary relations). */
+/**
+ * Parses a path relative to the data directory. Returns undefined if it is not a relation file or belongs to a
+ * temporary relation.
+ */
 export function parseRelationPath(path: string): RelationFile | undefined {
   const slash = path.lastIndexOf('/');
   if (slash < 0) return undefined;

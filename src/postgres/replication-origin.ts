@@ -1,17 +1,19 @@
 /**
- * Replication origins: how far what came from each remote server has been replayed. (origin.h and origin.c.)
+ * Replication origins track how far the changes from each remote server have been replayed. See origin.h and origin.c.
  *
- * pg_logical/replorigin_checkpoint, which Postgres reads at its start and writes at each checkpoint; integers are little-endian:
+ * Postgres reads pg_logical/replorigin_checkpoint at startup and writes it at each checkpoint. Its integers are
+ * little-endian:
  *
  *   offset      size  field
  *        0         4  magic, 0x1257dade
- *        4    16 × n  for each origin: u16 its id (roident in pg_replication_origin), 6 bytes of zeroes, u64 LSN at the remote server
- *   4 + 16n        4  CRC32C of all before it
+ *        4    16 × n  per origin: u16 id (roident in pg_replication_origin), 6 zero bytes, u64 remote LSN
+ *   4 + 16n        4  CRC32C of all preceding bytes
  *
- * Records of its resource manager: 0x00 sets an origin's LSN (u64 LSN, u16 id, u8 whether it may go back), 0x10 drops one (u16 id). Replay also takes the LSN from
- * how transactions end (xact-record.ts).
+ * The resource manager has two WAL records. 0x00 sets an origin's LSN (u64 LSN, u16 id, u8 whether it may move
+ * backwards), and 0x10 drops an origin (u16 id). Replay also takes the remote LSN from the records that end
+ * transactions (xact-record.ts).
  *
- * The remote LSN is whatever the other side says. Beyond 2^53 it is taken as 2^53 − 1: no server comes that far.
+ * The remote LSN is an arbitrary value from the remote server. It is clamped to 2^53 − 1, which no real server reaches.
  */
 import { crc32c } from '../base/crc32c.ts';
 import { readLsn, writeLsn } from './lsn.ts';
@@ -30,7 +32,7 @@ const CRC_SIZE = 4;
 const SET = 0x00;
 const DROP = 0x10;
 
-/** The remote LSN up to which everything is replayed, by origin. */
+/** Maps each origin id to the remote LSN up to which its changes have been replayed. */
 export type OriginProgress = ReadonlyMap<number, Lsn>;
 
 export type OriginRecord =
@@ -50,7 +52,7 @@ export function encodeOriginsFile(progress: OriginProgress): Buffer {
   return bytes;
 }
 
-/** Undefined when the bytes are no such file, or damaged. */
+/** Decodes a replorigin_checkpoint file. Returns undefined if it is malformed or corrupt. */
 export function decodeOriginsFile(bytes: Buffer): OriginProgress | undefined {
   const end = bytes.length - CRC_SIZE;
   if (end < HEADER_SIZE || (end - HEADER_SIZE) % ENTRY_SIZE !== 0 || bytes.readUInt32LE(0) !== MAGIC) return undefined;

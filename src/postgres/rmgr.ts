@@ -1,6 +1,6 @@
 /**
- * Resource managers: who wrote a WAL record and who replays it. Ids and names are Postgres' (rmgrlist.h), the same in 15 to 19.
- * Ids from 128 on belong to extensions (custom resource managers).
+ * Resource managers, the Postgres subsystems that write and replay WAL records. The ids and names come from rmgrlist.h
+ * and are the same in 15 to 19. Ids from 128 belong to extensions (custom resource managers).
  */
 
 export const RM_XLOG = 0;
@@ -53,12 +53,12 @@ const NAMES = [
   'LogicalMessage',
 ] as const;
 
-/** The name pg_waldump prints; custom and unknown ids as `custom177` and `unknown40`. */
+/** Returns the name that pg_waldump prints. Custom and unknown ids are formatted like `custom177` and `unknown40`. */
 export function rmgrName(rmid: number): string {
   return NAMES[rmid] ?? (rmid >= RM_MIN_CUSTOM ? `custom${String(rmid).padStart(3, '0')}` : `unknown${rmid}`);
 }
 
-/** True for an id that a record may carry (RmgrIdIsValid). */
+/** Returns whether a WAL record may have this resource manager id (RmgrIdIsValid). */
 export function isValidRmgr(rmid: number): boolean {
   return rmid <= RM_MAX_BUILTIN || (rmid >= RM_MIN_CUSTOM && rmid <= 255);
 }

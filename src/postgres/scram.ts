@@ -1,10 +1,12 @@
 /**
- * SCRAM-SHA-256 as Postgres speaks it in its SASL messages: both halves, of which the server's can bind to the TLS channel, and the verifier that Postgres keeps of a password.
- * (RFC 5802, RFC 5929, RFC 7677; Postgres: the chapter "SASL Authentication", src/common/scram-common.c.)
+ * SCRAM-SHA-256 as used in Postgres' SASL messages: the client, the server (with optional TLS channel binding), and the
+ * password verifier that Postgres stores. See RFC 5802, RFC 5929, RFC 7677, the Postgres chapter "SASL Authentication"
+ * and src/common/scram-common.c.
  *
  *   verifier   SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>      salt and keys in base64
  *
- * A password makes two keys. The ClientKey logs in, wherever the verifier is that of the same salt; the ServerKey proves that a server knows the verifier.
+ * Two keys are derived from a password. The ClientKey can log in to any server that has the same verifier, including
+ * its salt. The ServerKey proves that a server knows the verifier.
  */
 import { createHash, createHmac, pbkdf2, pbkdf2Sync, randomBytes, timingSafeEqual } from 'node:crypto';
 import { promisify } from 'node:util';
@@ -12,9 +14,15 @@ import { Allowances } from '../base/allowances.ts';
 import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
 
-/** A role's owner chooses the count, and hashing occupies a thread that all projects share. */
+/**
+ * The iteration count is limited because a role's owner chooses it, and hashing occupies a thread that all projects
+ * share.
+ */
 const ITERATIONS_MAX = 1_000_000;
-/** Postgres' default is 4,096. Longer hashes take turns by role, and leave the other threads to ordinary logins. */
+/**
+ * Postgres' default is 4,096 iterations. Hashes above this limit run one at a time, queued per role, which leaves the
+ * other threads free for ordinary logins.
+ */
 const QUICK_ITERATIONS_MAX = 20_000;
 const slowHashesBySalt = new Allowances(1);
 const slowHashes = new Allowances(1);
@@ -29,13 +37,13 @@ export interface ScramKeys {
 
 export interface ScramVerifier {
   readonly iterations: number;
-  /** In base64. */
+  /** The salt, in base64. */
   readonly salt: string;
   readonly storedKey: Buffer;
   readonly serverKey: Buffer;
 }
 
-/** Undefined for what is no SCRAM verifier, an md5 hash for example. */
+/** Parses a SCRAM verifier. Returns undefined for anything else, such as an MD5 hash. */
 export function parseVerifier(text: string): ScramVerifier | undefined {
   const [, iterations, salt, storedKey, serverKey] = VERIFIER.exec(text) ?? [];
   if (iterations === undefined || salt === undefined || storedKey === undefined || serverKey === undefined) return;
@@ -44,7 +52,7 @@ export function parseVerifier(text: string): ScramVerifier | undefined {
   return { iterations: Number(iterations), salt, ...keys };
 }
 
-/** The keys of the password when it is the verifier's; undefined for another. */
+/** Returns the keys derived from the password if it matches the verifier, and otherwise undefined. */
 export async function keysOfPassword(password: Password, verifier: ScramVerifier): Promise<ScramKeys | undefined> {
   const keys = await deriveKeys(password, verifier.salt, verifier.iterations);
   return timingSafeEqual(sha256(keys.clientKey), verifier.storedKey) ? keys : undefined;
@@ -57,8 +65,9 @@ export class ScramClient {
   #serverSignature: Buffer | undefined;
 
   /**
-   * `secret`: the password, or the keys that it makes with the server's verifier. To continue an exchange, pass the
-   * `first` message that was sent, and the `endPoint` to which it binds, if any. Postgres ignores the user in it.
+   * `secret` is the password, or the keys derived from it for the server's verifier. To continue an existing exchange,
+   * pass the `first` message that was sent and the `endPoint` that it binds to, if any. Postgres ignores the user name
+   * in that message.
    */
   constructor(secret: Password | ScramKeys, first = `n,,n=,r=${newNonce()}`, endPoint: Buffer = Buffer.alloc(0)) {
     this.#secret = secret;
@@ -77,7 +86,10 @@ export class ScramClient {
     this.#secret = await deriveKeys(this.#secret, fields.get('s') ?? '', Number(fields.get('i')));
   }
 
-  /** The answer to the server's first message, with the proof. Throws when that is not an answer to ours. */
+  /**
+   * Returns the client's final message, with the proof. Throws if `serverFirst` is not a valid response to the client's
+   * first message.
+   */
   final(serverFirst: string): string {
     const fields = attributes(serverFirst);
     const nonce = fields.get('r') ?? '';
@@ -100,7 +112,7 @@ export class ScramClient {
     return `${withoutProof},p=${proof.toString('base64')}`;
   }
 
-  /** Throws when the server does not know the password either. */
+  /** Verifies the server's signature. Throws if the server cannot prove that it knows the verifier. */
   verify(serverFinal: string): void {
     const signature = Buffer.from(attributes(serverFinal).get('v') ?? '', 'base64');
     const expected = this.#serverSignature;
@@ -110,7 +122,10 @@ export class ScramClient {
   }
 }
 
-/** The server's half. Whoever proves a password also gives away its ClientKey, by which the server can log in elsewhere with the same verifier. */
+/**
+ * The server side of SCRAM. A valid proof reveals the client's ClientKey, with which this server can log in to another
+ * server that has the same verifier.
+ */
 export class ScramServer {
   readonly #verifier: ScramVerifier;
   readonly #endPoint: Buffer | undefined;
@@ -119,14 +134,17 @@ export class ScramServer {
   #transcript = '';
   #fullNonce = '';
 
-  /** `endPoint`: the hash of the server's certificate (auth/channel-binding.ts), when the client has chosen to bind to it. */
+  /**
+   * `endPoint` is the hash of the server's certificate (auth/channel-binding.ts). Pass it if the client chose channel
+   * binding.
+   */
   constructor(verifier: ScramVerifier, endPoint?: Buffer, nonce: string = newNonce()) {
     this.#verifier = verifier;
     this.#endPoint = endPoint;
     this.#nonce = nonce;
   }
 
-  /** The answer to the client's first message; undefined when that is none. */
+  /** Returns the response to the client's first message, or undefined if that message is invalid. */
   first(clientFirst: string): string | undefined {
     const [, header, bare, nonce] =
       /^((?:[ny]|p=tls-server-end-point),(?:a=[^,]*)?,)(n=[^,]*,r=([\x21-\x2b\x2d-\x7e]+)(?:,.*)?)$/.exec(
@@ -141,7 +159,10 @@ export class ScramServer {
     return answer;
   }
 
-  /** The last message to the client, and the keys that it proved to have. Undefined when it proved nothing. */
+  /**
+   * Verifies the client's proof, and returns the server's final message and the client's keys. Returns undefined if the
+   * proof is invalid.
+   */
   final(clientFinal: string): { readonly answer: string; readonly keys: ScramKeys } | undefined {
     const at = clientFinal.lastIndexOf(',p=');
     if (at < 0 || this.#transcript === '') return undefined;
@@ -159,7 +180,7 @@ export class ScramServer {
   }
 }
 
-/** `salt`: in base64. Throws `bad-request` for too many iterations. */
+/** Derives the keys from a password and a base64 salt. Throws `bad-request` if there are too many iterations. */
 async function deriveKeys(password: Password, salt: string, iterations: number): Promise<ScramKeys> {
   if (iterations > ITERATIONS_MAX) {
     throw new StrataError(
@@ -209,7 +230,10 @@ function sha256(bytes: Buffer): Buffer {
   return createHash('sha256').update(bytes).digest();
 }
 
-/** Every wake logs in with the same password and salt, and hashing would block the agent's thread each time. */
+/**
+ * Caches the last salted password. Every wake logs in with the same password and salt, and hashing would block the
+ * agent's thread each time.
+ */
 let lastSalted: { readonly input: string; readonly salted: Buffer } | undefined;
 
 function saltedPassword(password: string | Buffer, salt: string, iterations: number): Buffer {

@@ -1,8 +1,8 @@
 /**
- * A `pg` client that several tasks may use at once. It hands a query to `pg` only when the previous one has finished, in the order of the
- * calls. `pg` 8 queues such queries itself with a deprecation warning; `pg` 9 will not.
+ * A `pg` client that several tasks may use concurrently. Queries are passed to `pg` one at a time, in call order. `pg`
+ * 8 queues concurrent queries itself with a deprecation warning, but `pg` 9 will not.
  *
- * The unit is one query: tasks that share a client also share its transaction.
+ * Only single queries are serialized, so tasks that share a client also share its transaction.
  */
 import { errorMonitor } from 'node:events';
 import type { Client, ClientConfig } from 'pg';
@@ -14,7 +14,7 @@ const STATEMENT_TIMEOUT = 'canceling statement due to statement timeout';
 export class SerialClient extends ExplicitClient {
   readonly #timeoutMs: number | undefined;
   readonly #statementTimeoutMs: number | false | undefined;
-  /** Each sends one query. */
+  /** The queued queries, each as a function that sends it. */
   readonly #waiting = new Set<() => void>();
   #isBusy = false;
   #isClosed = false;
@@ -55,7 +55,7 @@ export class SerialClient extends ExplicitClient {
     return promise.finally(() => clearTimeout(timer));
   }
 
-  /** The timeout errors of `pg` and of Postgres name neither the session nor the limit. */
+  /** Adds the database and the timeout to a timeout error, because neither `pg` nor Postgres includes them. */
   #withLimit(error: Error): Error {
     const subject = `a statement of Strata in database ${this.database}`;
     if (error.message === READ_TIMEOUT) {
@@ -74,7 +74,7 @@ export class SerialClient extends ExplicitClient {
     send();
   }
 
-  /** `pg` rejects every query on a connection that is closed or broken. */
+  /** Fails the queued queries by sending them, because `pg` rejects every query on a closed or broken connection. */
   #failWaiting(): void {
     this.#isClosed = true;
     while (this.#waiting.size > 0) this.#sendNext();

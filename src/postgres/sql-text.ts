@@ -1,17 +1,20 @@
-/** SQL with names and values of users in it, which stay what they are. */
+/** Builds SQL text in which user-supplied names and values are safely quoted. */
 import { escapeIdentifier, escapeLiteral } from 'pg';
 
-/** `"schema"."table"` */
+/** Quotes and joins the parts of a name, as in `"schema"."table"`. */
 export function quoteName(...names: readonly string[]): string {
   return names.map((name) => escapeIdentifier(name)).join('.');
 }
 
-/** `shop."Order"` is `shop.Order`. */
+/** Removes identifier quotes: `shop."Order"` becomes `shop.Order`. */
 export function unquoted(name: string): string {
   return name.replaceAll(/"((?:[^"]|"")+)"/g, (_, inner: string) => inner.replaceAll('""', '"'));
 }
 
-/** Where its own rows are read, changed or deleted, not those of tables that inherit from it. A partitioned table has none of its own. */
+/**
+ * Returns a table reference that excludes the rows of inheriting tables (`ONLY`). A partitioned table has no rows of
+ * its own, so its reference includes its partitions.
+ */
 export function ownRows(table: {
   readonly schema: string;
   readonly name: string;
@@ -22,11 +25,11 @@ export function ownRows(table: {
 
 export function literal(value: string | null): string {
   if (value === null) return 'NULL';
-  // escapeLiteral() goes letter by letter.
+  // Fast path: escapeLiteral() processes one character at a time.
   return /['\\]/.test(value) ? escapeLiteral(value) : `'${value}'`;
 }
 
-/** Of any type that a cast says. */
+/** Returns an untyped array literal, which the caller can cast to any array type. */
 export function arrayLiteral(values: readonly (string | null)[]): string {
   return literal(arrayText(values));
 }
@@ -36,7 +39,10 @@ export function arrayText(values: readonly (string | null)[]): string {
   return `{${values.map((value) => (value === null ? 'NULL' : quoted(value))).join()}}`;
 }
 
-/** Deletes one of the rows whose columns are written so: not every type can be compared. `table`: as ownRows() has it. */
+/**
+ * Returns a statement that deletes one row with the given column values. Values are compared as text, because not every
+ * type has an equality operator. `table` is a reference from `ownRows`.
+ */
 export function deleteOneRow(
   table: string,
   cells: readonly (readonly [column: string, value: string | null])[],
@@ -44,21 +50,27 @@ export function deleteOneRow(
   const isSame = cells.map(([name, value]) => {
     const cell = quoteName(name);
     if (value === null) return `${cell} IS NULL`;
-    // format() makes an empty text of NULL.
+    // format() turns NULL into an empty string, so an empty value needs an explicit NULL check.
     return `${value === '' ? `${cell} IS NOT NULL AND ` : ''}pg_catalog.format('%s', ${cell}) = ${literal(value)}`;
   });
   const one = `SELECT tableoid, ctid FROM ${table} WHERE ${isSame.join(' AND ')} LIMIT 1`;
   return `DELETE FROM ${table} WHERE (tableoid, ctid) IN (${one})`;
 }
 
-/** `whose`: `ROLE ann`, for example. `config` as pg_db_role_setting has it. */
+/**
+ * Returns the ALTER … SET statement for a setting. `whose` is the target, such as `ROLE ann`. `config` is a
+ * `name=value` entry of pg_db_role_setting.
+ */
 export function settingStatement(whose: string, config: string): { readonly name: string; readonly sql: string } {
   const [, name = '', value = ''] = /^([^=]*)=(.*)$/s.exec(config) ?? [];
   const setting = name.split('.').map(escapeIdentifier).join('.');
   return { name, sql: `ALTER ${whose} SET ${setting} TO ${settingValue(name, value)}` };
 }
 
-/** Those that hold a list of names have it in quotes already, each name by itself (variable_is_guc_list_quote in src/bin/pg_dump/dumputils.c). */
+/**
+ * Settings whose value is a list of individually quoted names (variable_is_guc_list_quote in
+ * src/bin/pg_dump/dumputils.c).
+ */
 const LISTS_OF_NAMES =
   /^(?:local_preload_libraries|search_path|session_preload_libraries|shared_preload_libraries|temp_tablespaces|unix_socket_directories)$/i;
 

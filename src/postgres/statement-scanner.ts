@@ -1,8 +1,10 @@
 /**
- * Finds where a statement ends, as psql does (src/fe_utils/psqlscan.l): at a semicolon outside of strings, quoted identifiers, comments, parentheses
- * and the BEGIN ATOMIC … END body of a routine. A scanner reads one statement, in as many calls as the caller likes, and does not store its text.
+ * Finds the end of a statement as psql does (src/fe_utils/psqlscan.l): at a semicolon outside strings, quoted
+ * identifiers, comments, parentheses and the BEGIN ATOMIC … END body of a routine. A scanner reads one statement, in
+ * any number of calls, and does not store its text.
  *
- * The text may be decoded, or have one character per byte: in every server encoding, all bytes of a non-ASCII character are non-ASCII.
+ * The text may be decoded, or have one character per byte. Both work because, in every server encoding, all bytes of a
+ * non-ASCII character are non-ASCII.
  */
 export interface ScannerOptions {
   /** Backslash escapes apply in strings without an E prefix too (`standard_conforming_strings = off`). */
@@ -12,7 +14,7 @@ export interface ScannerOptions {
 }
 
 export interface ScanStop {
-  /** `semicolon` ends the statement. `end`: the scanner needs more text. */
+  /** `semicolon` means that the statement has ended, and `end` that the scanner needs more text. */
   readonly kind: 'semicolon' | 'backslash' | 'colon' | 'end';
   /** The index of the first character that was not read. */
   readonly at: number;
@@ -28,7 +30,7 @@ type Quoted =
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y;
 const OPENING = /[eE]?'|"|\/\*/;
 const WORD = /[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*/;
-/** Includes a tag without its second dollar sign, which may be in the next part of the text. */
+/** Also matches a tag without its closing dollar sign, which may be in the next chunk of text. */
 const DOLLAR_TAG = /\$(?:[A-Za-z_\u0080-\uffff][\w\u0080-\uffff]*)?\$?/;
 /** Numbers, operators and the spaces between them. Letters that follow a digit belong to the number. */
 const OTHER = /[^'"$\-/();:\\A-Za-z_\u0080-\uffff]+(?:(?<=\d)\w+)?|[^]/;
@@ -36,7 +38,7 @@ const TOKEN = new RegExp([BLANK, OPENING, WORD, DOLLAR_TAG, OTHER].map(({ source
 
 const COMMENT_MARK = /\/\*|\*\//g;
 const ESCAPE_OR_QUOTE = /\\[^]|'/g;
-/** CREATE [OR REPLACE] FUNCTION | PROCEDURE, by the initials of these words. */
+/** Matches CREATE [OR REPLACE] FUNCTION | PROCEDURE by the initials of these words. */
 const ROUTINE = /^c(?:or)?[fp]/;
 const ROUTINE_WORD = /^(?:create|or|replace|function|procedure)$/;
 const ROUTINE_WORDS_MAX = 4;
@@ -51,7 +53,10 @@ export class StatementScanner {
   /** The initials of the first words; a space for a word that is not in ROUTINE_WORD. */
   #initials = '';
   #isRoutine = false;
-  /** The last token was a string with escapes. A string that follows continues it, which also covers a doubled quote. */
+  /**
+   * True if the last token was a string with backslash escapes. An adjacent string continues it, which also handles a
+   * doubled quote.
+   */
   #mayContinueEscapes = false;
 
   constructor({ hasEscapes = false, stopsAtColons = false }: ScannerOptions = {}) {
@@ -69,7 +74,10 @@ export class StatementScanner {
     return this.#quoted?.kind ?? (this.#parenthesisDepth > 0 ? 'parenthesis' : undefined);
   }
 
-  /** Reads from the index `from`. `isPartial`: the text may end in the middle of a token, so its last token is left for the next call. */
+  /**
+   * Scans `text` from the index `from`. With `isPartial`, the text may end in the middle of a token, so its last token
+   * is left for the next call.
+   */
   scan(text: string, from: number, isPartial = false): ScanStop {
     let at = from;
     while (at < text.length) {
@@ -126,7 +134,7 @@ export class StatementScanner {
     return this.#isRoutine || this.#initials.length < ROUTINE_WORDS_MAX;
   }
 
-  /** BEGIN and CASE both end with END. */
+  /** Tracks the nesting of a routine's body, in which both BEGIN and CASE are closed by END. */
   #readWord(word: string): void {
     if (!this.#isRoutine) {
       this.#initials += ROUTINE_WORD.test(word) ? word[0] : ' ';
@@ -147,7 +155,10 @@ export function skipBlanks(text: string, from: number): number {
   }
 }
 
-/** The index after the closing mark; in a comment, after the next opening or closing mark, because comments nest. Undefined if the text has none. */
+/**
+ * Returns the index after the closing mark, or undefined if the text has none. In a comment, it also stops after an
+ * opening mark, because comments nest.
+ */
 function endOfQuoted(quoted: Quoted, text: string, from: number): number | undefined {
   if (quoted.kind === 'comment') return endOfMatch(COMMENT_MARK, text, from);
   if (quoted.kind === 'string' && quoted.hasEscapes) {

@@ -1,6 +1,6 @@
 /**
- * What differs between the major versions of Postgres that Strata runs: 15 to 19. One table; code that replays or forges
- * asks it, so that a new major is one more row and whatever the row cannot say.
+ * The differences between the supported Postgres major versions, 15 to 19. Code that replays or forges WAL consults
+ * this table, so a new major version needs one more row, plus code for any change that a row cannot express.
  */
 
 export type PgVersion = 15 | 16 | 17 | 18 | 19;
@@ -15,26 +15,40 @@ export interface VersionFacts {
   readonly controlVersion: number;
   /** catalog_version_no in the control file, and part of a tablespace's directory name. */
   readonly catalogVersion: number;
-  /** Hex digits of a file name in pg_twophase: 8 (the xid) until 16, 16 (the full xid: epoch and xid) from 17. */
+  /**
+   * The number of hex digits in a pg_twophase file name: 8 (the xid) up to Postgres 16, and 16 (epoch and xid) from 17.
+   */
   readonly twoPhaseNameDigits: 8 | 16;
-  /** Size of a multixact's offset. From 19, offsets do not wrap around, and files of members have long names. */
+  /** The size of a multixact offset. From Postgres 19, offsets do not wrap around, and member files have long names. */
   readonly multixactOffsetBytes: 4 | 8;
   readonly redo: RedoLayout;
 }
 
-/** Record layouts that changed between majors, which the bytes of a record do not tell by themselves. */
+/** WAL record layouts that differ between major versions and cannot be detected from a record's bytes. */
 export interface RedoLayout {
-  /** From 16: heap freeze records carry plans, each for many tuples; in 15 one entry of 12 bytes for each tuple. */
+  /**
+   * From Postgres 16, heap freeze records carry plans that each cover many tuples. Postgres 15 has one 12-byte entry
+   * per tuple.
+   */
   readonly freezePlans: boolean;
-  /** From 17: one record prunes, freezes and vacuums a heap page (heap2 0x10, 0x20, 0x30); before, three kinds of records. */
+  /**
+   * From Postgres 17, one record type prunes, freezes and vacuums a heap page (heap2 0x10, 0x20, 0x30). Earlier
+   * versions have three separate types.
+   */
   readonly pruneFreezeCombined: boolean;
-  /** From 16: records that may conflict with a standby's snapshots say whether the relation is a catalog (isCatalogRel). */
+  /**
+   * From Postgres 16, records that may conflict with a standby's snapshots state whether the relation is a catalog
+   * (isCatalogRel).
+   */
   readonly isCatalogRel: boolean;
   /** From 18: heap inplace records carry invalidation messages (xl_heap_inplace is longer). */
   readonly inplaceInvalidations: boolean;
-  /** Page numbers in clog, commit_ts and multixact records: 4 bytes until 16, 8 from 17. */
+  /** The size of a page number in clog, commit_ts and multixact records: 4 bytes up to Postgres 16, and 8 from 17. */
   readonly slruPageNumberBytes: 4 | 8;
-  /** Entries of dropped statistics in commit records: 12 bytes until 17, 16 from 18 (object ids grew to 64 bits). */
+  /**
+   * The size of a dropped-statistics entry in commit records: 12 bytes up to Postgres 17, and 16 from 18, which has
+   * 64-bit object ids.
+   */
   readonly statsItemBytes: 12 | 16;
   /** From 17: an XLOG_CHECKPOINT_REDO record marks the redo point of an online checkpoint. */
   readonly checkpointRedo: boolean;
@@ -142,23 +156,26 @@ export function versionFacts(version: PgVersion): VersionFacts {
   return FACTS[version];
 }
 
-/** Narrows a number to a supported major; throws a RangeError that names it. */
+/** Narrows a number to a supported major version. Throws a RangeError if the version is unsupported. */
 export function toPgVersion(major: number): PgVersion {
   for (const version of PG_VERSIONS) if (version === major) return version;
   throw new RangeError(`Postgres ${major} is not supported; supported: ${PG_VERSIONS.join(', ')}`);
 }
 
-/** The major whose WAL pages carry this magic, if it is one of ours. */
+/** Returns the supported major version with this WAL page magic, if any. */
 export function versionOfWalMagic(magic: number): PgVersion | undefined {
   return PG_VERSIONS.find((version) => FACTS[version].walPageMagic === magic);
 }
 
-/** The major whose clusters carry this catalog version, if it is one of ours. */
+/** Returns the supported major version with this catalog version, if any. */
 export function versionOfCatalog(catalogVersion: number): PgVersion | undefined {
   return PG_VERSIONS.find((version) => FACTS[version].catalogVersion === catalogVersion);
 }
 
-/** Name of a prepared transaction's file in pg_twophase. Until 16 only the xid is in it, from 17 the epoch too. */
+/**
+ * Returns the name of a prepared transaction's file in pg_twophase. It contains the xid, and from Postgres 17 also the
+ * epoch.
+ */
 export function twoPhaseFileName(version: PgVersion, epoch: number, xid: number): string {
   const low = xid.toString(16).toUpperCase().padStart(8, '0');
   return FACTS[version].twoPhaseNameDigits === 8 ? low : epoch.toString(16).toUpperCase().padStart(8, '0') + low;

@@ -57,12 +57,12 @@ test('startup packets that are none are refused', () => {
   const refused = [
     '00000007', // too short
     '7fffffff', // too long
-    '00000008000300ff'.replace('ff', ''), // shorter than it says
-    '0000000800030000', // no end of the parameters
+    '00000008000300ff'.replace('ff', ''), // shorter than its length field
+    '0000000800030000', // no terminator after the parameters
     '0000000a00030000' + '7500', // a name without a value
-    '0000000a00030000' + '0000', // bytes after the end
+    '0000000a00030000' + '0000', // bytes after the terminator
     '000000090002000000', // protocol 2
-    '0000000c04d2162f00000000', // an encryption request with more in it
+    '0000000c04d2162f00000000', // an encryption request with extra bytes
     '0000000c04d2162e00000001', // a cancel request without a key
   ];
   for (const hex of refused) assert.throws(() => decodeStartupPacket(Buffer.from(hex, 'hex')), ProtocolError, hex);

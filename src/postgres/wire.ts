@@ -1,12 +1,13 @@
 /**
- * The frontend/backend protocol, version 3: what a relay, a proxy and a replication client need of it. (Message formats: the chapter
- * "Frontend/Backend Protocol" of Postgres' documentation.) All integers are big-endian here, unlike in files.
+ * The parts of the Postgres wire protocol (version 3) that a relay, a proxy and a replication client need. The message
+ * formats are in the chapter "Frontend/Backend Protocol" of the Postgres documentation. All integers are big-endian,
+ * unlike in files.
  *
  *   a typed message    u8 type, u32 length (of itself and the payload), payload
- *   a startup packet   u32 length (of all), u32 code, then by code:
- *     major version in the high half (3.0 = 196608, 3.2 = 196610)   names and values ended by zero bytes, ended by a zero byte
- *     80877103  wants TLS       80877104  wants GSSAPI encryption      both answered by one byte, S/G or N
- *     80877102  cancel: u32 process id, secret key (4 bytes; up to 256 in protocol 3.2)
+ *   a startup packet   u32 length (of the whole packet), u32 code, then depending on the code:
+ *     protocol version (3.0 = 196608, 3.2 = 196610)   zero-terminated names and values, then a zero byte
+ *     80877103  TLS request      80877104  GSSAPI encryption request      the response is one byte: S/G or N
+ *     80877102  cancel request: u32 process id, secret key (4 bytes; up to 256 in protocol 3.2)
  */
 
 export const PROTOCOL_3_0 = 196608;
@@ -15,13 +16,13 @@ export const SSL_REQUEST_CODE = 80877103;
 export const GSSENC_REQUEST_CODE = 80877104;
 export const CANCEL_REQUEST_CODE = 80877102;
 
-/** Postgres' own limit of a startup packet. */
+/** Postgres' own limit on the size of a startup packet. */
 export const MAX_STARTUP_PACKET_BYTES = 10_000;
-/** A typed message is a length of 31 bits; no message that is held whole here needs more than this. */
+/** The protocol allows 31-bit message lengths, but no message that Strata buffers whole needs more than this. */
 export const DEFAULT_MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 const MAX_CANCEL_KEY_BYTES = 256;
 
-/** Bytes that are not the protocol. To be answered with SQLSTATE 08P01 and the connection's end. */
+/** Thrown for a protocol violation. The caller should respond with SQLSTATE 08P01 and close the connection. */
 export class ProtocolError extends Error {
   override readonly name = 'ProtocolError';
 }
@@ -33,12 +34,14 @@ export type StartupPacket =
   | { readonly kind: 'cancel'; readonly processId: number; readonly secretKey: Buffer };
 
 export interface WireMessage {
-  /** The type's character: 'Q', 'R', 'd', … */
+  /** The message type character, such as 'Q', 'R' or 'd'. */
   readonly type: string;
   readonly payload: Buffer;
 }
 
-/** The length of the startup packet at the start of `bytes`, or undefined when fewer than 4 are here. */
+/**
+ * Returns the length of the startup packet at the start of `bytes`, or undefined if fewer than 4 bytes are available.
+ */
 export function startupPacketLength(bytes: Buffer): number | undefined {
   if (bytes.length < 4) return undefined;
   const length = bytes.readUInt32BE(0);
@@ -85,7 +88,7 @@ export function encodeCancelRequest(processId: number, secretKey: Buffer): Buffe
   return Buffer.concat([u32s(12 + secretKey.length, CANCEL_REQUEST_CODE, processId), secretKey]);
 }
 
-/** A typed message from the parts of its payload. */
+/** Encodes a typed message from the parts of its payload. */
 export function encodeMessage(type: string, ...payload: readonly (Buffer | string)[]): Buffer {
   const parts = payload.map((part) => (typeof part === 'string' ? Buffer.from(part, 'utf8') : part));
   let length = 4;
@@ -96,24 +99,26 @@ export function encodeMessage(type: string, ...payload: readonly (Buffer | strin
   return Buffer.concat([header, ...parts]);
 }
 
-/** A text as the protocol has it: ended by a zero byte. */
+/** Encodes text as a zero-terminated protocol string. */
 export function cstring(text: string): Buffer {
   return Buffer.from(`${text}\0`, 'utf8');
 }
 
-/** Cuts a stream into typed messages. A payload is a view of what was pushed, or a copy when it came in pieces. */
+/**
+ * Splits a stream into typed messages. A payload is a view into the pushed chunk, or a copy if it arrived in pieces.
+ */
 export class MessageReader {
   readonly #maxBytes: number;
   #chunks: Buffer[] = [];
   #length = 0;
-  /** Bytes that must be here before it is worth looking again. */
+  /** The number of buffered bytes needed before parsing can make progress. */
   #needed = 5;
 
   constructor(maxBytes: number = DEFAULT_MAX_MESSAGE_BYTES) {
     this.#maxBytes = maxBytes;
   }
 
-  /** How many pushed bytes were not taken out yet. */
+  /** The number of pushed bytes that have not been consumed yet. */
   get bufferedBytes(): number {
     return this.#length;
   }
@@ -124,7 +129,10 @@ export class MessageReader {
     this.#length += bytes.length;
   }
 
-  /** The next whole message, or undefined until more is pushed. Throws ProtocolError for a length that cannot be. */
+  /**
+   * Returns the next complete message, or undefined if more bytes are needed. Throws a `ProtocolError` for an invalid
+   * length.
+   */
   next(): WireMessage | undefined {
     if (this.#length < this.#needed) return undefined;
     const bytes = this.#join();
@@ -141,7 +149,7 @@ export class MessageReader {
     return { type: String.fromCharCode(bytes[0]!), payload };
   }
 
-  /** Takes all bytes not consumed yet, for a relay that stops looking at messages. */
+  /** Removes and returns all unconsumed bytes, for a relay that stops parsing messages. */
   takeRest(): Buffer {
     const rest = this.#join();
     this.#chunks = [];
@@ -157,8 +165,9 @@ export class MessageReader {
 }
 
 /**
- * What a server says before all else to a client that asks for a later protocol than 3.2, or for options of it (names that begin with `_pq_.`), none of which is
- * known here: a NegotiateProtocolVersion. Undefined when there is nothing to say.
+ * Returns the NegotiateProtocolVersion message that a server must send first if the client asks for a protocol later
+ * than 3.2, or for protocol options (names that begin with `_pq_.`), none of which are supported. Returns undefined if
+ * no negotiation is needed.
  */
 export function encodeNegotiation(protocol: number, parameters: ReadonlyMap<string, string>): Buffer | undefined {
   const unknown = Array.from(parameters.keys()).filter((name) => name.startsWith('_pq_.'));
@@ -176,7 +185,7 @@ export interface WireError {
   readonly hint?: string | undefined;
 }
 
-/** An ErrorResponse. A severity of FATAL tells the client that the connection ends with it. */
+/** Encodes an ErrorResponse. A severity of FATAL tells the client that the connection will close. */
 export function encodeErrorResponse(error: WireError): Buffer {
   const fields = [`S${error.severity}`, `V${error.severity}`, `C${error.code}`, `M${error.message}`];
   if (error.detail !== undefined) fields.push(`D${error.detail}`);

@@ -4,7 +4,7 @@
  */
 import { createHash, type X509Certificate } from 'node:crypto';
 
-/** The hash function in OpenSSL's name of a signature algorithm. */
+/** Matches the hash function within OpenSSL's name for a signature algorithm. */
 const HASH_IN_NAME = /md5|sha3-\d+|sha512-\d+|sha\d+/i;
 const RSA_PSS = '1.2.840.113549.1.1.10';
 /** The encoded object identifier 2.16.840.1.101.3.4.2, whose next number selects one of NIST_HASHES, counted from 1. */
@@ -13,7 +13,10 @@ const NIST_HASHES = 'sha256 sha384 sha512 sha224 sha512-224 sha512-256 sha3-224 
 /** The tag of `hashAlgorithm` in RSASSA-PSS-params (RFC 4055). */
 const HASH_PARAMETER = 0xa0;
 
-/** Undefined if the signature has no hash function, as with Ed25519. No client can bind to such a certificate. */
+/**
+ * Returns the certificate's hash, or undefined if its signature has no hash function, as with Ed25519. No client can
+ * bind to such a certificate.
+ */
 export function certificateHash(certificate: X509Certificate): Buffer | undefined {
   const name =
     certificate.signatureAlgorithmOid === RSA_PSS

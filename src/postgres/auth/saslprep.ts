@@ -10,10 +10,10 @@
  */
 import { isAscii, isUtf8 } from 'node:buffer';
 
-/** Text, or bytes in any encoding. */
+/** A password as text, or as bytes in any encoding. */
 export type Password = string | Buffer;
 
-/** The bytes that SCRAM hashes. */
+/** Returns the normalized password bytes that SCRAM hashes. */
 export function saslprep(password: Password): Buffer {
   const raw = Buffer.from(password);
   if (isAscii(raw) || !isUtf8(raw)) return raw;
@@ -34,17 +34,17 @@ function anyOf(ranges: string): RegExp {
   return new RegExp(`[${ranges.replace(/\w+/g, '\\u{$&}').replace(/\s/g, '')}]`, 'u');
 }
 
-/** Table C.1.2. */
+/** RFC 3454, table C.1.2: non-ASCII spaces. */
 const SPACE = anyOf(`
   A0 1680 2000-200B 202F 205F 3000
 `);
 
-/** Table B.1. */
+/** RFC 3454, table B.1: characters that are mapped to nothing. */
 const MAPPED_TO_NOTHING = anyOf(`
   AD 34F 1806 180B-180D 200B-200D 2060 FE00-FE0F FEFF
 `);
 
-/** Tables C.1.2 to C.9, and the unassigned code points of table A.1. */
+/** RFC 3454, tables C.1.2 to C.9 (prohibited characters) and A.1 (unassigned code points). */
 const PROHIBITED = anyOf(`
   0-1F 7F-A0 221 234-24F 2AE-2AF 2EF-2FF 340-341 350-35F 370-373 376-379 37B-37D 37F-383 38B 38D 3A2 3CF 3F7-3FF 487 4CF
   4F6-4F7 4FA-4FF 510-530 557-558 560 588 58B-590 5A2 5BA 5C5-5CF 5EB-5EF 5F5-60B 60D-61A 61C-61E 620 63B-63F 656-65F
@@ -73,14 +73,14 @@ const PROHIBITED = anyOf(`
   1D547-1D549 1D551 1D6A4-1D6A7 1D7CA-1D7CD 1D800-1FFFF 2A6D7-2F7FF 2FA1E-10FFFF
 `);
 
-/** Table D.1. */
+/** RFC 3454, table D.1: right-to-left characters. */
 const RIGHT_TO_LEFT = anyOf(`
   5BE 5C0 5C3 5D0-5EA 5F0-5F4 61B 61F 621-63A 640-64A 66D-66F 671-6D5 6DD 6E5-6E6 6FA-6FE 700-70D 710 712-72C 780-7A5
   7B1 200F FB1D FB1F-FB28 FB2A-FB36 FB38-FB3C FB3E FB40-FB41 FB43-FB44 FB46-FBB1 FBD3-FD3D FD50-FD8F FD92-FDC7 FDF0-FDFC
   FE70-FE74 FE76-FEFC
 `);
 
-/** Table D.2. */
+/** RFC 3454, table D.2: left-to-right characters. */
 const LEFT_TO_RIGHT = anyOf(`
   41-5A 61-7A AA B5 BA C0-D6 D8-F6 F8-220 222-233 250-2AD 2B0-2B8 2BB-2C1 2D0-2D1 2E0-2E4 2EE 37A 386 388-38A 38C
   38E-3A1 3A3-3CE 3D0-3F5 400-482 48A-4CE 4D0-4F5 4F8-4F9 500-50F 531-556 559-55F 561-587 589 903 905-939 93D-940

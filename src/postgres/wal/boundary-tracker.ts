@@ -1,12 +1,14 @@
 /**
- * Follows a WAL stream just closely enough to know where whole records end. What a safekeeper acknowledges, and what a new primary starts
- * from, is such an end.
+ * Tracks where complete records end in a WAL stream, with minimal parsing. A safekeeper acknowledges only such record
+ * boundaries, and a new primary starts from one.
  *
- * Lengths are followed, not contents: no CRC is checked (what is checked is that page headers say where they are and how much of a
- * record goes on over them). An end counts when every byte before it was pushed, padding included. For the record that ends a segment
- * early (XLOG_SWITCH) it is the segment's end. A record that was cut short and replaced (an "overwrite contrecord") never counts.
+ * The tracker follows record lengths and does not verify CRCs. It only checks each page header's address and the
+ * remaining length of a continued record. A record counts as complete once all its bytes, including padding, have been
+ * pushed. An XLOG_SWITCH record ends at the end of its segment. A record that was cut short and overwritten (an
+ * "overwrite contrecord") never counts.
  *
- * There is no state to be saved: a tracker made anew at `endLsn` and given the bytes from there on is in the same state.
+ * No state needs to be persisted: a new tracker that starts at `endLsn` and receives the following bytes reaches the
+ * same state.
  */
 
 import {
@@ -27,26 +29,27 @@ import { MAX_RECORD_SIZE, RECORD_HEADER_SIZE, XLR_RMGR_INFO_MASK } from './recor
 const XLOG_SWITCH = 0x40;
 
 export class WalBoundaryTracker {
-  /** The next byte to come. */
+  /** The LSN of the next expected byte. */
   #lsn: Lsn;
   #endLsn: Lsn;
   #lastRecordStart: Lsn | undefined;
-  /** Bytes before this are padding, or the rest of a switched segment; when they are here, the record is whole and ends here. */
+  /** The end LSN of the current record, once only padding or the rest of a switched segment remains to be skipped. */
   #skipTo: Lsn;
 
   #recordStart: Lsn | undefined;
-  /** Bytes of the current record still to come, when its header is here. */
+  /** The number of bytes left in the current record, once its header is complete. */
   #left = 0;
   #isSwitch = false;
-  /** The first bytes of the current record, until its header is here. */
+  /** Collects the current record's header until it is complete. */
   readonly #header = Buffer.alloc(RECORD_HEADER_SIZE);
   #headerLength = 0;
-  /** The first bytes of the current page, until its header is here. */
+  /** Collects the current page's header until it is complete. */
   readonly #pageHeader = Buffer.alloc(40);
   #pageHeaderLength = 0;
 
   /**
-   * `startLsn` is the end of a record; or any page's start, and when a record goes on over that page, its end is the first that counts.
+   * `startLsn` is the end of a record or the start of any page. If a record continues onto that page, its end is the
+   * first boundary reported.
    */
   constructor(startLsn: Lsn) {
     this.#lsn = startLsn;
@@ -54,12 +57,12 @@ export class WalBoundaryTracker {
     this.#skipTo = startLsn;
   }
 
-  /** End of the last whole record; startLsn before the first. */
+  /** The end of the last complete record, or `startLsn` if there is none yet. */
   get endLsn(): Lsn {
     return this.#endLsn;
   }
 
-  /** Start of the last whole record, if it began here. */
+  /** The start of the last complete record, or undefined if it began before `startLsn`. */
   get lastRecordStart(): Lsn | undefined {
     return this.#lastRecordStart;
   }
@@ -69,7 +72,7 @@ export class WalBoundaryTracker {
     return this.#lsn;
   }
 
-  /** Takes the next bytes of the stream and returns `endLsn`. Throws WalError where the bytes cannot be WAL. */
+  /** Consumes the next bytes of the stream and returns `endLsn`. Throws a `WalError` if they are not valid WAL. */
   push(bytes: Buffer): Lsn {
     let at = 0;
     while (at < bytes.length) {
@@ -117,12 +120,18 @@ export class WalBoundaryTracker {
     return took;
   }
 
-  /** How much of the current record is still to come; its first 4 bytes are always on its first page. */
+  /**
+   * Returns the number of bytes left in the current record. The 4-byte length field is always on the record's first
+   * page.
+   */
   #expected(): number {
     return this.#headerLength > 0 ? this.#header.readUInt32LE(0) - this.#headerLength : this.#left;
   }
 
-  /** Most records lie whole within a page and these bytes: of those only the length is read. What is out of the ordinary is left where it is. */
+  /**
+   * The fast path for records that lie entirely within one page and one chunk, which reads only their lengths. It stops
+   * at the first unusual record and leaves it to the slow path.
+   */
   #takeWholeRecords(bytes: Buffer, from: number, here: number): number {
     if (this.#headerLength > 0) return 0;
     const end = from + Math.min(here, WAL_PAGE_SIZE - pageOffset(this.#lsn));

@@ -1,4 +1,4 @@
-/** WAL that is damaged or is not what it should be. The message names the position as X/Y; `lsn` is it as a number. */
+/** Thrown for corrupt or unexpected WAL. The message gives the position as X/Y, and `lsn` holds it as a number. */
 
 import { formatLsn } from '../lsn.ts';
 import type { Lsn } from '../lsn.ts';

@@ -1,4 +1,4 @@
-/** WAL made for tests: a chain of records without block references, from any LSN on. */
+/** Synthetic WAL for tests: a chain of records without block references, starting at any LSN. */
 
 import type { Lsn } from '../lsn.ts';
 import { RM_LOGICALMSG, RM_XLOG } from '../rmgr.ts';
@@ -16,7 +16,7 @@ export const TEST_SYSTEM_ID = 0x1234_5678_9abc_def0n;
 export const TEST_VERSION: PgVersion = 17;
 const XLOG_NOOP = 0x20;
 
-/** Records with main data of these lengths, filled with their number. */
+/** Builds one record per main data length. Each record's data is filled with its index. */
 export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVersion = TEST_VERSION): MadeWal {
   const prevLsn = startLsn - 32;
   const parts: Buffer[] = [];
@@ -42,7 +42,7 @@ export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVe
   return { startLsn, prevLsn, bytes: Buffer.concat(parts), records };
 }
 
-/** Cuts bytes into chunks whose lengths repeat. */
+/** Splits `bytes` into chunks, cycling through `lengths`. */
 export function* chunksOf(bytes: Buffer, lengths: readonly number[]): Generator<Buffer, void, void> {
   for (let at = 0, i = 0; at < bytes.length; i++) {
     const length = Math.max(1, lengths[i % lengths.length] ?? bytes.length);

@@ -3,9 +3,9 @@
  *
  *   0   u16  magic, by major version
  *   2   u16  info: XLP_* flags
- *   4   u32  timeline id: always 1 in WAL of ours
+ *   4   u32  timeline id: always 1 in Strata's WAL
  *   8   u64  LSN of the page's first byte
- *   16  u32  bytes left of the record that goes on from the page before; 0 without XLP_FIRST_IS_CONTRECORD
+ *   16  u32  remaining bytes of a record continued from the previous page; 0 without XLP_FIRST_IS_CONTRECORD
  *   20  u32  zero
  *   on the first page of a segment (XLP_LONG_HEADER):
  *   24  u64  system identifier
@@ -29,20 +29,23 @@ import { WalError } from './error.ts';
 
 export const XLP_FIRST_IS_CONTRECORD = 0x0001;
 export const XLP_LONG_HEADER = 0x0002;
-/** XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag. In 19 it took the bit of XLP_BKP_REMOVABLE. */
+/** XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag. In Postgres 19 it moved to the bit of XLP_BKP_REMOVABLE. */
 const XLP_OVERWRITE_15 = 0x0008;
 const XLP_OVERWRITE_19 = 0x0004;
 const MAGIC_19 = versionFacts(19).walPageMagic;
 
-/** The only timeline id: a new primary is a new start at an LSN, never a promotion. */
+/** The only Postgres timeline id that Strata uses, because a new primary starts at an LSN instead of being promoted. */
 export const WAL_TIMELINE_ID = 1;
 
 export interface PageHeaderRules {
-  /** The WAL is of some other cluster, which may have been promoted. */
+  /** Accepts any timeline id. Use it for the WAL of an external cluster, which may have been promoted. */
   readonly anyTimeline?: boolean;
 }
 
-/** Checks the header of the page at `pageLsn`, which lies whole at `bytes[at…]`; throws WalError naming what is wrong. */
+/**
+ * Validates the header of the page at `pageLsn`. The whole header must be in `bytes`, at offset `at`. Throws a
+ * `WalError` that names the problem.
+ */
 export function checkPageHeader(
   bytes: Buffer,
   at: number,
@@ -79,7 +82,7 @@ export function checkPageHeader(
   }
 }
 
-/** The info bits of a header that was checked. */
+/** Returns the info bits of a validated page header. */
 export function pageHeaderInfo(bytes: Buffer, at: number): number {
   return bytes.readUInt16LE(at + 2);
 }
@@ -89,20 +92,23 @@ export function pageOverwritesRecord(bytes: Buffer, at: number): boolean {
   return (pageHeaderInfo(bytes, at) & overwriteFlag(bytes.readUInt16LE(at))) !== 0;
 }
 
-/** How many bytes of the record that began on an earlier page are still to come, this page included. */
+/** Returns the remaining length of a record that began on an earlier page, including its bytes on this page. */
 export function pageHeaderRemaining(bytes: Buffer, at: number): number {
   return bytes.readUInt32LE(at + 16);
 }
 
 export interface PageHeaderFields {
   readonly pageLsn: Lsn;
-  /** Bytes left of the record that goes on from the page before, or 0. */
+  /** The remaining length of a record that continues from the previous page, or 0. */
   readonly remaining: number;
   readonly systemId: bigint;
   readonly version: PgVersion;
 }
 
-/** Writes the header of the page at `pageLsn` to `bytes[at…]` and returns its size: 40 on a segment's first page, else 24. */
+/**
+ * Writes the header of the page at `pageLsn` to `bytes` at offset `at`. Returns its size: 40 on a segment's first page,
+ * otherwise 24.
+ */
 export function writePageHeader(bytes: Buffer, at: number, fields: PageHeaderFields): number {
   const { pageLsn, remaining, systemId, version } = fields;
   const size = pageHeaderSize(pageLsn);

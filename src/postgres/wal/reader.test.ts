@@ -15,7 +15,7 @@ import { FIRST_PAGE_17 } from './records.test-data.ts';
 import { encodeRecordAt } from './writer.ts';
 
 const SEGMENT = 2 ** 24;
-/** Places where page and segment headers matter, in a segment far above 2^32. */
+/** The tests start near page and segment boundaries, at LSNs far above 2^32. */
 const BASE = 5 * 2 ** 32;
 const starts = fc.constantFrom(
   BASE,
@@ -117,7 +117,7 @@ test('any changed byte of a record or page header is noticed, and what came befo
   const wal = makeWal(BASE + 8000, [100, 9_000, 50, 300]);
   fc.assert(
     fc.property(fc.nat(wal.bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, flip) => {
-      // Two bits of a page's info change nothing on their own, for Postgres neither.
+      // Skip two page info bits that have no effect on their own, in Postgres as well.
       fc.pre((wal.startLsn + at) % 8192 !== 2 || (flip & ~0x0c) !== 0);
       const bytes = Buffer.from(wal.bytes);
       bytes[at]! ^= flip;
@@ -302,7 +302,10 @@ test('what the writer lays out is one record with the given parts', () => {
   );
 });
 
-/** Bytes that Postgres does not check either: padding after records, and the unused end of page headers. */
+/**
+ * Returns whether a byte is one that Postgres does not check either: padding after a record or at the end of a page
+ * header.
+ */
 function isUnchecked(
   lsn: Lsn,
   records: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly mainLength: number }[],

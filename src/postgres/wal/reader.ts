@@ -1,16 +1,16 @@
 /**
- * Cuts a stream of WAL bytes into records. (Postgres: XLogDecodeNextRecord in xlogreader.c.)
+ * Splits a stream of WAL bytes into records, like XLogDecodeNextRecord in Postgres' xlogreader.c.
  *
- * Bytes are pushed as they come, in chunks of any size; records are taken out one by one. A record that lies whole within a page and a
- * chunk is a view of the chunk; only records that cross pages or chunks are copied together. So a chunk must not be written to after it
- * was pushed, and lives as long as a record of it.
+ * The caller pushes chunks of any size and takes records one at a time. A record that lies within one page and one
+ * chunk is a view into that chunk. Only records that span pages or chunks are copied. A chunk must therefore not be
+ * modified after it is pushed, and stays in memory as long as any of its records.
  *
- * What is checked: each page's header; that a record that goes on over a page has as much left as the page says; resource manager,
- * length and CRC of each record; and that each record names the start of the one before it, so that stale bytes are never taken for WAL.
- * A record is given out only when it is whole, checked, and every byte up to its end LSN is here. For the record that ends a segment
- * early (XLOG_SWITCH) the end is the segment's, and the zeroes up to there belong to it.
+ * The reader validates every page header, including the remaining length of a continued record. It also validates each
+ * record's resource manager, length, CRC and link to the previous record, so stale bytes are never mistaken for WAL. A
+ * record is returned only after it is validated and every byte up to its end LSN has arrived. An XLOG_SWITCH record
+ * ends at the end of its segment and includes the zeroes up to there.
  *
- * An error is for good: `position` and `lastRecordStart` tell how far the WAL was good.
+ * Errors are permanent. After an error, `position` and `lastRecordStart` show how far the WAL was valid.
  */
 
 import { CRC32C_INIT, crc32cExtendView, crc32cFinish } from '../../base/crc32c.ts';
@@ -40,12 +40,15 @@ import type { WalRecord } from './record.ts';
 
 const XLOG_SWITCH = 0x40;
 const XLOG_OVERWRITE_CONTRECORD = 0xd0;
-/** Memory taken at once for a record whose length is not yet known to be true. */
+/** Limits the initial allocation for a record whose length has not been validated yet. */
 const FIRST_ASSEMBLY_BYTES = 1024 * 1024;
 const NO_RECORD = -1;
 
 export interface WalReaderOptions extends PageHeaderRules {
-  /** Start of the record before startLsn. Without it the first record's link back is only checked to point back. */
+  /**
+   * The start of the record before `startLsn`. Without it, the first record's prev-link only has to point to an earlier
+   * LSN.
+   */
   readonly prevLsn?: Lsn;
 }
 
@@ -53,24 +56,27 @@ export class WalReader {
   readonly #version: PgVersion;
   readonly #rules: PageHeaderRules;
   readonly #prevLsn: Lsn | undefined;
-  /** Bytes not consumed yet are #bytes[#at…]; #bytes[0] is at #base. */
+  /** The unconsumed bytes start at `#bytes[#at]`. `#base` is the LSN of `#bytes[0]`. */
   #bytes: Buffer = Buffer.alloc(0);
   #view = viewOf(this.#bytes);
   #base: Lsn;
   #at = 0;
-  /** Of the last record given out or passed over: where it ends the next one begins, but for a page header. */
+  /**
+   * The start and end of the last record that was returned or skipped. The next record begins at that end, or after the
+   * page header there.
+   */
   #lastStartLsn: Lsn = NO_RECORD;
   #lastEndLsn: Lsn;
 
-  // The record being put together, when it did not lie whole before us.
+  // The record being reassembled, if it spans pages or chunks.
   #partial: Buffer | undefined;
   #partialStart: Lsn = 0;
   #partialLength = 0;
   #partialTotal = 0;
   #partialHeaderChecked = false;
-  /** Start of a record whose end was replaced by the record that comes now. */
+  /** The start of an unfinished record that the next record overwrites. */
   #overwritten: Lsn | undefined;
-  /** A checked record, while bytes before its end LSN (padding, or the rest of a switched segment) are still to come. */
+  /** A validated record that is waiting for the bytes up to its end LSN: padding, or the rest of a switched segment. */
   #pending: WalRecord | undefined;
   #failure: WalError | undefined;
 
@@ -83,12 +89,12 @@ export class WalReader {
     this.#prevLsn = options.prevLsn;
   }
 
-  /** End LSN of the last record given out; startLsn before the first. */
+  /** The end LSN of the last record returned, or `startLsn` if there is none yet. */
   get position(): Lsn {
     return this.#lastEndLsn;
   }
 
-  /** Start LSN of the last record given out. */
+  /** The start LSN of the last record returned. */
   get lastRecordStart(): Lsn | undefined {
     return this.#lastStartLsn === NO_RECORD ? undefined : this.#lastStartLsn;
   }
@@ -98,7 +104,7 @@ export class WalReader {
     return this.#base + this.#bytes.length;
   }
 
-  /** Adds bytes that begin at `lsn`. Bytes that were pushed before are skipped; a gap throws WalError. */
+  /** Adds bytes that begin at `lsn`. Bytes that were already pushed are skipped. A gap throws a `WalError`. */
   push(lsn: Lsn, bytes: Buffer): void {
     const end = this.pushLsn;
     if (lsn > end)
@@ -112,14 +118,17 @@ export class WalReader {
   }
 
   /**
-   * The next whole record, or undefined until more bytes are pushed. Throws WalError when the WAL is not what it should be, and from then
-   * on always.
+   * Returns the next complete record, or undefined if more bytes are needed. Throws a `WalError` on invalid WAL, and on
+   * every later call.
    */
   next(): WalRecord | undefined {
     return this.#next(true);
   }
 
-  /** Checks all whole records that were pushed, and throws, as `next` does; for who wants to know no more than `position`. What is in a record is not looked at as a rule. */
+  /**
+   * Validates and skips all complete records, for callers that only need `position`. Throws like `next`, but usually
+   * does not decode a record's contents.
+   */
   skipAll(): void {
     while (this.#next(false) !== undefined);
   }
@@ -176,7 +185,7 @@ export class WalReader {
     }
   }
 
-  /** Consumes the page header at `lsn` if it is all here. */
+  /** Consumes the page header at `lsn`. Returns false if the header has not fully arrived. */
   #readPageHeader(lsn: Lsn): boolean {
     const size = pageHeaderSize(lsn);
     if (this.#bytes.length - this.#at < size) return false;
@@ -202,7 +211,7 @@ export class WalReader {
     return true;
   }
 
-  /** Adds what is here of this page to the record being put together; gives it when it is whole. */
+  /** Appends the available bytes of the current page to the partial record. Returns the record once it is complete. */
   #extendPartial(lsn: Lsn): WalRecord | undefined {
     const take = Math.min(
       this.#partialTotal - this.#partialLength,
@@ -229,7 +238,7 @@ export class WalReader {
     return this.#finish(partial, viewOf(partial), 0, this.#partialTotal, this.#partialStart, maxAlign(lsn + take));
   }
 
-  /** Checks of a record header that need no more than the header. */
+  /** Validates a record header's resource manager and prev-link. */
   #checkHeader(view: DataView, at: number, startLsn: Lsn): void {
     const rmid = view.getUint8(at + 17);
     if (!isValidRmgr(rmid)) throw new WalError(startLsn, `record has unknown resource manager ${rmid}`);
@@ -240,7 +249,7 @@ export class WalReader {
     }
   }
 
-  /** Checks and decodes a whole record. Undefined when bytes before its end LSN are still to come. */
+  /** Validates and decodes a complete record. Returns undefined if bytes before its end LSN have not arrived yet. */
   #finish(
     bytes: Buffer,
     view: DataView,
@@ -285,14 +294,17 @@ export class WalReader {
 }
 
 export interface EndOfWal {
-  /** End of the last record that is whole and right; startLsn when there is none. */
+  /** The end of the last complete, valid record, or `startLsn` if there is none. */
   readonly endLsn: Lsn;
   readonly lastRecordStart: Lsn | undefined;
-  /** Why the next bytes are no record; undefined when the bytes just end. */
+  /** Why the following bytes are not a valid record. Undefined if the input simply ended. */
   readonly stoppedBy: WalError | undefined;
 }
 
-/** Reads WAL from `startLsn` until it ends or is not WAL any more, and tells how far every record is whole and CRC-valid. */
+/**
+ * Reads WAL from `startLsn` until it ends or becomes invalid. Returns the end of the last complete record with a valid
+ * CRC.
+ */
 export async function findEndOfWal(
   startLsn: Lsn,
   version: PgVersion,
@@ -314,7 +326,7 @@ export async function findEndOfWal(
   return { endLsn: reader.position, lastRecordStart: reader.lastRecordStart, stoppedBy };
 }
 
-/** CRC32C of a whole record: of what follows the header, then of the header up to the CRC itself. */
+/** Computes a record's CRC32C: first over the bytes after the header, then over the header up to the CRC field. */
 export function recordCrc(record: Uint8Array): number {
   return recordCrcAt(viewOf(record), 0, record.length);
 }

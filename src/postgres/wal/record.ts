@@ -1,8 +1,8 @@
 /**
- * WAL records: decoding one whole record into offsets, without copying it. (Postgres: xlogrecord.h, DecodeXLogRecord in xlogreader.c;
- * the layout is the same in 15 to 19.)
+ * Decodes one complete WAL record into offsets, without copying it. See xlogrecord.h, and DecodeXLogRecord in
+ * xlogreader.c. The layout is the same in Postgres 15 to 19.
  *
- *   0   u32  total length, of the whole record
+ *   0   u32  total length of the record
  *   4   u32  transaction id
  *   8   u64  start LSN of the previous record
  *   16  u8   info: the high 4 bits belong to the resource manager, the low 4 are XLR_* flags
@@ -11,16 +11,18 @@
  *   20  u32  CRC32C of bytes 24 to the end, then of bytes 0 to 20
  *   24  fragment headers, each beginning with a u8 id:
  *         0..32  block reference: u8 fork | flags, u16 data length;
- *                with an image: u16 image length, u16 hole offset, u8 image info, and u16 hole length when compressed with a hole;
+ *                with an image: u16 image length, u16 hole offset, u8 image info,
+ *                  and u16 hole length if it is compressed and has a hole;
  *                unless BKPBLOCK_SAME_REL: u32 tablespace, u32 database, u32 relation; always: u32 block number
  *         253    u16 replication origin
  *         252    u32 top-level transaction id
- *         255    u8 main data length       } the main data's header is the last
+ *         255    u8 main data length       } the main data's header comes last
  *         254    u32 main data length      }
  *       then, for each block in order of id: image bytes, data bytes; then the main data.
  *
- * Invariants: block ids rise; every offset and length in a decoded record lies inside `bytes`; what does not add up throws WalError, so
- * that damaged bytes are never read past their end. The CRC is checked by whoever cuts records out of the stream, not here.
+ * In a decoded record, block ids are ascending, and every offset and length lies inside `bytes`. An inconsistent record
+ * throws a `WalError`, so corrupt input never causes an out-of-bounds read. The CRC is verified by the stream reader,
+ * not here.
  */
 
 import { BLOCK_SIZE } from '../page-size.ts';
@@ -29,7 +31,10 @@ import type { Lsn } from '../lsn.ts';
 import { WalError } from './error.ts';
 
 export const RECORD_HEADER_SIZE = 24;
-/** What Postgres itself can read back, in whole pages of WAL below its largest allocation. Since 16 it writes none above 1020 MB; 15 does, for a logical message. */
+/**
+ * The largest record that Postgres can read back: its maximum allocation size, rounded down to whole WAL pages. From
+ * version 16 it writes no record above 1020 MB, but 15 can for a logical message.
+ */
 export const MAX_RECORD_SIZE = 0x3fffe000;
 
 export const BKPBLOCK_FORK_MASK = 0x0f;
@@ -48,7 +53,7 @@ export const BKPIMAGE_COMPRESSED = BKPIMAGE_COMPRESS_PGLZ | BKPIMAGE_COMPRESS_LZ
 /** The part of `info` that belongs to the resource manager. */
 export const XLR_RMGR_INFO_MASK = 0xf0;
 export const XLR_SPECIAL_REL_UPDATE = 0x01;
-/** The record carries, for wal_consistency_checking, an image of each page as it is after the record. */
+/** The record carries an after-image of each page, for wal_consistency_checking. */
 export const XLR_CHECK_CONSISTENCY = 0x02;
 
 export const MAX_BLOCK_ID = 32;
@@ -68,10 +73,10 @@ export interface WalBlock {
   readonly blk: number;
   /** BKPBLOCK_* flags and, in the low 4 bits, the fork. */
   readonly flags: number;
-  /** Redo makes the page anew and needs nothing of what was there. */
+  /** Redo reinitializes the page and does not need its previous contents. */
   readonly willInit: boolean;
   readonly hasImage: boolean;
-  /** The image is to be restored in redo; an image without this serves wal_consistency_checking only. */
+  /** Redo must restore the image. An image without this flag is only for wal_consistency_checking. */
   readonly applyImage: boolean;
   readonly imageOffset: number;
   readonly imageLength: number;
@@ -85,7 +90,10 @@ export interface WalBlock {
 
 export interface WalRecord {
   readonly startLsn: Lsn;
-  /** LSN after the record, MAXALIGNed: what a page changed by it carries, and where the next record begins (save for page headers). */
+  /**
+   * The MAXALIGNed LSN after the record. Pages that the record modifies are stamped with it. The next record begins
+   * there, or after the page header there.
+   */
   readonly endLsn: Lsn;
   readonly prevLsn: Lsn;
   readonly totalLength: number;
@@ -97,9 +105,12 @@ export interface WalRecord {
   readonly mainLength: number;
   readonly originId: number;
   readonly topLevelXid: number;
-  /** The whole record: a view, made when it is first asked for. */
+  /** The whole record, as a view that is created on first access. */
   readonly bytes: Buffer;
-  /** Where the record stands: `totalLength` bytes from `sourceOffset` on of `source`. For who looks at many records and wants no views. */
+  /**
+   * The record occupies `totalLength` bytes of `source`, starting at `sourceOffset`. Hot paths use these fields to
+   * avoid creating a view per record.
+   */
   readonly source: Buffer;
   readonly sourceView: DataView;
   readonly sourceOffset: number;
@@ -107,15 +118,18 @@ export interface WalRecord {
 
 const NO_BLOCKS: readonly WalBlock[] = [];
 
-/** Decodes one whole record. `bytes` is exactly the record, without WAL page headers; throws WalError when it does not add up. */
+/**
+ * Decodes one complete record. `bytes` must be exactly the record, without WAL page headers. Throws a `WalError` if the
+ * record is inconsistent.
+ */
 export function decodeWalRecord(bytes: Buffer, startLsn: Lsn, endLsn: Lsn): WalRecord {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   return decodeWalRecordAt(bytes, view, 0, bytes.length, startLsn, endLsn);
 }
 
 /**
- * Decodes the record of `length` bytes at `base` of `bytes`, all of which `view` shows: it makes one load of a number of four bytes. Views of the record
- * alone are made when somebody first asks for them.
+ * Decodes the record of `length` bytes at offset `base` of `bytes`. `view` must cover all of `bytes`, and is used
+ * because it reads a u32 in a single load. A view of the record alone is created only on first access.
  */
 export function decodeWalRecordAt(
   bytes: Buffer,
@@ -201,7 +215,7 @@ export function decodeWalRecordAt(
   );
 }
 
-/** A record as a place in the bytes that it came in: most of those who look at records need no view of them. */
+/** A record that refers to its position in the source buffer, because most consumers never need a view of its bytes. */
 class DecodedRecord implements WalRecord {
   readonly source: Buffer;
   readonly sourceView: DataView;
@@ -280,7 +294,10 @@ interface MutableBlock extends WalBlock {
   dataOffset: number;
 }
 
-/** Decodes the block reference at `start`; for the time being its imageOffset holds where the header ends. */
+/**
+ * Decodes the block reference at `start`. The result's `imageOffset` temporarily holds the offset where this header
+ * ends.
+ */
 function decodeBlockHeader(
   view: DataView,
   start: number,
@@ -361,7 +378,7 @@ function decodeBlockHeader(
   };
 }
 
-/** The hole and the image must make up one page, and the flags must say the same. */
+/** Checks that the image and its hole fit one page, and that the flags agree with them. */
 function checkImage(id: number, length: number, holeOffset: number, holeLength: number, info: number, lsn: Lsn): void {
   const hasHole = (info & BKPIMAGE_HAS_HOLE) !== 0;
   const compressed = (info & BKPIMAGE_COMPRESSED) !== 0;

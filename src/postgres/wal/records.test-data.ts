@@ -1,4 +1,4 @@
-/** Real WAL, written by Postgres 15, 17 and 18, for the tests of this folder and its parent. */
+/** Real WAL from Postgres 15, 17 and 18, for the tests in this directory and its parent. */
 
 export interface RealRecord {
   readonly start: string;
@@ -12,7 +12,7 @@ export const FIRST_PAGE_17 =
   '000000000096e4d039ff582800000100000000010000000100000001000000010000000300000000000000102700000100000000000000' +
   '03000000010000000100000001000000000000009e54016b0000000000000000000000000000000000000000000000000000';
 
-/** Hash insert: two blocks of one relation, the second by BKPBLOCK_SAME_REL. */
+/** A hash index insert with two blocks of one relation. The second block uses BKPBLOCK_SAME_REL. */
 export const HASH_INSERT_17: RealRecord = {
   start: '0/D1F2488',
   end: '0/D1F24C0',
@@ -40,7 +40,7 @@ export const FPI_PGLZ_17: RealRecord = {
     '02d90210110e0510013f080238050e020200090200',
 };
 
-/** BRIN: a block that redo makes anew. */
+/** A BRIN record with a block that redo reinitializes. */
 export const BRIN_INIT_17: RealRecord = {
   start: '0/D1EE5B0',
   end: '0/D1EE5E8',
@@ -54,7 +54,7 @@ export const ASSIGNMENT_17: RealRecord = {
   hex: '2b000000c353000038b6fc0d0000000050010000d74e698cfcc2530000ff0cc253000001000000c3530000',
 };
 
-/** Prepare of "gid one" with two subtransactions: more than 255 bytes of main data. */
+/** The PREPARE record of "gid one", with two subtransactions and more than 255 bytes of main data. */
 export const PREPARE_17: RealRecord = {
   start: '0/DFCBD00',
   end: '0/DFCBE20',
@@ -91,7 +91,7 @@ export const COMMIT_PREPARED_17: RealRecord = {
     '530000c2530000676964206f6e6500',
 };
 
-/** Abort of "gid two": a relation and its statistics go away. */
+/** The ROLLBACK PREPARED record of "gid two", which drops a relation and its statistics. */
 export const ABORT_PREPARED_17: RealRecord = {
   start: '0/DFD0BA8',
   end: '0/DFD0C08',
@@ -100,7 +100,7 @@ export const ABORT_PREPARED_17: RealRecord = {
     '0000002940000001000000020000000500000029400000c55300006769642074776f00',
 };
 
-/** The same on Postgres 18, whose statistics entries are longer. */
+/** Like `ABORT_PREPARED_17`, from Postgres 18, whose statistics entries are longer. */
 export const ABORT_PREPARED_18: RealRecord = {
   start: '0/68E29F8',
   end: '0/68E2A58',
@@ -150,7 +150,10 @@ export const CONTROL_FILE_18 =
   '0000020000200000000000014000000020000000cc07000000080000010000000100000001f67c1e07c1c8f23007852fac9b8dc8cec4ab' +
   '71a2c4fb3ad09559bc7c991083d8000000cb581c21';
 
-/** The same of Postgres 19, with data checksums and wal_level = logical. */
+/**
+ * The used bytes of the control file of a Postgres 19 cluster that was shut down, with data checksums and wal_level =
+ * logical.
+ */
 export const CONTROL_FILE_19 =
   '336f19b82b4e336b710700008d95130c0100000000000000344e336b0000000000d275010000000000d275010000000001000000010000' +
   '00010000000200000001000000000000009602000000000000e33400000100000001000000000000008e02000001000000010000000100' +

@@ -1,8 +1,9 @@
 /**
- * Passes WAL on from where it may be damaged, a disk or another process' disk: only whole records with the right CRC, each linked to the one before
- * (reader.ts), byte for byte as they came. So silent damage in one place does not become what others have.
+ * Filters WAL from a source that may be corrupt, such as a local disk or another process's disk. Only complete records
+ * with a valid CRC and prev-link (reader.ts) are passed on, byte for byte. This keeps silent corruption of one copy
+ * from spreading to others.
  *
- * Invariant: what was given out is everything from the start to `endLsn`, and `endLsn` is the end of a record.
+ * Invariant: the output so far is exactly the WAL from the start to `endLsn`, and `endLsn` is the end of a record.
  */
 import type { Lsn } from '../lsn.ts';
 import type { PgVersion } from '../version.ts';
@@ -11,14 +12,14 @@ import { WalReader, type WalReaderOptions } from './reader.ts';
 import type { WalRecord } from './record.ts';
 
 export interface WholeRecordsOptions extends WalReaderOptions {
-  /** Called for each record that is given out. */
+  /** Called for each record that is passed on. */
   readonly onRecord?: (record: WalRecord) => void;
 }
 
 export class WholeRecords {
   readonly #reader: WalReader;
   readonly #onRecord: ((record: WalRecord) => void) | undefined;
-  /** Bytes of a record that is not whole yet. */
+  /** The buffered bytes of an incomplete record. */
   #waiting: Buffer[] = [];
   #lsn: Lsn;
   #damage: WalError | undefined;
@@ -34,17 +35,17 @@ export class WholeRecords {
     return this.#lsn;
   }
 
-  /** Start of the last record that was given out. */
+  /** The start of the last record that was passed on. */
   get lastRecordStart(): Lsn | undefined {
     return this.#reader.lastRecordStart;
   }
 
-  /** What is wrong with what follows `endLsn`: nothing more is given out then. */
+  /** The error found after `endLsn`, if any. After an error, nothing more is passed on. */
   get damage(): WalError | undefined {
     return this.#damage;
   }
 
-  /** Takes the bytes that follow those pushed before, and gives the bytes of all records that are whole now. */
+  /** Consumes the next bytes of the stream, and returns the bytes of all records that are now complete. */
   push(bytes: Buffer): Buffer[] {
     if (this.#damage !== undefined) return [];
     this.#read(bytes);

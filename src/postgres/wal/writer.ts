@@ -1,11 +1,11 @@
 /**
- * Writing WAL: one record laid into the stream at an LSN, and the segment files that let Postgres start from it.
+ * Writes WAL: encodes one record at an LSN, and builds the segment files from which Postgres can start at that record.
  *
- * Postgres reads a record only from a segment whose first page has a right header, and from pages that have one. So a segment made here
- * holds, besides the record, the header of its first page and the header of the page the record begins on; all the rest is a hole. What
- * lies before the record on its page is zero: Postgres never reads it, as the record's own LSN is given to it (in the control file).
- * The header of that page says that what comes before the record on it belongs to a record from an earlier page, so that tools which
- * look for the first record of a page find ours.
+ * Postgres reads a record only if the first page of its segment and the record's own pages have valid headers. A
+ * segment built here therefore contains those headers and the record, and is otherwise sparse. The bytes before the
+ * record on its page are zero. Postgres never reads them, because the control file gives it the record's LSN. The page
+ * header marks those bytes as the continuation of an earlier record, so tools that search a page for its first record
+ * find ours.
  */
 
 import { open } from 'node:fs/promises';
@@ -31,19 +31,19 @@ import { WAL_TIMELINE_ID, writePageHeader } from './page-header.ts';
 import { recordCrc } from './reader.ts';
 import { BKPBLOCK_HAS_IMAGE, BKPIMAGE_APPLY, BKPIMAGE_HAS_HOLE, MAX_BLOCK_ID, RECORD_HEADER_SIZE } from './record.ts';
 
-/** A whole page that the record brings, to be put in its place. */
+/** A full-page image that the record carries and that redo restores. */
 export interface PageImage extends RelationForkKey {
   readonly blk: number;
   readonly page: Buffer;
 }
 
-/** How many images one record may have. */
+/** The maximum number of page images in one record. */
 export const IMAGES_PER_RECORD = MAX_BLOCK_ID + 1;
 
 export interface RecordToWrite {
-  /** End of the record before: a multiple of 8, which may be a page's start. */
+  /** The end of the previous record. It is a multiple of 8 and may be a page boundary. */
   readonly lsn: Lsn;
-  /** Start of the record before. */
+  /** The start of the previous record. */
   readonly prevLsn: Lsn;
   readonly rmid: number;
   readonly info: number;
@@ -58,14 +58,14 @@ const ID_DATA_SHORT = 255;
 const ID_DATA_LONG = 254;
 
 export interface WrittenRecord {
-  /** The stream from RecordToWrite.lsn up to endLsn, with the headers of the pages that begin in it. */
+  /** The WAL from `RecordToWrite.lsn` to `endLsn`, including the headers of pages that begin in that range. */
   readonly bytes: Buffer;
-  /** Where the record itself begins: past a page header when `lsn` was a page's start. */
+  /** The start of the record itself, which is after the page header if `lsn` is a page boundary. */
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
 }
 
-/** Lays a record into WAL at an LSN. */
+/** Encodes a record as WAL bytes at an LSN, inserting page headers as needed. */
 export function encodeRecordAt(record: RecordToWrite): WrittenRecord {
   const { lsn, version, systemId } = record;
   if (lsn % 8 !== 0) throw new RangeError(`a record cannot begin at byte ${lsn}, which is not a multiple of 8`);
@@ -117,7 +117,7 @@ function mainDataHeader(length: number): Buffer {
   return header;
 }
 
-/** The longest run of zeroes is left out as the page's hole. */
+/** Encodes a page image, omitting its longest run of zeroes as the hole. */
 function encodeImage({ spc, db, rel, fork, blk, page }: PageImage): { header: Buffer; image: Buffer } {
   const hole = longestZeroes(page);
   const image = Buffer.concat([page.subarray(0, hole.start), page.subarray(hole.end)]);
@@ -130,7 +130,10 @@ function encodeImage({ spc, db, rel, fork, blk, page }: PageImage): { header: Bu
   return { header, image };
 }
 
-/** Never at the page's start, nor all of it: Postgres takes neither for a hole. */
+/**
+ * Returns the longest run of zeroes that excludes the page's first byte. Postgres rejects a hole that starts at offset
+ * 0 or covers the whole page.
+ */
 function longestZeroes(page: Buffer): { start: number; end: number } {
   let longest = { start: 0, end: 0 };
   for (let start = 1; start < page.length; start++) {
@@ -143,7 +146,7 @@ function longestZeroes(page: Buffer): { start: number; end: number } {
   return longest;
 }
 
-/** A segment file of 16 MiB that is a hole but for these writes. */
+/** A sparse 16 MiB segment file that contains only these writes. */
 export interface SparseSegment {
   readonly name: string;
   readonly startLsn: Lsn;
@@ -151,9 +154,9 @@ export interface SparseSegment {
 }
 
 /**
- * The segment files that hold `bytes` at `lsn` (two when they cross a segment's end) in a form that Postgres can read a record from that
- * begins there. `bytes` brings the headers of the pages that begin in it; those of the segment's first page and of the page that holds
- * `lsn` are added where needed.
+ * Returns the segment files that hold `bytes` at `lsn`, in a form that lets Postgres read a record starting there.
+ * There are two files if the bytes cross a segment boundary. `bytes` must include the headers of the pages that begin
+ * in it. The headers of the segment's first page and of the page that contains `lsn` are added if needed.
  */
 export function walSegmentWithTail(lsn: Lsn, bytes: Buffer, version: PgVersion, systemId: bigint): SparseSegment[] {
   const segments: SparseSegment[] = [];
@@ -172,7 +175,10 @@ export function walSegmentWithTail(lsn: Lsn, bytes: Buffer, version: PgVersion, 
   return segments;
 }
 
-/** Makes the segment files in a directory (pg_wal), as sparse files. They are not synced: a compute's disk is a cache. */
+/**
+ * Creates the segments as sparse files in a directory (pg_wal). They are not fsynced, because a compute's disk is only
+ * a cache.
+ */
 export async function writeSparseSegments(directory: string, segments: readonly SparseSegment[]): Promise<void> {
   for (const segment of segments) {
     const file = await open(join(directory, segment.name), 'w', 0o600);
@@ -185,7 +191,10 @@ export async function writeSparseSegments(directory: string, segments: readonly 
   }
 }
 
-/** The header of a page whose first `used` bytes, header included, hold nothing that begins here. */
+/**
+ * Returns the header of a page whose first `used` bytes, including the header, are marked as the continuation of an
+ * earlier record.
+ */
 function pageHeader(pageLsn: Lsn, used: number, version: PgVersion, systemId: bigint): Buffer {
   const bytes = Buffer.alloc(pageHeaderSize(pageLsn));
   const remaining = Math.max(0, used - bytes.length);
