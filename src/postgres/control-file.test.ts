@@ -28,7 +28,7 @@ function realFile(hex: string): Buffer {
   return bytes;
 }
 
-test('the control files of real clusters are read, and written back byte for byte', () => {
+test('control files of real clusters round-trip byte for byte', () => {
   for (const real of REAL) {
     const bytes = realFile(real.hex);
     const file = decodeControlFile(bytes);
@@ -45,7 +45,7 @@ test('the control files of real clusters are read, and written back byte for byt
   }
 });
 
-test('the control file of Postgres 19 has the values that pg_control_checkpoint() reported', () => {
+test('a Postgres 19 control file decodes to the values of pg_control_checkpoint()', () => {
   const bytes = realFile(CONTROL_FILE_19);
   const file = decodeControlFile(bytes);
   assert.partialDeepStrictEqual(file, {
@@ -59,7 +59,7 @@ test('the control file of Postgres 19 has the values that pg_control_checkpoint(
   assert.ok(encodeControlFile(file).equals(bytes));
 });
 
-test('a changed byte, another version and another build are refused', () => {
+test('a corrupt control file, or one from an unsupported version or build, is rejected', () => {
   fc.assert(
     fc.property(fc.constantFrom(...REAL), fc.nat(287), fc.integer({ min: 1, max: 255 }), (real, at, flip) => {
       const bytes = realFile(real.hex);
@@ -78,7 +78,7 @@ test('a changed byte, another version and another build are refused', () => {
   assert.throws(() => decodeControlFile(Buffer.alloc(100)), ControlFileError);
 });
 
-test('the checkpoint that initdb wrote is read as pg_waldump shows it, and written back byte for byte', () => {
+test("initdb's checkpoint decodes to pg_waldump's values and round-trips byte for byte", () => {
   const main = Buffer.from(FIRST_PAGE_17, 'hex').subarray(40 + 26, 40 + 26 + 88);
   const checkPoint = decodeCheckPoint(main, 0, 17);
   assert.deepEqual(
@@ -146,7 +146,7 @@ test('a forged checkpoint is one readable record, and the control file points to
   );
 });
 
-test('a checkpoint whose next xid no transaction may have is not forged', () => {
+test('forging a checkpoint fails if its next xid is a reserved xid', () => {
   const controlFile = decodeControlFile(realFile(CONTROL_FILE_17));
   const state = { ...controlFile.checkPointCopy, nextXid: 2 ** 32 + 2 };
   assert.throws(

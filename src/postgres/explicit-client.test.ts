@@ -4,7 +4,7 @@ import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
 import { ExplicitClient } from './explicit-client.ts';
 
-test('a client takes no parameter from the PG* variables, and leaves them set', (context) => {
+test('a client ignores the PG* variables and leaves them set', (context) => {
   const parametersOf = (): unknown => {
     const client = new ExplicitClient({ host: '/socket', options: '', password: '' });
     const { connectionParameters } = client as unknown as { connectionParameters: object };
@@ -24,7 +24,7 @@ test('without a password a client fails instead of reading ~/.pgpass', () => {
   assert.throws(new ExplicitClient({}).password as unknown as () => string, /requires a password/);
 });
 
-test('a connection that times out names its database and its limit', async (context) => {
+test('a connection timeout error names the database and the timeout', async (context) => {
   const silent = createServer((socket) => socket.on('error', () => {}).resume()).listen(0, '127.0.0.1');
   context.after(() => silent.close());
   await once(silent, 'listening');

@@ -57,7 +57,7 @@ async function commitUntil(step: (typeof STEPS)[number]): Promise<string> {
   return decider;
 }
 
-test('whatever the last step before a crash was, all are committed afterwards or none', async () => {
+test('after a crash at any step, either all transactions are committed or none', async () => {
   const expected = { 'PREPARE 1': 0, 'PREPARE 2': 0, told: 0, 'COMMIT 0': 3, 'COMMIT PREPARED 1': 3, none: 3 };
   for (const step of STEPS) {
     const xid = await commitUntil(step);
@@ -77,7 +77,7 @@ test('whatever the last step before a crash was, all are committed afterwards or
   }
 });
 
-test('one alone, of which a crash leaves nothing, is not taken for another with its number', async () => {
+test('the xid of a single transaction that is lost in a crash is not reused', async () => {
   const client = await open('one');
   await client.query('BEGIN');
   let xid = '';
@@ -102,7 +102,7 @@ const count = async (name: string): Promise<number> => {
   return found;
 };
 
-test('when a deferred trigger refuses the commit that decides, nothing is left prepared', async () => {
+test('if a deferred trigger rejects the deciding commit, no prepared transaction remains', async () => {
   const clients = await Promise.all(DATABASES.map((name) => open(name)));
   await clients[0]!.query(
     `CREATE TABLE refused (id int); CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION 'not this one'; END $$;
@@ -118,7 +118,7 @@ test('when a deferred trigger refuses the commit that decides, nothing is left p
   assert.equal(await count('refused'), 0);
 });
 
-test('while the commit that decides waits to be durable nothing is decided, and then all are committed', async () => {
+test('a joint commit is undecided until the deciding commit is durable, then commits fully', async () => {
   const admin = await open();
   const setStandby = async (name: string): Promise<void> => {
     await admin.query(`ALTER SYSTEM SET synchronous_standby_names = '${name}'`);
@@ -151,7 +151,7 @@ test('while the commit that decides waits to be durable nothing is decided, and 
   assert.equal(await count('waiting'), 3);
 });
 
-test('a prepared transaction of somebody else with such a name is left alone', async () => {
+test("another role's prepared transaction with a matching name is not touched", async () => {
   const admin = await open();
   await admin.query('CREATE ROLE somebody LOGIN');
   const somebody = await postgres.connect('one', 'somebody');

@@ -32,7 +32,7 @@ test('an LSN is printed and parsed as pg_lsn does', () => {
   fc.assert(fc.property(anyLsn, (lsn) => parseLsn(formatLsn(lsn)) === lsn && lsnFromHex(lsnToHex(lsn)) === lsn));
 });
 
-test('what is no LSN is refused by name', () => {
+test('an invalid LSN is rejected with an error that quotes it', () => {
   for (const text of ['', '0', '/', '1/', '/1', '0/123456789', 'g/0', '0/0 ', ' 0/0', '-1/0', '0/0/0', 'FFFFFFFF/0']) {
     assert.throws(
       () => parseLsn(text),
@@ -43,7 +43,7 @@ test('what is no LSN is refused by name', () => {
     assert.throws(() => lsnFromHex(text), RangeError);
 });
 
-test('the arithmetic of pages and segments is exact above 32 bits', () => {
+test('page and segment arithmetic is exact above 32 bits', () => {
   fc.assert(
     fc.property(anyLsn, (lsn) => {
       assert.equal(pageOffset(lsn), lsn % 8192);
@@ -71,7 +71,7 @@ test('a segment file is named by timeline, high 32 bits and segment', () => {
   fc.assert(fc.property(anyLsn, (lsn) => parseWalFileName(walFileName(1, lsn))?.startLsn === segmentStart(lsn)));
 });
 
-test('page headers are counted when bytes are laid out', () => {
+test('advancing an LSN accounts for page headers', () => {
   assert.equal(pageHeaderSize(0), 40);
   assert.equal(pageHeaderSize(2 ** 24 + 8191), 40);
   assert.equal(pageHeaderSize(2 ** 24 + 8192), 24);
@@ -85,7 +85,7 @@ test('page headers are counted when bytes are laid out', () => {
   assert.equal(advanceLsn(100, 0), 100);
 });
 
-test('an insert position after a page’s header is the end of what is on the page before', () => {
+test('an insert position just after a page header maps back to the page boundary', () => {
   assert.equal(withoutPageHeader(0x200_0000 + 40), 0x200_0000);
   assert.equal(withoutPageHeader(0x200_0000 + 24), 0x200_0000 + 24, 'within the long header');
   assert.equal(withoutPageHeader(0x200_2000 + 24), 0x200_2000);

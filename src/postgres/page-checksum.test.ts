@@ -11,12 +11,12 @@ function madePage(): Buffer {
   return Buffer.from(Array.from({ length: BLOCK_SIZE }, (_, i) => (i * 7 + 3 + Math.floor(i / 256)) % 256));
 }
 
-test('a page has the checksum that page_checksum of pageinspect gives, as any block', () => {
+test("checksums match pageinspect's page_checksum for low and high block numbers", () => {
   assert.equal(computePageChecksum(madePage(), 0), 34_744);
   assert.equal(computePageChecksum(madePage(), 4_000_000_000), 6_669);
 });
 
-test('a stamped page is verified, and no other byte nor another place', () => {
+test('a stamped page verifies, but not after a bit flip or at another block number', () => {
   const page = madePage();
   assert.equal(verifyPageChecksum(page, 7), false);
   stampPageChecksum(page, 7);
@@ -30,7 +30,7 @@ test('a stamped page is verified, and no other byte nor another place', () => {
   }
 });
 
-test('a page that was never initialised carries none', () => {
+test('an uninitialized page has no checksum', () => {
   const page = Buffer.alloc(BLOCK_SIZE);
   stampPageChecksum(page, 0);
   assert.ok(page.equals(Buffer.alloc(BLOCK_SIZE)));

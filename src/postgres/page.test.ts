@@ -82,7 +82,7 @@ test('a line pointer packs offset, flags and length', () => {
   assert.deepEqual([itemOffset(page, 1), itemFlags(page, 1), itemLength(page, 1)], [0, LP_DEAD, 0]);
 });
 
-test('an item takes the first free line pointer only where the hint says that there is one', () => {
+test("a free line pointer is reused only if the page's free-lines hint is set", () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   for (let i = 0; i < 3; i++) assert.equal(pageAddItem(page, Buffer.alloc(40, i), 0, PAI_IS_HEAP), i + 1);
@@ -95,7 +95,7 @@ test('an item takes the first free line pointer only where the hint says that th
   assert.equal(pageFlags(page) & PD_HAS_FREE_LINES, 0, 'the hint was wrong and is gone');
 });
 
-test('overwriting refuses a used line pointer, inserting moves the others up', () => {
+test('overwriting a used line pointer fails, and inserting shifts later line pointers up', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 16);
   for (let i = 1; i <= 3; i++) pageAddItem(page, Buffer.alloc(8, i), 0, 0);
@@ -118,7 +118,7 @@ test('a heap page never has more than 291 line pointers', () => {
   assert.notEqual(pageAddItem(page, Buffer.alloc(1), 0, 0), 0);
 });
 
-test('the oldest prunable xid stays, in the order of xids that wraps around', () => {
+test('a page keeps its oldest prunable xid, with xid wraparound taken into account', () => {
   const page = Buffer.alloc(8192);
   setPagePrunable(page, 100);
   setPagePrunable(page, 200);
@@ -130,7 +130,7 @@ test('the oldest prunable xid stays, in the order of xids that wraps around', ()
   );
 });
 
-test('a page that contradicts itself is refused and left as it was', () => {
+test('operations on an inconsistent page throw and leave it unchanged', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   for (let i = 0; i < 5; i++) pageAddItem(page, Buffer.alloc(24, i), 0, 0);
@@ -145,7 +145,7 @@ test('a page that contradicts itself is refused and left as it was', () => {
   assert.ok(page.equals(before));
 });
 
-test('offset numbers to delete must rise and exist', () => {
+test('offset numbers to delete must be ascending and exist', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 16);
   for (let i = 0; i < 5; i++) pageAddItem(page, Buffer.alloc(24, i), 0, 0);
@@ -155,7 +155,7 @@ test('offset numbers to delete must rise and exist', () => {
   assert.throws(() => pageIndexTupleDelete(page, 0), PageError);
 });
 
-test('random operations leave, byte for byte, the pages that Postgres 17 leaves', () => {
+test('random operations produce the same bytes as Postgres 17', () => {
   // The expected hashes cover the page after each operation, as produced by bufpage.c from Postgres 17.
   for (const { seed, kind, sha256 } of PINNED) {
     const page = Buffer.alloc(8192);
@@ -168,7 +168,7 @@ test('random operations leave, byte for byte, the pages that Postgres 17 leaves'
   }
 });
 
-test('removing items keeps the bytes of all others', () => {
+test('removing items preserves the bytes of all other items', () => {
   fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 1, max: 120 }), { minLength: 4, maxLength: 60 }),
@@ -190,7 +190,7 @@ test('removing items keeps the bytes of all others', () => {
   );
 });
 
-test('trailing unused line pointers go, but the first one stays', () => {
+test("trailing unused line pointers are removed, except for the page's first line pointer", () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   for (let i = 0; i < 4; i++) pageAddItem(page, Buffer.alloc(24, i), 0, 0);

@@ -15,7 +15,7 @@ test('relation files are named as Postgres names them', () => {
   assert.throws(() => relationPath({ spc: 1663, db: 5, rel: 1, fork: 4 }, 17), RangeError);
 });
 
-test('a path is read back to what it names', () => {
+test('a relation path is parsed back to the same relation, fork and segment', () => {
   const oid = fc.integer({ min: 1, max: 0xffffffff });
   const place = fc.oneof(
     fc.constant({ spc: 1664, db: 0 }),
@@ -37,7 +37,7 @@ test('a path is read back to what it names', () => {
   );
 });
 
-test('other files of a data directory are no relation files', () => {
+test('other files in a data directory are not parsed as relation files', () => {
   for (const path of [
     'PG_VERSION',
     'base/5/PG_VERSION',
@@ -58,14 +58,14 @@ test('other files of a data directory are no relation files', () => {
   }
 });
 
-test('a major is known by its WAL magic, its catalog version and its number', () => {
+test('a major version is identified by its WAL magic, catalog version or number', () => {
   assert.deepEqual([0xd110, 0xd113, 0xd116, 0xd118, 0xd122].map(versionOfWalMagic), [15, 16, 17, 18, 19]);
   assert.deepEqual([202209061, 202307071, 202406281, 202506291, 202610061].map(versionOfCatalog), [15, 16, 17, 18, 19]);
   assert.equal(versionOfWalMagic(0xd119), undefined);
   assert.throws(() => toPgVersion(14), /Postgres 14 is not supported/);
 });
 
-test('a prepared transaction has a file of 8 digits until 16 and of 16 from 17 on', () => {
+test('two-phase state file names have 8 digits up to Postgres 16, and 16 digits from 17', () => {
   assert.equal(twoPhaseFileName(16, 1, 0x2d0), '000002D0');
   assert.equal(twoPhaseFileName(17, 1, 0x2d0), '00000001000002D0');
 });

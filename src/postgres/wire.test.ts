@@ -37,7 +37,7 @@ test('a startup packet has the bytes that libpq sends', () => {
   );
 });
 
-test('encryption and cancel requests are told apart', () => {
+test('encryption and cancel requests are encoded and recognized', () => {
   assert.equal(encodeSslRequest().toString('hex'), '0000000804d2162f');
   assert.deepEqual(decodeStartupPacket(encodeSslRequest()), { kind: 'ssl-request' });
   assert.deepEqual(decodeStartupPacket(Buffer.from('0000000804d21630', 'hex')), { kind: 'gssenc-request' });
@@ -53,7 +53,7 @@ test('encryption and cancel requests are told apart', () => {
   });
 });
 
-test('startup packets that are none are refused', () => {
+test('malformed startup packets are rejected', () => {
   const refused = [
     '00000007', // too short
     '7fffffff', // too long
@@ -82,7 +82,7 @@ test('startup packets that are none are refused', () => {
   assert.throws(() => encodeStartupPacket(new Map([['user', 'a\0b']])), ProtocolError);
 });
 
-test('messages come out whole however the stream is cut', () => {
+test('messages are reassembled for any chunking of the stream', () => {
   const message = fc.record(
     { type: fc.constantFrom('Q', 'd', 'R', 'Z'), payload: fc.uint8Array({ maxLength: 400 }) },
     { noNullPrototype: true },
@@ -104,7 +104,7 @@ test('messages come out whole however the stream is cut', () => {
   );
 });
 
-test('a message longer than allowed is refused before it is held', () => {
+test('an oversized message is rejected before it is buffered', () => {
   const reader = new MessageReader(1000);
   reader.push(Buffer.from('51000003e9', 'hex'));
   assert.throws(() => reader.next(), ProtocolError);
@@ -113,7 +113,7 @@ test('a message longer than allowed is refused before it is held', () => {
   assert.throws(() => short.next(), ProtocolError);
 });
 
-test('a relay gets the bytes that were not looked at', () => {
+test('takeRest returns the unparsed bytes for a relay', () => {
   const reader = new MessageReader();
   reader.push(Buffer.concat([encodeMessage('Z', 'I'), Buffer.from('Q\0')]));
   assert.equal(reader.next()?.type, 'Z');

@@ -20,7 +20,7 @@ import type { RealRecord } from './wal/records.test-data.ts';
 import { dateToTimestamp, parseXactRecord, timestampToDate, twoPhaseFileBytes } from './xact-record.ts';
 import type { XactEnd } from './xact-record.ts';
 
-test('a plain commit has its time, its own xid and nothing else', () => {
+test('a plain commit record has only its time and xid', () => {
   const end = parseEnd(COMMIT_17, 17);
   assert.deepEqual([end.kind, end.prepared, end.xid], ['commit', false, 533]);
   assert.deepEqual([end.subxacts, end.droppedRelations, end.droppedStats], [[], [], []]);
@@ -28,13 +28,13 @@ test('a plain commit has its time, its own xid and nothing else', () => {
   assert.equal(dateToTimestamp(timestampToDate(end.timeUs)), end.timeUs - (end.timeUs % 1000));
 });
 
-test('a commit names the relations that go away with it', () => {
+test('a commit record lists the relations that it drops', () => {
   const end = parseEnd(COMMIT_DROPPING_17, 17);
   assert.deepEqual(end.droppedRelations, [{ spc: 1663, db: 5, rel: 16398 }]);
   assert.deepEqual([end.db, end.spc, end.invalidationCount, end.gid], [5, 1663, 3, undefined]);
 });
 
-test('the end of a prepared transaction is about the prepared one', () => {
+test('COMMIT PREPARED and ROLLBACK PREPARED records name the prepared transaction', () => {
   const commit = parseEnd(COMMIT_PREPARED_17, 17);
   assert.deepEqual([commit.kind, commit.prepared, commit.xid, commit.gid], ['commit', true, 0x53c2, 'gid one']);
   assert.deepEqual(commit.subxacts, [0x53c3, 0x53c4]);
@@ -44,13 +44,13 @@ test('the end of a prepared transaction is about the prepared one', () => {
   assert.deepEqual(abort.droppedStats, [{ kind: 2, db: 5, objectId: 0x4029 }]);
 });
 
-test("Postgres 18's longer entries of dropped statistics are read", () => {
+test('the longer dropped-statistics entries of Postgres 18 are parsed', () => {
   const abort = parseEnd(ABORT_PREPARED_18, 18);
   assert.deepEqual([abort.xid, abort.gid], [0x62df, 'gid two']);
   assert.deepEqual(abort.droppedStats, [{ kind: 2, db: 5, objectId: 0x402d }]);
 });
 
-test('a prepare has what its state file has', () => {
+test("a prepare record yields the transaction's details and a valid state file", () => {
   const record = decode(PREPARE_17);
   const prepare = parseXactRecord(record, 17);
   assert.ok(prepare?.kind === 'prepare');
@@ -63,11 +63,11 @@ test('a prepare has what its state file has', () => {
   assert.equal(file.readUInt32LE(file.length - 4), crc32c(file, 0, file.length - 4));
 });
 
-test('an assignment of subtransactions is not an end', () => {
+test('a subtransaction assignment record is not parsed as a transaction end', () => {
   assert.equal(parseXactRecord(decode(ASSIGNMENT_17), 17), undefined);
 });
 
-test('damaged records are refused with their LSN, never read past their end', () => {
+test('corrupt records are rejected with their LSN and never read out of bounds', () => {
   const records = [COMMIT_DROPPING_17, COMMIT_PREPARED_17, ABORT_PREPARED_17, PREPARE_17];
   fc.assert(
     fc.property(fc.constantFrom(...records), fc.nat(), fc.nat(255), fc.boolean(), (real, at, value, cut) => {

@@ -6,7 +6,7 @@ import { certificateHash } from './channel-binding.ts';
 
 const RSA = { modulusLength: 1024, publicExponent: new Uint8Array([1, 0, 1]) };
 
-test('a certificate is hashed with the function of its signature, and with SHA-256 instead of SHA-1', async () => {
+test("a certificate is hashed with its signature's hash function, with SHA-256 replacing SHA-1", async () => {
   const cases = [
     [{ name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' }, 'sha256'],
     [{ name: 'ECDSA', namedCurve: 'P-384', hash: 'SHA-384' }, 'sha384'],

@@ -37,7 +37,7 @@ const chunkLengths = fc.array(fc.oneof(fc.integer({ min: 1, max: 9 }), fc.intege
   maxLength: 5,
 });
 
-test("the first record of a real cluster is read, and then the WAL's end is found", async () => {
+test("a real cluster's first record is read, and the end of its WAL is found", async () => {
   const page = Buffer.alloc(8192);
   Buffer.from(FIRST_PAGE_17, 'hex').copy(page);
   checkPageHeader(page, 0, SEGMENT, 17);
@@ -54,7 +54,7 @@ test("the first record of a real cluster is read, and then the WAL's end is foun
   assert.deepEqual([end.endLsn, end.lastRecordStart, end.stoppedBy?.lsn], [SEGMENT + 160, SEGMENT + 40, SEGMENT + 160]);
 });
 
-test('records come out whole however the stream is cut, over pages and segments', () => {
+test('records are reassembled across pages and segments for any chunking of the stream', () => {
   fc.assert(
     fc.property(starts, lengths, chunkLengths, (start, sizes, cuts) => {
       const wal = makeWal(start, sizes);
@@ -84,7 +84,7 @@ test('records come out whole however the stream is cut, over pages and segments'
   );
 });
 
-test('a tracker made anew at the last end goes on as the old one', () => {
+test('a new tracker that starts at the last record boundary continues like the old one', () => {
   fc.assert(
     fc.property(starts, lengths, chunkLengths, fc.nat(), (start, sizes, cuts, pick) => {
       const wal = makeWal(start, sizes);
@@ -99,7 +99,7 @@ test('a tracker made anew at the last end goes on as the old one', () => {
   );
 });
 
-test('a tracker may begin at any page: the first end that counts is that of the record which goes on there', () => {
+test('a tracker that starts mid-record at a page boundary reports every later record end', () => {
   const wal = makeWal(BASE + 8000, [20_000, 10, 30_000, 10]);
   const ends = wal.records.map((record) => record.endLsn);
   for (let page = BASE + 8192; page < ends.at(-1)!; page += 8192) {
@@ -113,7 +113,7 @@ test('a tracker may begin at any page: the first end that counts is that of the 
   }
 });
 
-test('any changed byte of a record or page header is noticed, and what came before is still given out', () => {
+test('a corrupt record or page header is detected, and earlier records are still returned', () => {
   const wal = makeWal(BASE + 8000, [100, 9_000, 50, 300]);
   fc.assert(
     fc.property(fc.nat(wal.bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, flip) => {
@@ -149,7 +149,7 @@ test('any changed byte of a record or page header is noticed, and what came befo
   );
 });
 
-test('a record that does not follow the one before is refused, as stale bytes would not', () => {
+test('a record with the wrong prev-link, as in stale WAL, is rejected', () => {
   const wal = makeWal(BASE + 40, [10]);
   const reader = new WalReader(BASE + 40, TEST_VERSION, { prevLsn: wal.prevLsn - 8 });
   reader.push(BASE + 40, wal.bytes);
@@ -159,7 +159,7 @@ test('a record that does not follow the one before is refused, as stale bytes wo
   assert.ok(free.next() !== undefined, 'without knowing the record before, any earlier one will do');
 });
 
-test('bytes that were pushed before are skipped, a gap is refused', () => {
+test('bytes that were already pushed are skipped, and a gap is rejected', () => {
   const wal = makeWal(BASE + 40, [10, 200, 30]);
   const reader = new WalReader(BASE + 40, TEST_VERSION);
   reader.push(BASE + 40, wal.bytes.subarray(0, 60));
@@ -171,14 +171,14 @@ test('bytes that were pushed before are skipped, a gap is refused', () => {
   assert.throws(() => reader.push(reader.pushLsn + 8, Buffer.alloc(8)), WalError);
 });
 
-test('WAL of another version is refused', () => {
+test('WAL from another Postgres version is rejected', () => {
   const wal = makeWal(BASE, [10]);
   const reader = new WalReader(BASE, 16);
   reader.push(BASE, wal.bytes);
   assert.throws(() => reader.next(), /page magic is 0xd116/);
 });
 
-test('the record that ends a segment early reaches to the segment’s end, and counts when the zeroes are here', () => {
+test('an XLOG_SWITCH record is complete only when the rest of its segment has arrived', () => {
   const lsn = BASE + 3 * 8192 + 100 + 4;
   const write = (at: Lsn, prevLsn: Lsn, info: number): Buffer =>
     encodeRecordAt({
@@ -214,7 +214,7 @@ for (const [version, flag] of [
   [17, 0x0008],
   [19, 0x0004],
 ] as const) {
-  test(`a record whose end never came gives way to the one that replaces it (Postgres ${version})`, () => {
+  test(`an overwrite contrecord replaces an unfinished record (Postgres ${version})`, () => {
     const start = BASE + 8000;
     const lost = makeWal(start, [100, 500], version);
     const lostStart = lost.records[1]!.startLsn;
@@ -254,7 +254,7 @@ for (const [version, flag] of [
   });
 }
 
-test('a length that cannot be true costs no memory and is refused', () => {
+test('a bogus record length is rejected without a large allocation', () => {
   const bytes = Buffer.alloc(8192 - 40, 0x11);
   bytes.writeUInt32LE(900 * 1024 * 1024, 0);
   const reader = new WalReader(BASE + 40, TEST_VERSION);
@@ -265,7 +265,7 @@ test('a length that cannot be true costs no memory and is refused', () => {
   assert.throws(() => new WalBoundaryTracker(BASE + 40).push(Buffer.alloc(24)), /record length 0/);
 });
 
-test('a logical message of 1021 MB, which Postgres 15 writes and reads, is taken for a record; none beyond a gigabyte is', () => {
+test('a 1021 MB record, which Postgres 15 can write, is accepted, but not a 1 GiB record', () => {
   const { bytes } = makeWal(BASE + 4096, [300]);
   const begin = (length: number): void => {
     bytes.writeUInt32LE(length, 0);
@@ -278,7 +278,7 @@ test('a logical message of 1021 MB, which Postgres 15 writes and reads, is taken
   assert.throws(() => begin(2 ** 30), /record length 1073741824/);
 });
 
-test('what the writer lays out is one record with the given parts', () => {
+test('the writer produces one valid record with the given fields', () => {
   const lsn = parseLsn('0/30FFFFF8');
   const { bytes, startLsn, endLsn } = encodeRecordAt({
     lsn,

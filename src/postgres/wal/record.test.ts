@@ -34,7 +34,7 @@ test('two blocks of one relation are decoded as pg_waldump shows them', () => {
   assert.equal(mainData(record).toString('hex'), '0010');
 });
 
-test('images, holes, blocks made anew, long main data and a top-level xid are decoded', () => {
+test('images, holes, WILL_INIT blocks, long main data and a top-level xid are decoded', () => {
   const image = decode(FPI_WITH_HOLE_17).blocks[0]!;
   assert.ok(image.hasImage && image.applyImage && !image.willInit);
   assert.deepEqual([image.imageLength, image.holeOffset, image.holeLength], [24, 24, 8168]);
@@ -54,7 +54,7 @@ test('images, holes, blocks made anew, long main data and a top-level xid are de
   assert.equal(decode(PREPARE_17).mainLength, 256);
 });
 
-test('the CRC of every real record is right and covers all of it', () => {
+test('the CRC of every real record is correct and covers the whole record', () => {
   for (const real of REAL_RECORDS) {
     const bytes = Buffer.from(real.hex, 'hex');
     assert.equal(recordCrc(bytes), bytes.readUInt32LE(20));
@@ -67,7 +67,7 @@ test('the CRC of every real record is right and covers all of it', () => {
   }
 });
 
-test('damaged bytes are refused with the LSN, or give offsets inside the record', () => {
+test('a corrupt record is rejected with its LSN or decodes to in-bounds offsets', () => {
   fc.assert(
     fc.property(
       fc.constantFrom(...REAL_RECORDS),
@@ -82,7 +82,7 @@ test('damaged bytes are refused with the LSN, or give offsets inside the record'
   );
 });
 
-test('any bytes at all are refused with the LSN, or give offsets inside the record', () => {
+test('arbitrary bytes are rejected with the LSN or decode to in-bounds offsets', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 120 }), (content) => {
       const bytes = Buffer.concat([Buffer.alloc(24), content]);
@@ -93,7 +93,7 @@ test('any bytes at all are refused with the LSN, or give offsets inside the reco
   );
 });
 
-test('a record cut short anywhere is refused, or is a shorter record when its length says so too', () => {
+test('a truncated record is rejected, or decodes in bounds if its length field matches', () => {
   for (const real of REAL_RECORDS) {
     const bytes = Buffer.from(real.hex, 'hex');
     for (let length = 0; length < bytes.length; length++) {
@@ -106,7 +106,7 @@ test('a record cut short anywhere is refused, or is a shorter record when its le
   }
 });
 
-test('resource managers have their names and the ids of extensions are valid', () => {
+test("resource managers have pg_waldump's names, and custom ids are valid", () => {
   assert.equal(rmgrName(21), 'LogicalMessage');
   assert.equal(rmgrName(128), 'custom128');
   assert.ok(isValidRmgr(0) && isValidRmgr(21) && !isValidRmgr(22) && !isValidRmgr(127) && isValidRmgr(128));
