@@ -1,8 +1,9 @@
 /**
- * The pageserver as other services see it: a typed client of its calls (base/net/rpc.ts). Pages for computes go over another port, by the
+ * A typed client for the pageserver's RPC methods (base/net/rpc.ts). Computes fetch pages on a separate port, with the
  * protocol of pages.ts.
  *
- * Every call may reject with `unavailable` or `timeout`; `not-found` where the timeline does not exist. All of them may be repeated.
+ * Every call may reject with `unavailable` or `timeout`, and with `not-found` if the timeline does not exist. All calls
+ * are safe to retry.
  */
 import { RpcClient } from '../base/net/rpc.ts';
 import type { Token } from '../base/trust/credentials.ts';
@@ -17,7 +18,7 @@ export interface CreateTimelineRequest {
   readonly timelineId: string;
   readonly pgVersion: number;
   readonly ancestorTimelineId: string;
-  /** The end of a record of the ancestor; it need not be ingested yet. */
+  /** The end of a record in the ancestor. It need not be ingested yet. */
   readonly ancestorLsn: Lsn;
 }
 
@@ -25,22 +26,25 @@ export interface ImportTimelineRequest {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly pgVersion: number;
-  /** A cleanly stopped cluster, which the pageserver can read. */
+  /** The data directory of a cleanly stopped cluster. The pageserver must be able to read it. */
   readonly dataDirectory: string;
 }
 
 export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
-  /** The ancestor's state, which `pg_upgrade --link` has read. Its relation files have the modification time 0. */
+  /**
+   * The data directory with the ancestor's state, which `pg_upgrade --link` has read. Its relation files have the
+   * modification time 0.
+   */
   readonly oldDirectory: string;
   readonly newDirectory: string;
 }
 
-/** A data directory that can be imported. */
+/** A description of a data directory that can be imported. */
 export interface ImportableCluster {
   readonly pgVersion: number;
   readonly systemId: string;
   readonly relationBytes: number;
-  /** What will not be as it was, for people. */
+  /** Notes for the user about what will differ after the import. */
   readonly notes: readonly string[];
 }
 
@@ -55,116 +59,128 @@ export interface PageserverTimelineStatus {
   readonly pgVersion: number;
   readonly ancestorTimelineId?: string;
   readonly ancestorLsn?: Lsn;
-  /** Where the timeline's own WAL begins. */
+  /** The LSN at which the timeline's own WAL begins. */
   readonly startLsn: Lsn;
-  /** The oldest LSN that can be read, in the timeline or what it inherits. */
+  /** The oldest LSN that can be read, in the timeline or its ancestors. */
   readonly oldestLsn: Lsn;
-  /** The time whose state that is, when older history is gone; milliseconds since 1970. */
+  /**
+   * The time that corresponds to `oldestLsn`, in milliseconds since 1970. Present if older history has been removed.
+   */
   readonly oldestTimeMs?: number;
-  /** What is ingested. */
+  /** The end of the last ingested record. */
   readonly lastRecordLsn: Lsn;
-  /** Where the last ingested record starts. */
+  /** The start of the last ingested record. */
   readonly lastRecordStartLsn: Lsn;
-  /** What is in layers, and need not be pulled from the safekeepers again. */
+  /** WAL before this LSN is in local layers, and need not be fetched from the safekeepers again. */
   readonly diskConsistentLsn: Lsn;
-  /** What is in the object store for good: no pageserver will need this timeline's WAL below it again. startLsn while nothing is known to be there. */
+  /**
+   * WAL before this LSN is durably in layers in the object store, so no pageserver will need it again. Equals
+   * `startLsn` until anything is known to be there.
+   */
   readonly remoteConsistentLsn: Lsn;
-  /** The highest commit LSN that a safekeeper has told of; absent when none did. */
+  /** The highest commit LSN that a safekeeper has reported, if any. */
   readonly commitLsn?: Lsn;
   readonly layerCount: number;
   readonly layerBytes: number;
   readonly memoryBytes: number;
-  /** Why ingest of this timeline has stopped; it stays so until the pageserver is started anew. */
+  /** Why ingest of this timeline has stopped. It stays stopped until the pageserver restarts. */
   readonly ingestError?: string;
-  /** Why the last flush failed; it is tried again. */
+  /** Why the last flush failed. The flush is retried. */
   readonly flushError?: string;
 }
 
-/** A timeline as a list has it. */
+/** A timeline in the result of `listTimelines`. */
 export type ListedTimeline =
   | ({ readonly kind: 'loaded' } & PageserverTimelineStatus)
   | { readonly kind: 'broken'; readonly timelineId: string; readonly reason: string };
 
-/** Where a hot standby begins that replays a timeline's WAL: at its last checkpoint. */
+/** Where a hot standby starts to replay a timeline's WAL: at its last checkpoint. */
 export interface StandbyStart {
-  /** The state from which replay goes on, to be read from the pageserver. */
+  /** The LSN at which the standby reads its initial state from the pageserver. */
   readonly lsn: Lsn;
-  /** Where the checkpoint's record starts. */
+  /** The start LSN of the checkpoint's record. */
   readonly checkpointLsn: Lsn;
-  /** Where the checkpoint began. */
+  /** The checkpoint's redo LSN. */
   readonly redoLsn: Lsn;
-  /** The last record that is ingested. */
+  /** The end of the last ingested record. */
   readonly newestLsn: Lsn;
 }
 
 export interface ResolvedLsn {
-  /** The end of the last record that ends at or before the LSN that was asked for. */
+  /** The end of the last record that ends at or before the requested LSN. */
   readonly lsn: Lsn;
-  /** Where that record starts: xl_prev of the record that comes next. */
+  /** The start of the record that ends at `lsn`, which is the next record's xl_prev. */
   readonly prevRecordLsn: Lsn;
 }
 
 export interface LsnForTimestamp {
   /**
-   * present: `lsn` is just before the first later commit, here or in an ancestor. future: no commit is later, `lsn` is the last record's end. past:
-   * every commit that is known is later, `lsn` is where history begins. nodata: no commit is known, `lsn` is the last record's end.
+   * How `lsn` relates to the requested time:
+   * - present: `lsn` is just before the first later commit, in this timeline or an ancestor.
+   * - future: no commit is later, and `lsn` is the end of the last record.
+   * - past: every known commit is later, and `lsn` is the start of the history.
+   * - nodata: no commit is known, and `lsn` is the end of the last record.
    */
   readonly kind: 'present' | 'future' | 'past' | 'nodata';
   readonly lsn: Lsn;
 }
 
 export interface LsnLease {
-  /** For how long it lasts if it is not renewed, in milliseconds. */
+  /** How long the lease lasts unless it is renewed, in milliseconds. */
   readonly durationMs: number;
 }
 
 export interface TimelineSizes {
   readonly timelineId: string;
-  /** Of all relations, as Postgres would count them. */
+  /** The size of all relations, as Postgres would count it. */
   readonly logicalBytes: number;
-  /** Layers of the timeline itself. */
+  /** The size of the timeline's own layers. */
   readonly historyBytes: number;
-  /** Not yet in layers. */
+  /** The size of ingested data that is not in layers yet. */
   readonly memoryBytes: number;
-  /** Of logicalBytes, what is the ancestor's and was not changed. */
+  /** The part of `logicalBytes` that is inherited unchanged from the ancestor. */
   readonly sharedBytes: number;
   readonly freedByDeletionBytes: number;
   readonly childCount: number;
-  /** From here on everything can be read. */
+  /** Every LSN from this one on can be read. */
   readonly oldestLsn: Lsn;
-  /** The time whose state oldestLsn is, in milliseconds since 1970; absent while nothing was collected. */
+  /** The time that corresponds to `oldestLsn`, in milliseconds since 1970. Absent until garbage has been collected. */
   readonly oldestTimeMs?: number;
-  /** How many points below oldestLsn or above are held by children and leases. */
+  /** The number of LSNs that child timelines and leases retain, before or after `oldestLsn`. */
   readonly retainedLsns: number;
 }
 
-/** How uploads to the object store are doing. */
-/** An object that nothing can bring back, and why. */
+/** An object that cannot be restored, with the reason. */
 export interface LostObject {
   readonly name: string;
   readonly reason: string;
 }
 
 export interface ObjectStoreStatus {
-  /** Where it is, without secrets. */
+  /** The object store's location, without secrets. */
   readonly store: string;
   readonly generation: number;
-  /** Indexes in the store of generations before it may be another pageserver's, and not what this one goes by. */
+  /**
+   * Indexes of generations before this one may belong to another pageserver, so this pageserver does not rely on them.
+   */
   readonly since: number;
-  /** A later pageserver has taken over: this one writes nothing any more. */
+  /** True if a later pageserver has taken over, so that this one no longer writes. */
   readonly isStale: boolean;
-  /** Timelines whose latest state is not in the store yet. */
+  /** The number of timelines whose latest state is not in the object store yet. */
   readonly pendingTimelines: number;
-  /** Of their layers that are not there. */
+  /** The size of the layers that are not uploaded yet. */
   readonly pendingBytes: number;
   readonly pendingDeletions: number;
-  /** Why the last attempt failed, while none has succeeded since. */
+  /** Why the last upload failed. Absent once an upload has succeeded. */
   readonly failure?: string;
-  /** Milliseconds since 1970. */
+  /** When uploads began to fail, in milliseconds since 1970. */
   readonly failingSinceMs?: number;
 }
 
-/** Of several projects or pageservers. The generations are bounds, because each project has its own. */
+/**
+ * Combines the statuses of several projects or pageservers. The resulting generations are bounds, because each project
+ * has its own.
+ */
 export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
   if (first === undefined) return undefined;
   return others.reduce(
@@ -181,60 +197,66 @@ export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[])
   );
 }
 
-/** A window of a timeline's history: what came after `fromLsn`, up to `toLsn`. */
+/** A change window of a timeline: the changes after `fromLsn`, up to and including `toLsn`. */
 export interface ChangesRequest {
   readonly timelineId: string;
   readonly fromLsn: Lsn;
   readonly toLsn: Lsn;
-  /** Where the page before ended. */
+  /** The pagination cursor: the position at which the previous result page ended. */
   readonly after?: BlockPosition;
-  /** With the ranges of blocks, and not only how many there are. */
+  /** If true, the result has the ranges of changed blocks, not only their number. */
   readonly withRanges: boolean;
 }
 
 export interface BlockPosition {
   readonly fork: RelationForkKey;
-  /** Absent: after the whole fork. */
+  /** If absent, the position is after the whole fork. */
   readonly blk?: number;
 }
 
-/** What changed of a fork, or a part of that: a fork may go on in the next page. */
+/** The changes to a fork, or part of them: a fork may continue on the next result page. */
 export interface ChangedFork {
   readonly fork: RelationForkKey;
-  /** Written in the window, and there at its end. */
+  /** The number of blocks that were written in the window and still exist at its end. */
   readonly blockCount: number;
-  /** Of those blocks: `[start, end)`, rising. */
+  /** The changed blocks, as ascending ranges `[start, end)`. */
   readonly ranges?: readonly (readonly [start: number, end: number])[];
-  /** In blocks, absent where the fork does not exist; no sizes: it did not change. */
+  /**
+   * The fork's size in blocks before and after. Each is absent if the fork does not exist then. `size` is absent if the
+   * size did not change.
+   */
   readonly size?: { readonly before?: number; readonly after?: number };
 }
 
 export interface ChangesPage {
-  /** By tablespace, database, relation, fork. */
+  /** Sorted by tablespace, database, relation and fork. */
   readonly forks: readonly ChangedFork[];
-  /** Absent on the last page. */
+  /** The cursor for the next result page. Absent on the last page. */
   readonly next?: BlockPosition;
-  /** Blocks of the layers' indexes that were read. */
+  /** The number of layer index blocks that were read. */
   readonly keyBlocksRead: number;
-  /** On the last page: pages of transaction status and the like that changed. */
+  /** On the last result page: the number of changed SLRU pages, such as transaction statuses. */
   readonly slruPageCount?: number;
 }
 
 export interface ChangedRowsRequest {
   readonly timelineId: string;
-  /** Of a table. */
+  /** The main fork of a table. */
   readonly fork: RelationForkKey;
   readonly fromLsn: Lsn;
   readonly toLsn: Lsn;
-  /** The blocks that are looked at. */
+  /** The ranges of blocks to compare. */
   readonly ranges: readonly (readonly [start: number, end: number])[];
-  /** Rows of transactions too that were open at the first LSN, and committed later without another write. */
+  /**
+   * If true, also includes the rows of transactions that were open at `fromLsn` and committed later without another
+   * write.
+   */
   readonly withOpen: boolean;
 }
 
-/** Rows that are not among these are the same at both LSNs. */
+/** The rows that may differ. All other rows are the same at both LSNs. */
 export interface ChangedRows {
-  /** Blocks of which all rows are to be read: `[start, end)`, rising. */
+  /** Blocks whose rows must all be read, as ascending ranges `[start, end)`. */
   readonly whole: readonly (readonly [start: number, end: number])[];
   readonly places: readonly (readonly [block: number, item: number])[];
 }
@@ -247,7 +269,7 @@ export interface PageserverClientOptions {
 
 const WAIT_MARGIN_MS = 5_000;
 const DEFAULT_TIMEOUT_MS = 60_000;
-/** A person waits. */
+/** The timeout for status calls is short, because a user is waiting for them. */
 const STATUS_TIMEOUT_MS = 5_000;
 const IMPORT_TIMEOUT_MS = 7 * 24 * 60 * 60_000;
 const COLLECT_TIMEOUT_MS = 60 * 60_000;
@@ -255,9 +277,9 @@ const FLUSH_TIMEOUT_MS = 10 * 60_000;
 const CHANGES_TIMEOUT_MS = 10 * 60_000;
 const REPAIR_TIMEOUT_MS = 35 * 60_000;
 
-/** What a log of a timeline begins with. */
+/** The identity with which a timeline's WAL is created on the safekeepers. */
 export interface LogIdentity extends TimelineIdentity {
-  /** Some of it has come to the pageserver: it is no log that was never used. */
+  /** True if the pageserver has ingested some of the timeline's WAL, which proves that the WAL has been used. */
   readonly hasWal: boolean;
 }
 
@@ -278,40 +300,46 @@ export class PageserverClient {
     });
   }
 
-  /** Durable when it resolves. The same timeline again is success; `conflict` with another tenant, ancestor or LSN. */
+  /**
+   * Creates a timeline, which is durable when this resolves. Idempotent. Rejects with `conflict` if the timeline exists
+   * with another tenant, ancestor or LSN.
+   */
   async createTimeline(request: CreateTimelineRequest): Promise<void> {
     await this.#rpc.call('createTimeline', request);
   }
 
-  /** `bad-request`, with the reason and the next step, for a directory that cannot be imported. */
+  /** Rejects with `bad-request`, with the reason and a hint, if the directory cannot be imported. */
   async inspectImport(dataDirectory: string): Promise<ImportableCluster> {
     return (await this.#rpc.call('inspectImport', { dataDirectory })).result as ImportableCluster;
   }
 
-  /** How far importTimeline is; undefined when it does not run. */
+  /** Returns the progress of `importTimeline`, or undefined if it is not running. */
   async importProgress(timelineId: string): Promise<ImportProgress | undefined> {
     return ((await this.#rpc.call('importProgress', { timelineId })).result as ImportProgress | null) ?? undefined;
   }
 
-  /** Has importTimeline fail, with nothing left, when it runs. */
+  /** Makes a running `importTimeline` fail and clean up. */
   async cancelImport(timelineId: string): Promise<void> {
     await this.#rpc.call('cancelImport', { timelineId });
   }
 
   /**
-   * Durable when it resolves. A timeline that was imported before under this id is success. Ends, with nothing left, when the connection is
-   * lost.
+   * Imports a data directory as a timeline, which is durable when this resolves. Succeeds if this ID was already
+   * imported. If the connection is lost, the import stops and cleans up.
    */
   async importTimeline(request: ImportTimelineRequest): Promise<void> {
     await this.#rpc.call('importTimeline', request, { timeoutMs: IMPORT_TIMEOUT_MS });
   }
 
-  /** Creates a child timeline of a newer major. Durable when it resolves; `conflict` if the timeline exists. */
+  /**
+   * Creates a child timeline of a newer major, which is durable when this resolves. Rejects with `conflict` if the
+   * timeline exists.
+   */
   async importUpgrade(request: ImportUpgradeRequest): Promise<void> {
     await this.#rpc.call('importUpgrade', request, { timeoutMs: IMPORT_TIMEOUT_MS });
   }
 
-  /** Durable when it resolves. What does not exist is success; `conflict` when it has children. */
+  /** Durably deletes a timeline. Succeeds if it does not exist. Rejects with `conflict` if it has children. */
   async deleteTimeline(tenantId: string, timelineId: string): Promise<void> {
     await this.#rpc.call('deleteTimeline', { tenantId, timelineId });
   }
@@ -320,13 +348,13 @@ export class PageserverClient {
     return (await this.#rpc.call('timelineStatus', { timelineId })).result as PageserverTimelineStatus;
   }
 
-  /** What a log of this timeline begins with. */
+  /** Returns the identity with which the timeline's WAL is created on the safekeepers. */
   async timelineIdentity(timelineId: string, signal?: AbortSignal): Promise<LogIdentity> {
     const options = signal === undefined ? {} : { signal };
     return (await this.#rpc.call('timelineIdentity', { timelineId }, options)).result as LogIdentity;
   }
 
-  /** The safekeepers have changed. */
+  /** Tells the pageserver that the set of safekeepers has changed. */
   async setSafekeepers(safekeepers: readonly SafekeeperAddress[]): Promise<void> {
     await this.#rpc.call('setSafekeepers', { safekeepers });
   }
@@ -341,29 +369,41 @@ export class PageserverClient {
     await this.#rpc.call('waitLsn', { timelineId, lsn, timeoutMs }, options);
   }
 
-  /** Over what is ingested. `history-gone` when the LSN is before all history. */
+  /**
+   * Resolves an LSN to a record boundary in the ingested WAL. Rejects with `history-gone` if it precedes the retained
+   * history.
+   */
   async resolveLsn(timelineId: string, lsn: Lsn): Promise<ResolvedLsn> {
     return (await this.#rpc.call('resolveLsn', { timelineId, lsn })).result as ResolvedLsn;
   }
 
-  /** Over what is ingested. `timestampUs` is microseconds since 1970. `history-gone` when that state is no longer kept. */
+  /**
+   * Finds the LSN for a time in the ingested WAL. `timestampUs` is in microseconds since 1970. Rejects with
+   * `history-gone` if that state is no longer retained.
+   */
   async lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared = false): Promise<LsnForTimestamp> {
     return (await this.#rpc.call('lsnForTimestamp', { timelineId, timestampUs, includesPrepared }))
       .result as LsnForTimestamp;
   }
 
-  /** When the latest commit of the state at `lsn` was made, in microseconds since 1970; undefined when none is known. */
+  /**
+   * Returns the time of the latest commit at or before `lsn`, in microseconds since 1970, or undefined if none is
+   * known.
+   */
   async timestampOfLsn(timelineId: string, lsn: Lsn): Promise<number | undefined> {
     const { result } = await this.#rpc.call('timestampOfLsn', { timelineId, lsn });
     return (result as { timestampUs?: number }).timestampUs;
   }
 
-  /** The end of the last commit in the state at `lsn`; `lsn` itself when there is none near. */
+  /** Returns the end of the last commit at or before `lsn`, or `lsn` itself if no commit is near. */
   async lastCommitLsn(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('lastCommitLsn', { timelineId, lsn })).result as { lsn: Lsn }).lsn;
   }
 
-  /** Undefined when the timeline has no checkpoint of its own whose state can still be read: a primary has to start first, or to make one. */
+  /**
+   * Returns undefined if the timeline has no checkpoint of its own whose state can still be read. A primary must then
+   * start, or run a checkpoint.
+   */
   async standbyStart(timelineId: string, signal?: AbortSignal): Promise<StandbyStart | undefined> {
     const options = signal === undefined ? {} : { signal };
     const { result } = await this.#rpc.call('standbyStart', { timelineId }, options);
@@ -371,8 +411,8 @@ export class PageserverClient {
   }
 
   /**
-   * What a compute starts from at `lsn`, the end of a record, for whose ingest it waits; undefined: at the last record that is ingested. `isWhole`: for whoever cannot ask for the files
-   * that are absent.
+   * Returns a basebackup at `lsn`, which must be the end of a record, after waiting for its ingest. An undefined `lsn`
+   * means the last ingested record. `isWhole` includes all files, for callers that cannot fetch absent ones later.
    */
   async basebackup(
     timelineId: string,
@@ -386,14 +426,14 @@ export class PageserverClient {
     return decodeBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
   }
 
-  /** Which base a compute that starts now should use, and what has changed since that base. */
+  /** Chooses the base for a compute that starts now, and lists what has changed since that base. */
   async chooseBase(request: BaseRequest, signal: AbortSignal): Promise<BaseChoice> {
     const { result, attachment } = await this.#rpc.call('chooseBase', request, { signal });
     const changed = new Uint32Array(new Uint8Array(attachment ?? []).buffer);
     return { ...(result as Omit<BaseChoice, 'changed'>), changed };
   }
 
-  /** For people and tests: `count` pages as they were at `lsn`. */
+  /** Returns `count` pages as of `lsn`, for tools and tests. */
   async getPages(timelineId: string, fork: RelationForkKey, blk: number, count: number, lsn: Lsn): Promise<Buffer> {
     const { spc, db, rel, fork: number } = fork;
     const params = { timelineId, spc, db, rel, fork: number, blk, count, lsn };
@@ -402,8 +442,8 @@ export class PageserverClient {
   }
 
   /**
-   * Holds `lsn` for `holder` (in the place of what it held before), so that all that can be read there stays. To be renewed well before it
-   * expires. `history-gone` when it cannot be read any more.
+   * Leases `lsn` for `holder`, replacing its previous lease, so that everything readable at that LSN is retained. Renew
+   * the lease well before it expires. Rejects with `history-gone` if the LSN can no longer be read.
    */
   async leaseLsn(timelineId: string, lsn: Lsn, holder: string, signal?: AbortSignal): Promise<LsnLease> {
     const options = signal === undefined ? {} : { signal };
@@ -414,46 +454,59 @@ export class PageserverClient {
     await this.#rpc.call('releaseLsn', { timelineId, holder });
   }
 
-  /** Durable when it resolves. For all branches of a project; `bad-request` outside of 6 hours to 30 days. */
+  /**
+   * Durably sets the retention period for all branches of a project. Rejects with `bad-request` unless it is between 6
+   * hours and 30 days.
+   */
   async setRetention(tenantId: string, retentionMs: number): Promise<void> {
     await this.#rpc.call('setRetention', { tenantId, retentionMs });
   }
 
-  /** What changed in a window that is ingested; from the layers' indexes alone. `history-gone` when one of the LSNs is no longer kept. */
+  /**
+   * Lists the changes in an ingested window, using only the layers' indexes. Rejects with `history-gone` if one of the
+   * LSNs is no longer retained.
+   */
   async changes(request: ChangesRequest): Promise<ChangesPage> {
     return (await this.#rpc.call('changes', request, { timeoutMs: CHANGES_TIMEOUT_MS })).result as ChangesPage;
   }
 
-  /** Which rows of a table are not the same at two LSNs, as the pages have it. */
+  /** Finds the rows of a table that differ between two LSNs, by comparing pages. */
   async changedRows(request: ChangedRowsRequest): Promise<ChangedRows> {
     return (await this.#rpc.call('changedRows', request, { timeoutMs: CHANGES_TIMEOUT_MS })).result as ChangedRows;
   }
 
-  /** Where the histories of two timelines, each up to its LSN, part. `bad-request` when they have nothing in common. */
+  /**
+   * Returns the LSN at which the histories of two timelines, each up to its LSN, diverge. Rejects with `bad-request` if
+   * they have no common history.
+   */
   async commonLsn(timelineId: string, lsn: Lsn, otherTimelineId: string, otherLsn: Lsn): Promise<Lsn> {
     const { result } = await this.#rpc.call('commonLsn', { timelineId, lsn, otherTimelineId, otherLsn });
     return (result as { lsn: Lsn }).lsn;
   }
 
-  /** After it, everything was written that those open at `lsn` had written which may commit later. `history-gone` when that is no longer kept. */
+  /**
+   * Returns an LSN that precedes every write of the transactions that are open at `lsn` and may commit later. Rejects
+   * with `history-gone` if that LSN is no longer retained.
+   */
   async openSince(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('openSince', { timelineId, lsn })).result as { lsn: Lsn }).lsn;
   }
 
   /**
-   * Moves the horizons of a project's branches to where its history window begins now, and frees what nobody can read any more, however little it is.
-   * Resolves when the bytes are gone. `unavailable` while leases may still have to be taken again after a start.
+   * Advances the horizons of a project's branches to the start of its retention period, and frees all unreadable data,
+   * however little. Resolves when the space is free. Rejects with `unavailable` shortly after a start, while leases may
+   * still have to be renewed.
    */
   async collectGarbage(tenantId: string): Promise<void> {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });
   }
 
-  /** Of those of the timelines that are here. */
+  /** Returns the sizes of those timelines that this pageserver has. */
   async storageSizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]> {
     return (await this.#rpc.call('storageSizes', { timelineIds })).result as TimelineSizes[];
   }
 
-  /** Undefined when there is no object store. */
+  /** Returns the status of uploads, or undefined if there is no object store. */
   async objectStoreStatus(): Promise<ObjectStoreStatus | undefined> {
     return (
       ((await this.#rpc.call('objectStoreStatus', {}, { timeoutMs: STATUS_TIMEOUT_MS }))
@@ -461,21 +514,21 @@ export class PageserverClient {
     );
   }
 
-  /** Has a layer that is damaged at `offset` brought back. Rejects with why that cannot be. */
+  /** Repairs a layer that is corrupt at `offset`. Rejects with the reason if that is impossible. */
   async repairLayer(timelineId: string, file: string, offset: number): Promise<void> {
     await this.#rpc.call('repairLayer', { timelineId, file, offset }, { timeoutMs: REPAIR_TIMEOUT_MS });
   }
 
   /**
-   * Has the object store given again what it has lost of a timeline; `names`: objects of which it is known that they cannot be used. Resolves, when the store has all that
-   * could be had, to what could not, and why.
+   * Uploads a timeline's objects again that the object store has lost. `names` are objects that are known to be
+   * unusable. Resolves, once everything recoverable is stored, to the objects that could not be restored.
    */
   async restoreObjects(timelineId: string, names: readonly string[]): Promise<LostObject[]> {
     const options = { timeoutMs: REPAIR_TIMEOUT_MS };
     return (await this.#rpc.call('restoreObjects', { timelineId, names }, options)).result as LostObject[];
   }
 
-  /** Makes what is ingested durable in layers; with `isStored` in the object store too. */
+  /** Makes the ingested WAL durable in layers. With `isStored`, also waits for their upload to the object store. */
   async flush(timelineId: string, { isStored = false } = {}): Promise<void> {
     await this.#rpc.call('flush', { timelineId, isStored }, { timeoutMs: FLUSH_TIMEOUT_MS });
   }

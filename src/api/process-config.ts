@@ -1,6 +1,6 @@
 /**
- * The configuration of each role that runs as a child process. The supervisor sends it as one line of JSON (base/service-process.ts), so it
- * holds plain data only. Both sides take their types from here.
+ * The configuration of each role that runs as a child process. The supervisor sends it as one line of JSON
+ * (base/process/service-process.ts), so it holds plain data only. Both sides use these types.
  */
 import type { Credentials } from '../base/trust/credentials.ts';
 
@@ -10,7 +10,7 @@ export interface ProcessConfigs {
   readonly proxy: ProxyProcessConfig;
 }
 
-/** The first argument of the process. */
+/** The role's name, which is the process's first argument. */
 export type ProcessRole = keyof ProcessConfigs;
 
 export interface ServiceAddress {
@@ -21,14 +21,14 @@ export interface ServiceAddress {
 interface ProcessConfig {
   /** The address to listen on. */
   readonly host: string;
-  /** The first ones; the supervisor renews them. */
+  /** The initial credentials. The supervisor renews them. */
   readonly credentials: Credentials;
 }
 
 export interface SafekeeperProcessConfig extends ProcessConfig {
   readonly nodeId: number;
   readonly dataDir: string;
-  /** 0: any free port. */
+  /** The port to listen on. 0 means any free port. */
   readonly port: number;
   /** An additional Unix socket, for clients on the same machine. */
   readonly socketPath?: string;
@@ -36,7 +36,7 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
   readonly objectStore?: string;
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
-  /** Verifies the WAL passwords of earlier releases. */
+  /** The supervisor's address, which verifies the WAL passwords of earlier releases. */
   readonly supervisor?: ServiceAddress;
 }
 
@@ -49,7 +49,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   readonly safekeepers: readonly ServiceAddress[];
   readonly objectStore: {
     readonly url: string;
-    /** Issues generations. */
+    /** The supervisor's address, which issues generations. */
     readonly supervisor: ServiceAddress;
     readonly cacheBytes?: number;
   };
@@ -57,28 +57,31 @@ export interface PageserverProcessConfig extends ProcessConfig {
 
 export interface ProxyProcessConfig extends ProcessConfig {
   readonly port: number;
-  /** Absent: there is no port on which all sessions are pooled. */
+  /** The port on which all sessions are pooled, if any. */
   readonly pooledPort?: number;
-  /** Directories that may hold the proxy's native library. Undefined: of the loopback addresses, the proxy listens on 127.0.0.1 only. */
+  /**
+   * Directories that may hold the proxy's native library. If undefined, 127.0.0.1 is the only loopback address that the
+   * proxy listens on.
+   */
   readonly libraryDirs: readonly string[] | undefined;
-  /** Wakes endpoints and issues certificates. */
+  /** The supervisor's address, which wakes endpoints and issues certificates. */
   readonly supervisor: ServiceAddress;
   /** Postgres roles that no client may log in as. */
   readonly refusedRoles: readonly string[];
-  /** Receives the SQL requests that arrive on the API's port. */
+  /** The Unix socket that receives the SQL requests that arrive on the API's port. */
   readonly httpSocketPath: string;
 }
 
 export interface OffloadLimits {
-  /** A timeline is quiet when its commit LSN has not moved for so long. */
+  /** A timeline is quiet when its commit LSN has not moved for this long. */
   readonly quietMs: number;
-  /** And one that is never quiet has its last segment offloaded so often. */
+  /** A timeline that is never quiet has its last segment offloaded at this interval. */
   readonly busyMs: number;
-  /** Between one safekeeper's turn and the next one's. */
+  /** The delay between one safekeeper's turn to offload and the next one's. */
   readonly turnMs: number;
-  /** Whole segments that stay on the disk for readers, whatever is offloaded. */
+  /** The number of complete segments that stay on disk for readers, even after they are offloaded. */
   readonly keptSegments: number;
-  /** How far behind the commit LSN a reader holds WAL on the disk. */
+  /** How far behind the commit LSN a reader may retain WAL on disk. */
   readonly readerBytesMax: number;
   readonly lookMs: number;
 }

@@ -1,4 +1,7 @@
-/** How the rows of two databases with a history in common differ: what makes the first into the second. Values are text, as Postgres writes them; null is NULL. */
+/**
+ * The row differences between two databases with a common history: the changes that turn the first into the second.
+ * Values are in Postgres' text format, and null is SQL NULL.
+ */
 
 import type { Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -10,17 +13,20 @@ export interface ComparedTable {
   readonly schema: string;
   readonly name: string;
   readonly isPartitioned: boolean;
-  /** Those that both sides have, and that are not generated. Rows have their cells in this order. */
+  /** The non-generated columns that both sides have. Rows have their cells in this order. */
   readonly columns: readonly string[];
-  /** By which a row is the same row. Empty: there is no key, and only whole rows come and go. */
+  /**
+   * The columns that identify a row. If empty, the table has no key, and changes are only inserts and deletes of whole
+   * rows.
+   */
   readonly key: readonly string[];
-  /** Identities that no UPDATE may set. */
+  /** Identity columns that no UPDATE may set (GENERATED ALWAYS). */
   readonly alwaysGenerated: readonly string[];
-  /** By a foreign key. */
+  /** True if a foreign key references this table. */
   readonly isReferenced: boolean;
-  /** Absent: only pages were read that have changed since the two sides were one. */
+  /** The reason why the whole table was scanned. If absent, only pages changed since the merge base were read. */
   readonly readWhole?: string;
-  /** What is not compared of it. */
+  /** Notes on the parts of the table that are not compared. */
   readonly notes: readonly string[];
 }
 
@@ -29,7 +35,7 @@ export type RowChange =
   | { readonly kind: 'update'; readonly before: Cells; readonly after: Cells }
   | { readonly kind: 'delete'; readonly before: Cells };
 
-/** As setval() takes it. */
+/** A sequence's state, as setval() takes it. */
 export interface SequenceState {
   readonly lastValue: string;
   readonly isCalled: boolean;
@@ -42,13 +48,13 @@ export interface SequenceChange {
   readonly after: SequenceState;
 }
 
-/** What was written since the two sides were one. */
+/** The pages that were written since the two sides diverged. */
 export interface ChangedPages {
-  /** As fileKey() names them. Others are the same. */
+  /** The changed files, as `fileKey` names them. All other files are identical. */
   readonly files: ReadonlySet<string>;
-  /** That were written, rising; of an index too. */
+  /** Returns the written blocks of a table or index, in ascending order. */
   blocks(file: string): readonly Range[];
-  /** Where rows of a table can differ. */
+  /** Returns the positions at which a table's rows can differ. */
   rows(file: string): Promise<ChangedRows>;
 }
 
@@ -56,24 +62,29 @@ export function fileKey(databaseOid: number | string, relfilenode: number | stri
   return `${databaseOid}/${relfilenode}`;
 }
 
-/** The table as which they are compared and merged. */
+/** The table under whose name large objects are compared and merged. */
 export const LARGE_OBJECTS = { schema: 'pg_catalog', name: 'pg_largeobject' } as const;
 
 export interface RowComparison {
-  /** Undefined: nobody knows; the text says why. */
+  /** The changed pages, or a string that explains why they are unknown. */
   readonly changed: ChangedPages | string;
-  /** One side is the other's past, so that what has the same number is the same, whatever it is called. */
+  /**
+   * True if one side is an earlier state of the other, so that objects with the same OID are the same even if renamed.
+   */
   readonly isBase: boolean;
   readonly databases?: readonly string[] | undefined;
-  /** `name` or `schema.name`. */
+  /** Restricts the comparison to one table, given as `name` or `schema.name`. */
   readonly table?: string | undefined;
-  /** Tables come before those that they refer to, and not after them. */
+  /** If true, tables are reported before the tables that they reference, instead of after them. */
   readonly childrenFirst?: boolean;
 }
 
-/** Is called in this order: each table that can differ, its changes. Waits for what it returns. */
+/**
+ * Receives a comparison's results in order: each table that can differ, followed by its changes. Returned promises are
+ * awaited.
+ */
 export interface ComparisonReader {
-  /** Ends the comparison. */
+  /** Cancels the comparison. */
   readonly signal?: AbortSignal | undefined;
   database(name: string, notes: readonly string[]): void | Promise<void>;
   table(table: ComparedTable): void | Promise<void>;
@@ -81,14 +92,17 @@ export interface ComparisonReader {
   sequence(change: SequenceChange): void | Promise<void>;
 }
 
-/** What is done with a cell that both sides have changed. */
+/** The rules for merging a cell that both sides have changed. */
 export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ours', 'theirs'] as const;
 export type ColumnRule = (typeof COLUMN_RULES)[number];
-/** And with rows that both have made: `renumber` is for a key from a sequence, `once` for a table without a key. */
+/**
+ * Adds the rules for rows that both sides have inserted: `renumber` for a key from a sequence, and `once` for a table
+ * without a key.
+ */
 export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
 export type MergeRule = (typeof MERGE_RULES)[number];
 
-/** As Postgres names them in replication, where it has a name. */
+/** The kinds of merge conflicts. They use Postgres' names for logical replication conflicts where those exist. */
 export type MergeConflictKind =
   | 'insert_exists'
   | 'update_update'
@@ -107,26 +121,26 @@ export type MergeConflictKind =
   | 'column_missing'
   | 'schema';
 
-/** How a conflict ends: with one side's, or, for a cell, with another value. */
+/** The resolution of a conflict: one side's version or, for a cell, another value. */
 export type Settlement = { readonly take: 'ours' | 'theirs' } | { readonly value: string | null };
 
 export type MergeSide = 'ours' | 'theirs';
 
 export interface MergeConflict {
-  /** The same as long as the conflict is, with all its values. */
+  /** The ID stays the same as long as the conflict and all its values do. */
   readonly id: string;
   readonly kind: MergeConflictKind;
-  /** Which of them can be taken. With none, one of the branches has to change first. */
+  /** The sides that can be chosen. If empty, one of the branches must change first. */
   readonly sides: readonly MergeSide[];
   readonly schema: string;
   readonly table: string;
   readonly key?: Readonly<Record<string, string | null>>;
-  /** Of a cell; without, of a row: as JSON. */
+  /** The column of a cell conflict. Without it, the conflict concerns a whole row, and the values are JSON. */
   readonly column?: string;
   readonly base?: string | null;
   readonly ours?: string | null;
   readonly theirs?: string | null;
-  /** What Postgres says, or what to do. */
+  /** Postgres' error message, or a hint. */
   readonly message?: string;
 }
 
@@ -135,26 +149,32 @@ export const LISTED_CONFLICTS_MAX = 1000;
 
 export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
   readonly resolution: Settlement;
-  /** The preferred side resolved the conflict, which has no resolution of its own. */
+  /** True if the preferred side resolved the conflict, which had no resolution of its own. */
   readonly isPreferred: boolean;
 }
 
 export interface PickedRows {
-  /** `name` or `schema.name`. */
+  /** The table, as `name` or `schema.name`. */
   readonly table: string;
-  /** Of its rows, each with the values of the key's columns. Undefined: all. */
+  /** The keys of the rows to cherry-pick, each as the values of the key columns. Undefined means all rows. */
   readonly keys?: readonly (readonly string[])[];
-  /** SQL: only rows for which it is true, in the branch or in the base. */
+  /** An SQL condition. Only rows for which it is true, in the branch or in the merge base, are cherry-picked. */
   readonly where?: string;
 }
 
-/** Of the objects that a merge's source had, by their ids there (merge/diff/align-names.ts): the id of each in the target; null: it has none. */
+/**
+ * Maps the ID of each object in a merge's source (merge/diff/align-names.ts) to its ID in the target, or to null if the
+ * target lacks it.
+ */
 export type Counterparts = Readonly<Record<string, string | null>>;
 
-/** What later merges of the same two branches have to know of a table into which rows came. It is stored; columns go by their numbers in that table. */
+/**
+ * What later merges of the same two branches must know about a table that received rows. It is stored, and identifies
+ * columns by their numbers in that table.
+ */
 export interface RememberedTable {
   readonly oid: number;
-  /** Absent: an earlier release has stored it. Columns by their numbers. */
+  /** The table's name, and its column names by number. Absent if an earlier release stored the record. */
   readonly names?: {
     readonly schema: string;
     readonly name: string;
@@ -164,78 +184,93 @@ export interface RememberedTable {
   readonly renumbered?: Renumbered;
 }
 
-/** Of an earlier release there is only `key`, beside what nobody reads. */
+/**
+ * The cells that a cherry-pick recorded. Records of an earlier release have only `key`, and fields that are no longer
+ * read.
+ */
 export interface PickedCells {
   readonly key: readonly number[];
   readonly keyTypes?: readonly string[];
-  /** In which times are written. */
+  /** The time zone in which the recorded times are written. */
   readonly timeZone?: string;
   readonly columns?: readonly number[];
-  /** Each key with what came in `columns` (merge/rows/picked-before.ts; 0: nothing), or with null where the row was deleted. Null: they were too many. */
+  /**
+   * Each cherry-picked key with its values for `columns` (merge/rows/picked-before.ts; 0 means not picked), or with
+   * null if the row was deleted. `cells` is null if there were too many rows.
+   */
   readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
 
 export interface Renumbered {
   readonly column: number;
-  /** The same table and column there. */
+  /** The corresponding table and column in the source. */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
 }
 
 export interface EarlierTable extends RememberedTable {
-  /** Into which they came, as this merge calls it. */
+  /** The side that received the rows, from the current merge's point of view. */
   readonly side: MergeSide;
-  /** It has them by way of a third branch, whose number `oid` is. */
+  /** True if the side received the rows through a third branch, in which `oid` identifies the table. */
   readonly isOfOthers?: boolean;
-  /** They came from a later state than the other side has: those rows count that the base has. */
+  /** True if the rows came from a later state than the other side has. Only rows that the merge base has then count. */
   readonly isOfLater?: boolean;
 }
 
 export interface RowMerge {
   readonly database: string;
-  /** The cluster has others too, which may have the same conflicts. */
+  /** True if the merge covers other databases too, which may have the same conflicts. */
   readonly isOneOfSeveral?: boolean;
   readonly comparison: RowComparison;
-  /** The first side is also where the target comes from. */
+  /** True if the comparison's first side, the merge base, is also an ancestor of the target. */
   readonly isTargetOfBase: boolean;
-  /** Of the base, in each side that has it by merges: of these, in their order. */
+  /** For each side that received the merge base through merges: the object mappings of those merges, in order. */
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
-  /** Some of it may have come since the base, by another merge. */
+  /** True if another merge may have applied some of the changes since the merge base. */
   readonly hasPartlyCome?: boolean;
-  /** How many changed rows are merged at most; absent: 500,000. */
+  /** The maximum number of changed rows to merge. Defaults to 500,000. */
   readonly changesMax?: number;
-  /** And `earlier` does not say what. */
+  /** True if the branches share changes beyond the merge base that `earlier` does not describe. */
   readonly isBaseUnsure?: boolean;
-  /** Theirs is what ours was before a merge, and the base what it was after it. */
+  /** True when undoing a merge: "theirs" is the target before that merge, and the base is the target after it. */
   readonly isUndo?: boolean;
-  /** The oldest first. */
+  /** The tables recorded by earlier merges, oldest first. */
   readonly earlier?: readonly EarlierTable[];
-  /** Undefined: of each sequence the further one goes on. Else each side has its own numbers, and those of ours are so many steps (postgres/sequence-steps.ts) ahead of theirs. */
+  /**
+   * If undefined, each sequence continues from the side that is further ahead. Otherwise, the sides use disjoint
+   * sequences, and ours are this many steps (postgres/sequence-steps.ts) ahead of theirs.
+   */
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
-  /** By the conflict's id. */
+  /** Resolutions, by conflict ID. */
   readonly settled: ReadonlyMap<string, Settlement>;
-  /** By `table.column` or `schema.table.column`; `once` without the column. */
+  /** Merge rules, by `table.column` or `schema.table.column`. The key of a `once` rule has no column. */
   readonly rules: ReadonlyMap<string, MergeRule>;
   /** The keys of the rules that may match nothing. */
   readonly optionalRules?: readonly string[];
-  /** Undefined: all of the rows, and the schema. */
+  /** The rows to cherry-pick. Undefined means a full merge of all rows and the schema. */
   readonly pick?: readonly PickedRows[] | undefined;
   /** The outcome lists this many of the written rows of each table. */
   readonly listedRows?: number | undefined;
-  /** Their result was verified on a copy of the target. A merge with the same statements skips its own verification. */
+  /**
+   * Statements whose result was verified on a copy of the target. A merge with the same statements skips its own
+   * verification.
+   */
   readonly verifiedStatements?: readonly string[];
 }
 
-/** No shorter wait can be promised. */
+/** The shortest `maxWaitMs` that can be guaranteed. */
 export const MERGE_WAIT_MS_MIN = 50;
 
 export interface MergeEnd {
-  /** Nothing is kept. */
+  /** If true, the merge is rolled back instead of committed. */
   readonly isPreview: boolean;
-  /** No client waits longer for it (merge/giving-way.ts). */
+  /** The longest time that a client may wait for the merge's locks (merge/giving-way.ts). */
   readonly maxWaitMs?: number | undefined;
-  /** Is called when only the commit is left, with the number of the transaction that decides whether all is merged or nothing, what its outcomes will be, and where the WAL ends. */
+  /**
+   * Called just before the commit. It gets the ID of the transaction that decides the whole merge, the outcomes, and
+   * the current end of the WAL.
+   */
   readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
 
@@ -252,9 +287,9 @@ export interface MergedTable {
   inserted: number;
   updated: number;
   deleted: number;
-  /** That both had changed, and a rule of their column has merged. Absent: none. */
+  /** The number of cells that both sides changed and that a column rule merged. Absent if there are none. */
   ruledCells?: number;
-  /** Present with `RowMerge.listedRows`. */
+  /** The written rows. Present with `RowMerge.listedRows`. */
   listed?: { readonly key: readonly string[]; readonly rows: readonly MergedRow[] };
 }
 
@@ -263,7 +298,7 @@ export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock';
 /** A step of a merge that destroys data or blocks clients. */
 export interface MergeWarning {
   readonly kind: MergeWarningKind;
-  /** Absent if the step concerns no relation. */
+  /** The affected table. Absent if the step concerns no relation. */
   readonly table?: { readonly schema: string; readonly name: string };
   readonly message: string;
 }
@@ -275,29 +310,29 @@ export interface CommitPoint {
 }
 
 export interface MergeOutcome {
-  /** The target does not have that database, and may have it later. */
+  /** True if the database was skipped because the target does not have it yet. */
   readonly isLeftOut?: true;
-  /** Of its transaction. Undefined: nothing was changed. */
+  /** The ID of the merge's transaction. Undefined if nothing was changed. */
   readonly xid?: string | undefined;
-  /** Of that transaction, if it was found in the WAL. */
+  /** The position of the merge transaction's commit, if it was found in the WAL. */
   readonly commit?: CommitPoint | undefined;
-  /** Of one that is done, and not of single tables. */
+  /** The mapping of source objects to target objects. Present for a completed merge that is not a cherry-pick. */
   readonly counterparts?: Counterparts | undefined;
-  /** What changed in the schema, as SQL. */
+  /** The schema changes, as SQL statements. */
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
-  /** Rows that were read again after they were written, and are not what they were to be. Absent: none. */
+  /** The number of rows that differed from their intended values when they were read back. Absent if there are none. */
   readonly remaining?: number;
   readonly remembered?: readonly RememberedTable[];
-  /** Of the conflicts that were met, and had been settled one by one. */
+  /** The IDs of the conflicts that occurred and had individual resolutions. */
   readonly settledIds?: readonly string[];
   /** The first conflicts that a resolution or the preferred side resolved. */
   readonly resolved?: readonly ResolvedConflict[];
-  /** With any, nothing was changed. */
+  /** The unresolved conflicts. If there are any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   /** The optional rules that match nothing in any database. Only the first outcome of a merge has them. */
   readonly unusedRules?: readonly string[];
-  /** Absent if there are none. */
+  /** Warnings about steps that destroy data or block clients. Absent if there are none. */
   readonly warnings?: readonly MergeWarning[];
   readonly notes: readonly string[];
 }

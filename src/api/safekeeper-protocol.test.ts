@@ -31,7 +31,7 @@ function frame(...bytes: Buffer[]): { type: number; payload: Buffer } {
 const plain = { noNullPrototype: true };
 const u64 = fc.integer({ min: 0, max: Number.MAX_SAFE_INTEGER });
 const u32 = fc.nat({ max: 0xffffffff });
-/** Terms and LSNs in order. */
+/** Generates term histories whose terms and LSNs are in order. */
 const history = fc
   .array(fc.record({ term: u64, startLsn: u64 }, plain), { minLength: 1, maxLength: 20 })
   .map((entries) => {

@@ -1,39 +1,46 @@
 /**
- * The bytes between a safekeeper and its clients: proposers, WAL readers, the control plane. TCP, frames of base/net/frames.ts
- * ({u32 payload length, u8 type, payload}), little-endian, LSNs and terms as u64 (below 2^53).
+ * The wire protocol between a safekeeper and its clients: proposers, WAL readers and the control plane. It runs over
+ * TCP, with the frames of base/net/frames.ts ({u32 payload length, u8 type, payload}). Integers are little-endian. LSNs
+ * and terms are u64, below 2^53.
  *
  *   type  name            direction  payload
  *      1  hello           c → s      u32 magic "STRS", version range (base/net/versions.ts), token (UTF-8, the rest)
  *      2  hello-reply     s → c      u32 node id, u8 version
- *      3  error           s → c      JSON {code, message}: the server closes after it
- *      4  ping            c → s      nothing; allowed between any two frames after the hello
- *      5  pong            s → c      nothing
+ *      3  error           s → c      JSON {code, message}; the server then closes the connection
+ *      4  ping            c → s      empty; allowed between any two frames after the hello
+ *      5  pong            s → c      empty
  *
- *     10  greeting        c → s      JSON Greeting; makes the connection a proposer's
- *     11  greeting-reply  s → c      u32 node id, u8 flags (1 there is no log here, 2 blank, 4 has a leader), u64 incarnation, u64 term, u32 generation, configuration
+ *     10  greeting        c → s      JSON Greeting; makes this a proposer connection
+ *     11  greeting-reply  s → c      u32 node id, u8 flags (1 the log is absent, 2 blank, 4 has a leader),
+ *                                    u64 incarnation, u64 term, u32 generation, configuration
  *     12  vote            c → s      u64 term, u32 generation, configuration
- *     13  vote-reply      s → c      u64 term, u64 flush LSN, u64 commit LSN, u32 generation, u8 flags (1 granted, 2 voter), configuration, history
+ *     13  vote-reply      s → c      u64 term, u64 flush LSN, u64 commit LSN, u32 generation,
+ *                                    u8 flags (1 granted, 2 voter), configuration, history
  *     14  elected         c → s      u64 term, u64 start LSN, history
  *     15  append          c → s      u64 term, u64 begin LSN, u64 commit LSN, WAL bytes
- *     16  append-reply    s → c      u64 term, u64 flush LSN, u64 write LSN, u64 commit LSN, u32 generation, u32 version of the configuration
+ *     16  append-reply    s → c      u64 term, u64 flush LSN, u64 write LSN, u64 commit LSN, u32 generation,
+ *                                    u32 version of the configuration
  *     17  refusal         s → c      u64 term, message (UTF-8)
  *     18  term-notice     s → c      u64 term
  *     19  renew           c → s      u64 term, u32 generation, configuration
- *      9  create          c → s      JSON CreateRequest: only after a greeting-reply that there is no log; answered with greeting-reply
- *         history, configuration: log-fields.ts
+ *      9  create          c → s      JSON CreateRequest; only after a greeting-reply that reports an absent log.
+ *                                    The response is another greeting-reply.
+ *         history, configuration: see log-fields.ts
  *
- *     20  read            c → s      JSON ReadRequest; makes the connection a reader's
- *     21  wal             s → c      u64 LSN of the first byte, u64 commit LSN, WAL bytes (none: only the commit LSN is news)
- *     22  hurry           c → s      u64 LSN; from a reader: somebody waits for the WAL before it, send it as it is committed
+ *     20  read            c → s      JSON ReadRequest; makes this a reader connection
+ *     21  wal             s → c      u64 LSN of the first byte, u64 commit LSN, WAL bytes (empty if only the
+ *                                    commit LSN has changed)
+ *     22  hurry           c → s      u64 LSN; a reader needs the WAL before it, so send that as soon as it commits
  *
- *     30  watch           c → s      nothing; makes the connection a watcher's
+ *     30  watch           c → s      empty; makes this a watcher connection
  *     31  progress        s → c      count × {16 tenant id, 16 timeline id, u64 commit LSN, u64 flush LSN}
- *     32  feedback        c → s      from a watcher that is a pageserver, and s → c to proposers, of their timeline: count × {16 timeline id, u64 ingested, u64 flushed, u64 remote, u64 oldest LSN}
+ *     32  feedback        both       count × {16 timeline id, u64 ingested, u64 flushed, u64 remote, u64 oldest
+ *                                    LSN}; from a watching pageserver, and to each proposer for its own timeline
  *
  *     40  request         c → s      JSON {id, method, params}
  *     41  response        s → c      JSON {id, result} or {id, error: {code, message}}
  *
- * The client may send its second frame without waiting for the hello-reply. A connection has one use.
+ * The client may send its second frame without waiting for the hello-reply. Each connection serves one purpose.
  */
 import { StrataError } from '../base/errors.ts';
 import { encodeFrame, FRAME_HEADER_BYTES } from '../base/net/frames.ts';
@@ -81,16 +88,16 @@ export const FRAME = {
   response: 41,
 } as const;
 
-/** What a safekeeper accepts in one frame. */
+/** The largest frame that a safekeeper accepts. */
 export const MAX_FRAME_BYTES = 4 * 1024 * 1024;
-/** WAL bytes in one append or wal frame. */
+/** The maximum number of WAL bytes in one append or wal frame. */
 export const MAX_WAL_BYTES = 512 * 1024;
 
 const HELLO_FIXED_BYTES = 6;
-/** Of an append's payload, before its WAL. */
+/** The size of an append's payload before its WAL bytes. */
 export const APPEND_FIXED_BYTES = 24;
 const APPEND_REPLY_BYTES = 40;
-/** Without the configuration. */
+/** The size of a greeting-reply, excluding its configuration. */
 const GREETING_REPLY_BYTES = 25;
 const VOTE_BYTES = 12;
 const FLAG_ABSENT = 1;
@@ -103,11 +110,14 @@ const PROGRESS_ENTRY_BYTES = 48;
 const FEEDBACK_ENTRY_BYTES = 48;
 const VOTE_REPLY_FIXED_BYTES = 29;
 
-/** Which log this is, and what its WAL is like. It is made from the first greeting that is followed by `create`; later ones must agree. */
+/**
+ * Identifies a timeline's log and the format of its WAL. The first greeting that is followed by `create` defines the
+ * log, and later greetings must match.
+ */
 export interface Greeting {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** Where the branch begins, the end of a whole record. */
+  /** The LSN at which the branch begins, which is the end of a complete record. */
   readonly startLsn: Lsn;
   readonly pgVersion: number;
   /** Postgres' system identifier, a u64 in decimal. */
@@ -115,7 +125,10 @@ export interface Greeting {
 }
 
 export type GreetingReply =
-  /** There is no such log here. It may be made by who names this incarnation: another start of the safekeeper has another. 16 hex digits. */
+  /**
+   * The safekeeper has no such log. A client may create it by naming this incarnation, 16 hex digits that change at
+   * each safekeeper start.
+   */
   | { readonly kind: 'absent'; readonly nodeId: number; readonly incarnation: string }
   | {
       readonly kind: 'present';
@@ -124,7 +137,7 @@ export type GreetingReply =
       readonly generation: number;
       readonly configuration: Configuration;
       readonly isBlank: boolean;
-      /** Another proposer is connected, and this is its log. */
+      /** True if another proposer is connected and leads this log. */
       readonly hasLeader: boolean;
     };
 
@@ -133,7 +146,10 @@ export interface CreateRequest {
   readonly state: AcceptorState;
 }
 
-/** An empty log for a safekeeper that is new, as the incarnation that said that it is not there; it begins at the state's commit LSN. */
+/**
+ * Gives a new safekeeper an empty log, which begins at the state's commit LSN. The incarnation must be the one that
+ * reported the log as absent.
+ */
 export interface GiveRequest extends CreateRequest {
   readonly timeline: Greeting;
 }
@@ -143,17 +159,21 @@ export interface ReadRequest {
   readonly timelineId: string;
   readonly fromLsn: Lsn;
   /**
-   * Absent: what is committed, following for ever. Present, for the leader's recovery of a safekeeper that lags: up to the flush LSN,
-   * as long as the safekeeper's log is that of the leader of this term.
+   * If absent, the reader gets committed WAL and follows it indefinitely. A leader sets it to catch up a lagging
+   * safekeeper. It then gets WAL up to the flush LSN, as long as this safekeeper's log belongs to the leader of this
+   * term.
    */
   readonly term?: number;
-  /** For the rebuilding of logs that a quorum has lost: up to the flush LSN, whoever's log it is. */
+  /** For rebuilding a log that a quorum has lost: reads up to the flush LSN, regardless of the log's term. */
   readonly isRebuild?: boolean;
 }
 
 export interface WalChunk {
   readonly lsn: Lsn;
-  /** Never past the commit LSN unless it was asked for by term. Shares memory with the connection's input. */
+  /**
+   * The WAL bytes. They end at or before the commit LSN, unless the request had a term. They share memory with the
+   * connection's input.
+   */
   readonly bytes: Buffer;
   readonly commitLsn: Lsn;
 }
@@ -162,33 +182,39 @@ export interface TimelineProgress {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly commitLsn: Lsn;
-  /** A lower bound when no proposer has been here since the safekeeper's start. */
+  /** The safekeeper's flush LSN. It is only a lower bound if no proposer has connected since the safekeeper started. */
   readonly flushLsn: Lsn;
 }
 
 /** A timeline's WAL on one safekeeper. */
 export interface TimelineWalStatus extends TimelineProgress {
-  /** The first byte on its disk. */
+  /** The LSN of the first byte on the safekeeper's disk. */
   readonly localStartLsn: Lsn;
   readonly offloadedLsn: Lsn;
-  /** WAL could not be brought to the object store at the last attempt. */
+  /** True if the last attempt to offload WAL to the object store failed. */
   readonly isOffloadFailing: boolean;
-  /** Absent when no pageserver has told of it since the safekeeper's start. */
+  /** The pageserver's progress. Absent if no pageserver has reported it since the safekeeper started. */
   readonly feedback?: PageserverFeedback;
-  /** Why it is not served. */
+  /** Why the safekeeper does not serve this timeline. */
   readonly failure?: string;
-  /** What is wrong with what is on the disk: the log does not count before others have healed it. Its LSNs may be unknown, and 0. */
+  /**
+   * Describes corruption on the disk. This copy does not count towards a quorum until it is repaired from others. Its
+   * LSNs are 0 if they are unknown.
+   */
   readonly damage?: string;
 }
 
-/** How far a pageserver has got with a timeline. */
+/** A pageserver's progress on a timeline. */
 export interface PageserverFeedback {
   readonly timelineId: string;
-  /** Pages up to here can be read. */
+  /** Pages can be read up to this LSN. */
   readonly ingestedLsn: Lsn;
-  /** What is below is in layers on its disk. */
+  /** WAL before this LSN is in layers on the pageserver's disk. */
   readonly flushedLsn: Lsn;
-  /** What is below is in layers in the object store, named by an index that no other pageserver can overrule. */
+  /**
+   * WAL before this LSN is in layers in the object store, referenced by an index that no other pageserver can
+   * supersede.
+   */
   readonly remoteLsn: Lsn;
   /** The oldest LSN that may be read, or that a replication slot needs. WAL that ends before it can be removed. */
   readonly oldestLsn: Lsn;
@@ -206,7 +232,10 @@ export function encodeHello(token: string): Buffer {
   return encodeFrame(FRAME.hello, fixed, Buffer.from(token));
 }
 
-/** The token, and the version to use. Throws `bad-request` for another protocol or no common version. */
+/**
+ * Returns the hello's token, and the version to use. Throws `bad-request` for another protocol, or if there is no
+ * common version.
+ */
 export function decodeHello(payload: Buffer): { readonly token: string; readonly version: number } {
   need(payload, HELLO_FIXED_BYTES, 'hello');
   if (payload.readUInt32LE(0) !== PROTOCOL_MAGIC) {
@@ -270,7 +299,7 @@ export function decodeGreetingReply(payload: Buffer): GreetingReply {
   };
 }
 
-/** The frame but for its WAL bytes, which the caller writes right after it. */
+/** Encodes an append frame without its WAL bytes, which the caller must write directly after it. */
 export function encodeAppendHead(message: Append): Buffer {
   const head = Buffer.allocUnsafe(FRAME_HEADER_BYTES + APPEND_FIXED_BYTES);
   head.writeUInt32LE(APPEND_FIXED_BYTES + message.bytes.length, 0);
@@ -294,7 +323,7 @@ export function encodeProposerMessage(message: Exclude<ProposerMessage, Append>)
   return encodeFrame(FRAME.elected, fixed, encodeHistory(message.history));
 }
 
-/** Append's bytes share memory with the payload. Undefined: not a proposer's message. */
+/** Returns undefined if the frame is not a proposer's message. An append's bytes share memory with the payload. */
 export function decodeProposerMessage(type: number, payload: Buffer): ProposerMessage | undefined {
   switch (type) {
     case FRAME.append:
@@ -362,7 +391,7 @@ export function encodeAcceptorMessage(message: AcceptorMessage): Buffer {
   }
 }
 
-/** Undefined: not an acceptor's message. */
+/** Returns undefined if the frame is not an acceptor's message. */
 export function decodeAcceptorMessage(type: number, payload: Buffer): AcceptorMessage | undefined {
   switch (type) {
     case FRAME.appendReply:
@@ -402,7 +431,7 @@ export function decodeAcceptorMessage(type: number, payload: Buffer): AcceptorMe
   }
 }
 
-/** The frame but for its WAL bytes, which the caller writes right after it. */
+/** Encodes a wal frame without its WAL bytes, which the caller must write directly after it. */
 export function encodeWalHead(lsn: Lsn, commitLsn: Lsn, walBytes: number): Buffer {
   const head = Buffer.allocUnsafe(FRAME_HEADER_BYTES + WAL_FIXED_BYTES);
   head.writeUInt32LE(WAL_FIXED_BYTES + walBytes, 0);

@@ -1,24 +1,28 @@
 /**
- * Which safekeepers there are now, and where: what a proposer, or anybody else who must find all of a log, is told. It changes while they are at work.
+ * The current safekeepers and their addresses, for proposers and any other client that must find a timeline's whole
+ * WAL. The set can change while they run.
  */
 import { type Configuration, nodesOf } from '../consensus/configuration.ts';
 import type { SafekeeperAddress } from './safekeeper.ts';
 
 export interface SafekeeperSet {
   readonly configuration: Configuration;
-  /** By node id, of all nodes of the configuration. */
+  /** The address of every node in the configuration, by node ID. */
   readonly addresses: ReadonlyMap<number, SafekeeperAddress>;
 }
 
 export interface SafekeeperDirectory {
   readonly current: SafekeeperSet;
-  /** Calls back when it has changed, until the returned function is called. */
+  /** Calls `callback` whenever the set changes. Returns a function that unsubscribes. */
   watch(callback: () => void): () => void;
-  /** A leader of the timeline has settled the configuration of this version (consensus/proposer.ts). */
+  /**
+   * Called when a leader of the timeline has settled this configuration version, so that a membership change can
+   * proceed (consensus/proposer.ts).
+   */
   settled(timelineId: string, version: number): void;
 }
 
-/** The WAL of a project is on one group of safekeepers. One machine has one group. */
+/** Each project's WAL is on one group of safekeepers. A single machine has one group. */
 export interface SafekeeperGroups {
   all(): readonly SafekeeperDirectory[];
   of(timelineId: string): SafekeeperDirectory;
@@ -28,7 +32,7 @@ export function oneGroup(directory: SafekeeperDirectory): SafekeeperGroups {
   return { all: () => [directory], of: () => directory };
 }
 
-/** A directory that its owner updates. */
+/** A SafekeeperDirectory that its owner updates. */
 export class ChangingSafekeepers implements SafekeeperDirectory {
   readonly #watchers = new Set<() => void>();
   readonly #settledVersions = new Map<string, number>();
@@ -42,7 +46,10 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
     return this.#current;
   }
 
-  /** By timeline. Only versions that a membership change may still be waiting for. */
+  /**
+   * The settled configuration version of each timeline. It has only versions that a membership change may still be
+   * waiting for.
+   */
   get settledVersions(): ReadonlyMap<string, number> {
     return this.#settledVersions;
   }
@@ -73,7 +80,7 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 }
 
-/** Safekeepers that never change, with node ids from 1 on and no configuration. */
+/** Returns a fixed set of safekeepers, with node IDs from 1 and configuration version 0. */
 export function fixedSafekeepers(addresses: readonly SafekeeperAddress[]): SafekeeperDirectory {
   const nodeIds = addresses.map((_, index) => index + 1);
   const current = {
@@ -83,7 +90,7 @@ export function fixedSafekeepers(addresses: readonly SafekeeperAddress[]): Safek
   return { current, watch: () => () => {}, settled: () => {} };
 }
 
-/** Of all nodes of the configuration, the old members first. */
+/** Returns the addresses of all nodes in the configuration, with the old members first. */
 export function addressesOf({ configuration, addresses }: SafekeeperSet): SafekeeperAddress[] {
   return nodesOf(configuration).flatMap((nodeId) => addresses.get(nodeId) ?? []);
 }

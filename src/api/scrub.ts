@@ -1,17 +1,17 @@
-/** What scrub is asked, and what it finds: between the command that shows it and the platform that does it. */
+/** The request and report types of a scrub, shared by the CLI command and the platform code that runs it. */
 
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 
 export interface ScrubRequest {
-  /** Timelines whose layers and objects are looked at; undefined: all that there are, those of templates included. */
+  /** The timelines whose layers and objects are checked. Undefined means all timelines, including templates. */
   readonly timelineIds: readonly string[] | undefined;
-  /** Whose pages are compared. */
+  /** The branches whose pages are compared with an independent WAL replay. */
   readonly branches: readonly { readonly name: string; readonly timelineId: string }[];
-  /** Pages of each branch; 0: none. */
+  /** The number of pages to compare per branch. 0 skips the comparison. */
   readonly sample: number;
   readonly seed: number;
-  /** WAL of each branch that is replayed, at most. */
+  /** The maximum amount of WAL to replay per branch. */
   readonly walBytes: number;
   readonly deleteOrphans: boolean;
   readonly repair: boolean;
@@ -24,18 +24,18 @@ export interface ScrubReport {
   readonly objectStore: string | undefined;
   readonly timelines: number;
   readonly local: Looked;
-  /** Layers in the object store. */
+  /** The layers that were checked in the object store. */
   readonly remote: Looked;
-  /** Objects of WAL. */
+  /** The WAL objects that were checked in the object store. */
   readonly wal: { readonly objects: number; readonly bytes: number };
-  /** Layers that are in the store only. */
+  /** The number of layers that exist only in the object store. */
   readonly evictedLayers: number;
   readonly findings: readonly Finding[];
-  /** Of findings: those that were mended. */
+  /** The subset of `findings` that was repaired. */
   readonly repaired: readonly Finding[];
   readonly orphans: readonly { readonly name: string; readonly sizeBytes: number }[];
   readonly orphansDeleted: number;
-  /** Remains of uploads that never ended. */
+  /** The number of leftovers of incomplete uploads that were removed. */
   readonly unfinishedRemoved: number;
   readonly replays: readonly BranchReplay[];
   readonly differences: readonly PageDifference[];
@@ -47,13 +47,13 @@ export interface Looked {
   readonly bytes: number;
 }
 
-/** Something that is not as it has to be. */
+/** A problem that the scrub found in a file or an object. */
 export interface Finding {
   readonly timelineId: string;
   readonly where: 'local' | 'object store';
-  /** A file's path, or an object's name. */
+  /** The path of the file, or the name of the object. */
   readonly name: string;
-  /** In the file or object; 0 where it is about the whole. */
+  /** Byte offset of the problem in the file or object. 0 if the problem concerns all of it. */
   readonly offset: number;
   readonly reason: string;
 }
@@ -61,20 +61,20 @@ export interface Finding {
 export interface BranchReplay {
   readonly branch: string;
   readonly timelineId: string;
-  /** The WAL that was replayed; absent when there was none. */
+  /** The range of WAL that was replayed. Absent if there was no WAL to replay. */
   readonly fromLsn?: Lsn;
   readonly toLsn?: Lsn;
-  /** From the beginning of the branch to what is in layers. */
+  /** The amount of WAL from the start of the branch to the last LSN that is stored in layers. */
   readonly walBytes: number;
   readonly records: number;
   readonly compared: number;
-  /** Of those, made from WAL alone; the others begin with a page of the store. */
+  /** The number of compared pages that were rebuilt from WAL alone. The others started from a stored page image. */
   readonly fromWalAlone: number;
-  /** Not compared, because the replay could not make them. */
+  /** The number of pages that were not compared because the replay could not rebuild them. */
   readonly refused: number;
-  /** Files (of SLRUs, filenode maps, prepared transactions) and forks' sizes that were compared. */
+  /** The number of files (SLRUs, filenode maps, prepared transactions) and fork sizes that were compared. */
   readonly files: number;
-  /** Why nothing was compared. */
+  /** The reason why the branch was skipped. */
   readonly skipped?: string;
 }
 
@@ -84,19 +84,19 @@ export interface PageDifference {
   readonly fork: RelationForkKey;
   readonly blk: number;
   readonly lsn: Lsn;
-  /** First byte that differs; undefined when the page could not be read. */
+  /** Offset of the first byte that differs. Undefined if the page could not be read. */
   readonly offset: number | undefined;
   readonly reason: string;
 }
 
-/** As PageDifference, of what is no page of a relation. */
+/** Like `PageDifference`, but for data other than relation pages. */
 export interface FileDifference {
   readonly branch: string;
   readonly timelineId: string;
-  /** Relative to a data directory. */
+  /** The file's path, relative to a Postgres data directory. */
   readonly file: string;
   readonly lsn: Lsn;
-  /** First byte that differs; undefined when it is about the whole. */
+  /** Offset of the first byte that differs. Undefined if the difference concerns the whole file. */
   readonly offset: number | undefined;
   readonly reason: string;
 }

@@ -1,45 +1,55 @@
-/** The checked options of `strata start`, which the command line passes to the platform. */
+/** The validated options of `strata start`, which the CLI passes to the platform. */
 
-/** On a `test` platform, commits are not flushed and owners can be superusers. A data directory never changes its kind. */
+/**
+ * On a `test` platform, commits are not flushed and owners can be superusers. A data directory never changes its kind.
+ */
 export type PlatformKind = 'standard' | 'test';
 
 export interface StartOptions {
-  /** Undefined: `standard`. No option of `strata start` sets it. */
+  /** Defaults to `standard`. No option of `strata start` sets the kind. */
   readonly kind?: PlatformKind;
   readonly dataDir: string;
   readonly pgPort: number;
-  /** Undefined: the one after pgPort, if it is free. */
+  /** Defaults to the port after `pgPort`, if that port is free. */
   readonly pooledPort?: number;
   readonly httpPort: number;
-  /** An address or name of this machine by which others may come in too; undefined: nobody else does. */
+  /**
+   * An address or host name of this machine on which to accept remote clients. By default, only local clients can
+   * connect.
+   */
   readonly host?: string;
-  /** The certificate to show, with its key; undefined: one of the platform's own. */
+  /** The TLS certificate and its key. By default, the platform generates its own. */
   readonly tls?: { readonly certFile: string; readonly keyFile: string };
-  /** Undefined: as many as there are, 1 at the first start. */
+  /** Defaults to the current number of safekeepers, or to 1 at the first start. */
   readonly safekeeperCount?: number;
-  /** Of new projects; undefined: that of pgBinDir, else the platform's default. */
+  /** The Postgres major of new projects. Defaults to the version in `pgBinDir`, or else to the platform's default. */
   readonly pgVersion: number | undefined;
   readonly pgBinDir: string | undefined;
-  /** That owners of projects may create besides those that any platform lets them. */
+  /** Extensions that project owners may create in addition to the built-in allowlist. */
   readonly allowedExtensions?: readonly string[];
-  /** -1: never. */
+  /** The idle time after which a compute is suspended. -1 means never. */
   readonly suspendTimeoutSeconds: number;
-  /** Path or URL; undefined: the one that was used before, else in the data directory. */
+  /** The object store's path or URL. Defaults to the previously used store, or else to one in the data directory. */
   readonly objectStore?: string;
-  /** An empty object store takes the place of one whose content is lost. */
+  /** Accepts an empty object store as the replacement for one whose contents were lost. */
   readonly refillObjectStore: boolean;
-  /** Where the state is kept: a connection string of a Postgres, or `file`; undefined: where it was before. */
+  /**
+   * The location of the metadata database: a Postgres connection string, or `file`. Defaults to the previous location.
+   */
   readonly state?: string;
-  /** How much of the object store the pageserver keeps on the local disk; undefined: its default. */
+  /** The size of the pageserver's local disk cache of the object store. Undefined selects the pageserver's default. */
   readonly cacheBytes?: number;
-  /** How much WAL of one branch may wait on safekeepers' disks before its commits do; undefined: the default. */
+  /**
+   * The amount of WAL that safekeepers may retain for one branch before its commits block. Undefined selects the
+   * default.
+   */
   readonly walLimitBytes?: number;
-  /** Of each compute. */
+  /** The cache size limit of each compute. */
   readonly computeCacheBytes?: number;
-  /** Of all computes together; undefined: the default for this host. */
+  /** The memory limit for all computes together. Undefined selects the default for this host. */
   readonly computeMemoryBytes?: number;
-  /** Of all compute caches together; undefined: the default for this host. */
+  /** The disk limit for all compute caches together. Undefined selects the default for this host. */
   readonly computeDiskBytes?: number;
-  /** What is printed when it is ready is one line of JSON. */
+  /** Prints the ready message as one line of JSON. */
   readonly printsJson?: true;
 }

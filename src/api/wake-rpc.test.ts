@@ -15,7 +15,7 @@ const REQUEST: EndpointRequest = {
   clientAddress: '127.0.0.1',
 };
 
-/** Answers when told to, and counts who is on the way in. */
+/** A fake `WakeService` that responds on demand and counts the clients that are still connecting. */
 class SlowService implements WakeService {
   readonly sent: string[] = [];
   entering = 0;
@@ -135,7 +135,7 @@ test('clients that leave, and those of a proxy that dies, are entering no more',
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  service.answer(); // of the one that has left
+  service.answer(); // Responds to the aborted request.
   service.answer();
   await inside;
   await client.close();

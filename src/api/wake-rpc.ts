@@ -1,15 +1,15 @@
 /**
- * WakeService over remote calls (base/net/rpc.ts): the proxy, in a process of its own, asks the supervisor.
+ * `WakeService` over RPC (base/net/rpc.ts). The proxy runs in its own process and calls the supervisor.
  *
- *   admit {id, request} → {endpointId, socketPath, tlsClients}   the caller chooses the id, new for each client
- *   computeOf {processId} → {endpointId, socketPath, tlsClients} or null
- *   keepAwake {id}                                   the compute is not idle until the client leaves
- *   leave {id}                                       the client is in, refused or gone; ends an `admit` that is under way
- *   role {endpointId, user, database} → RoleLogin
- *   shardState {endpointId, knownSchemaId} → ShardState
- *   sendWal {endpointId}
+ * - `admit {id, request}` returns `{endpointId, socketPath, tlsClients}`. The caller chooses a new ID for each client.
+ * - `computeOf {processId}` returns `{endpointId, socketPath, tlsClients}` or null.
+ * - `keepAwake {id}` prevents the compute from counting as idle until `leave`.
+ * - `leave {id}` reports that the client has connected, was rejected or has disconnected. It cancels a pending `admit`.
+ * - `role {endpointId, user, database}` returns a `RoleLogin`.
+ * - `shardState {endpointId, knownSchemaId}` returns a `ShardState`.
+ * - `sendWal {endpointId}` returns nothing.
  *
- * A connection that is lost takes all its clients along.
+ * Losing the RPC connection implies `leave` for all of its clients.
  */
 import { randomUUID } from 'node:crypto';
 import { allow, RpcClient, type RpcContext, type RpcMethod } from '../base/net/rpc.ts';
@@ -18,7 +18,7 @@ import type { Token } from '../base/trust/credentials.ts';
 import type { ShardState } from './shards/layout.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 
-/** More than a wake may take; the service ends those that take too long. */
+/** Longer than any wake may take. The service enforces the real wake timeout. */
 const TIMEOUT_MS = 600_000;
 const ROLE_TIMEOUT_MS = 30_000;
 const PROXY = ['proxy'] as const;
@@ -42,7 +42,8 @@ export class WakeClient implements WakeService {
     const leave = (): void => {
       if (hasLeft) return;
       hasLeft = true;
-      this.#rpc.call('leave', { id }).catch(() => {}); // Then the connection is gone, and the service knows that.
+      // On failure the connection is lost, which releases the client too.
+      this.#rpc.call('leave', { id }).catch(() => {});
     };
     try {
       const { result } = await this.#rpc.call('admit', { id, request }, { signal, timeoutMs: TIMEOUT_MS });
@@ -87,11 +88,11 @@ interface Client {
   admission: Admission | undefined;
 }
 
-/** What the supervisor answers. `service` may still be on its way: clients wait. */
+/** The supervisor's RPC handlers for `WakeService`. Calls wait until `service` has resolved. */
 export function wakeMethods(
   service: Promise<WakeService>,
 ): Readonly<Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'shardState' | 'computeOf' | 'sendWal', RpcMethod>> {
-  /** By connection, of which the signal is one's own. */
+  /** The clients of each RPC connection, keyed by the connection's abort signal. */
   const connections = new WeakMap<AbortSignal, Map<string, Client>>();
   const clientsOf = ({ signal }: RpcContext): Map<string, Client> => {
     const known = connections.get(signal);

@@ -1,99 +1,112 @@
-/**
- * What the proxy asks of the control plane: which endpoint a client means, and a running compute behind it.
- */
+/** The proxy's interface to the control plane: resolves a client's request to an endpoint and wakes its compute. */
 import type { ShardState } from './shards/layout.ts';
 
-/** Behind an endpoint's id: its sessions are pooled. */
+/** Appended to an endpoint ID to request pooled sessions. */
 export const POOLER_SUFFIX = '-pooler';
 
-/** One of the two, as the client wrote it. */
+/** A point in a branch's history: either an LSN or a timestamp, as the client wrote it. */
 export interface HistoryPoint {
   readonly lsn?: string;
   readonly timestamp?: string;
 }
 
-/** What a client said about where it wants to go. */
+/** The information from a client's connection that selects an endpoint. */
 export interface EndpointRequest {
   /**
-   * Endpoint id from `options=endpoint=…` or from the TLS server name; undefined when the client named none. A branch
-   * id stands for the endpoint of that branch.
+   * The endpoint ID from `options=endpoint=…` or from the TLS server name. Undefined if the client named none. A branch
+   * ID selects the endpoint of that branch.
    */
   readonly endpointId: string | undefined;
-  /** The address at which the client came in, which may name an endpoint too (control/endpoints/endpoint-addresses.ts). */
+  /**
+   * The local address that the client connected to, which can also identify an endpoint
+   * (control/endpoints/endpoint-addresses.ts).
+   */
   readonly serverAddress: string;
   readonly clientAddress: string;
-  /** As the branch was then; undefined: as it is. */
+  /** The point in the branch's history to connect to. Undefined selects the current state. */
   readonly at?: HistoryPoint | undefined;
-  /** The endpoint that writes to the branch is meant, though a read-only one is named. */
+  /** Selects the branch's read-write endpoint even though the request names a read-only one. */
   readonly isToWrite?: boolean;
-  /** Of the compute that the client had before, when its endpoint has several: it gets that one again while it is there. */
+  /**
+   * The compute that served the client last, if its endpoint has several. The client returns to that compute while it
+   * is available.
+   */
   readonly lastEndpointId?: string;
 }
 
-/** Of a client that said in whose name it comes. */
+/** An endpoint request together with the role and the database that the client asked for. */
 export interface ClientRequest extends EndpointRequest {
   readonly user: string;
   readonly database: string;
 }
 
-/** True for an address that is one endpoint's own: those from 127.16.0.0 upwards. */
+/** True for a loopback address that is dedicated to one endpoint: 127.16.0.0 and above. */
 export function isEndpointAddress(address: string): boolean {
   const [first, second] = address.split('.').map(Number);
   return first === 127 && second !== undefined && second >= 16;
 }
 
-/** False for a request that goes to the default branch. */
+/** Whether the request identifies an endpoint. A request that does not goes to the default branch. */
 export function namesEndpoint(request: Pick<EndpointRequest, 'endpointId' | 'serverAddress'>): boolean {
   return request.endpointId !== undefined || isEndpointAddress(request.serverAddress);
 }
 
-/** With whom a Postgres may speak TLS itself: those of this machine alone where its OpenSSL gets no more security fixes. */
+/**
+ * The clients for which Postgres may terminate TLS itself. `local` applies if its OpenSSL no longer receives security
+ * fixes.
+ */
 export type TlsClients = 'none' | 'local' | 'all';
 
 export interface RunningCompute {
   readonly endpointId: string;
-  /** The Unix socket that its Postgres listens on. */
+  /** The Unix socket on which the compute's Postgres listens. */
   readonly socketPath: string;
   readonly tlsClients: TlsClients;
 }
 
-/** A compute that a client is on its way into. */
+/** A running compute that is reserved for a connecting client. */
 export interface Admission extends RunningCompute {
-  /** It is the primary, in the place of the read-only endpoint that was named. */
+  /** True if the compute is the primary, serving as a fallback for the requested read-only endpoint. */
   readonly isStandIn?: boolean;
-  /** The endpoint that was chosen for a request that names none. The next such request may get another. */
+  /** The endpoint that was chosen for a request that names none. The next such request may get a different endpoint. */
   readonly defaultEndpointId?: string | undefined;
   /**
-   * To be called when the client's session is ready, refused or gone; may be called again. Until then the compute is not suspended, but
-   * for a bounded time only.
+   * Must be called when the client's session is ready, rejected or closed. Idempotent. The compute is not suspended
+   * before this call, up to a time limit.
    */
   settled(): void;
-  /** Keeps the compute from being suspended as idle until settled(): it carries a connection that is no session of it. */
+  /**
+   * Prevents idle suspension until `settled()`. Used when the compute carries a connection that is not one of its
+   * sessions.
+   */
   readonly keepAwake?: () => void;
 }
 
-/** What lets a role in, as its cluster has it now. */
+/** The data needed to authenticate a role, as currently stored in the compute's catalogs. */
 export interface RoleLogin {
-  /** `pg_authid.rolpassword`. Undefined when no password lets it in: there is none, it has expired, or there is no such role. */
+  /** `pg_authid.rolpassword`. Undefined if the role does not exist, has no password, or its password has expired. */
   readonly verifier: string | undefined;
-  /** It may log in to that database. When not, its Postgres says why. */
+  /** Whether the role may log in to the database. If not, Postgres itself reports the reason to the client. */
   readonly isAdmitted: boolean;
-  /** Changes with the settings that the role and the database give to new sessions. */
+  /** A token that changes whenever the role's or the database's default session settings change. */
   readonly settingsId: string;
-  /** Undefined if there is no such role, or no such database. */
+  /** Each OID is undefined if the role or the database does not exist. */
   readonly roleOid?: number | undefined;
   readonly databaseOid?: number | undefined;
-  /** CONNECTION LIMIT of the role, and of the database. */
+  /** The CONNECTION LIMIT of the role and of the database. */
   readonly connectionLimits?: readonly (number | null)[];
   /** The database has event triggers that run at each login. */
   readonly hasLoginTriggers?: boolean;
   /** The password expires within seconds, so this result must not be cached. */
   readonly expiresSoon?: boolean;
-  /** The catalog version before this result was read. Set by an agent's door, whose caller cannot read it. */
+  /**
+   * The catalog version from before this result was read. Set by an agent's gateway, because its caller cannot read the
+   * version directly.
+   */
   readonly catalogVersion?: string;
-  /** Of its Postgres, for all sessions together. */
+  /** The compute's limit on the total number of sessions. */
   readonly maxConnections: number;
-  /** Of a read-only endpoint: what its pooled clients write is done by the branch's compute that does. */
+  /** True for a read-only endpoint that forwards the writes of pooled clients to the branch's primary. */
   readonly forwardsWrites?: boolean;
   /** True for the sharded database of a home shard, and false for all databases of another shard. */
   readonly isHomeShard?: boolean;
@@ -101,17 +114,24 @@ export interface RoleLogin {
 
 export interface WakeService {
   /**
-   * Resolves when the endpoint's compute accepts connections, waking it if need be.
-   * Throws `not-found` (unknown endpoint, or none named where there are several projects), `bad-request` (two named), `forbidden` (disabled, or the client's address is
-   * not allowed), `unavailable`, `timeout`.
+   * Resolves when the endpoint's compute accepts connections, waking it if necessary. Throws:
+   * - `not-found` if the endpoint is unknown, or if none is named and there are several projects;
+   * - `bad-request` if two different endpoints are named;
+   * - `forbidden` if the endpoint is disabled or the client's address is not allowed;
+   * - `unavailable` or `timeout`.
    */
   wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission>;
-  /** Asks a running compute. Throws `unavailable` when it is none. */
+  /** Reads a role's login data from a running compute. Throws `unavailable` if the compute is not running. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
-  /** Asks a running compute of a sharded branch (shards/service.ts). */
+  /** Reads the shard layout and schema from a running compute of a sharded branch (shards/service.ts). */
   shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
-  /** The compute that has this process, as clients know their backends' ids; undefined when none has. */
+  /**
+   * Finds the compute that owns a backend, by the process ID that clients see. Returns undefined if no compute does.
+   */
   computeOf(processId: number): Promise<RunningCompute | undefined>;
-  /** Has all go to read-only endpoints now that is committed at a running compute. It would in a moment. */
+  /**
+   * Sends a running compute's committed WAL to the read-only endpoints immediately, instead of after the usual short
+   * delay.
+   */
   sendWal(endpointId: string): Promise<void>;
 }

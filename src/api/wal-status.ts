@@ -1,33 +1,33 @@
-/** What the WAL of branches takes and waits for, put together from what all safekeepers say; for `strata status`. */
+/** Each branch's WAL disk usage and lag, aggregated from the reports of all safekeepers, for `strata status`. */
 import type { Lsn } from '../postgres/lsn.ts';
 import type { TimelineWalStatus } from './safekeeper-protocol.ts';
 
 export interface WalLags {
   readonly lags: readonly WalLag[];
-  /** Ids of the safekeepers that did not answer in time. */
+  /** The IDs of the safekeepers that did not respond in time. */
   readonly silent: readonly number[];
 }
 
-/** Of one timeline; the worst of what the safekeepers say where they differ. */
+/** The WAL lag of one timeline, combined from the reports of all safekeepers that responded. */
 export interface WalLag {
   readonly timelineId: string;
   readonly commitLsn: Lsn;
-  /** Committed WAL that is not in pages yet; absent when no pageserver has told of it. */
+  /** Committed WAL that the pageserver has not ingested yet. Absent if no pageserver has reported its progress. */
   readonly notInPagesBytes?: number;
-  /** Committed WAL whose pages are not in layers in the object store yet. */
+  /** Committed WAL whose pages have not been uploaded to the object store as layers yet. */
   readonly notUploadedBytes?: number;
-  /** Committed WAL that is not in the object store yet. */
+  /** Committed WAL that has not been offloaded to the object store yet. */
   readonly notOffloadedBytes: number;
-  /** On the disk of the safekeeper that keeps most. */
+  /** The largest amount of the timeline's WAL that any safekeeper retains on disk. */
   readonly keptBytes: number;
   readonly isOffloadFailing: boolean;
-  /** Safekeepers that do not serve it, and why. */
+  /** The safekeepers that cannot serve the timeline, with the reason. */
   readonly failures: readonly { readonly safekeeper: number; readonly reason: string }[];
-  /** Safekeepers on whose disks it is damaged, and how: the others heal it. */
+  /** The safekeepers whose copy of the WAL is corrupt, with the reason. The other safekeepers repair such a copy. */
   readonly damaged: readonly { readonly safekeeper: number; readonly reason: string }[];
 }
 
-/** `statuses`: by id, of each safekeeper that answers. */
+/** `statuses` has the report of each responding safekeeper, keyed by safekeeper ID. */
 export function walLags(statuses: ReadonlyMap<number, readonly TimelineWalStatus[]>): WalLag[] {
   const byTimeline = new Map<string, { readonly safekeeper: number; readonly status: TimelineWalStatus }[]>();
   for (const [safekeeper, list] of statuses) {
@@ -67,7 +67,7 @@ export function walLags(statuses: ReadonlyMap<number, readonly TimelineWalStatus
   });
 }
 
-/** What a person should do about a log that those safekeepers have lost, or have damaged. */
+/** Returns advice for the operator when a timeline's WAL is lost or corrupt on the safekeepers `ids`. */
 export function lostLogAdvice(ids: readonly number[], safekeeperCount: number): string {
   if (ids.length <= (safekeeperCount - 1) / 2) {
     return `the other safekeepers repair it automatically within a minute or two: check the disk, and if the problem persists, run "strata safekeepers replace ${ids.join(' ')}"`;
@@ -75,10 +75,10 @@ export function lostLogAdvice(ids: readonly number[], safekeeperCount: number): 
   return `too few other safekeepers have this WAL to repair it: restore the contents of the disk, or run "strata safekeepers rebuild", which first reports what would be lost`;
 }
 
-/** How a reader of Postgres' replication protocol gets a branch's WAL. */
+/** Connection details for reading a branch's WAL over the Postgres replication protocol. */
 export interface WalConnection {
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   readonly user: string;
-  /** A token that may read this one timeline, and nothing else. */
+  /** A token that grants read access to this timeline only. */
   readonly password: string;
 }

@@ -1,6 +1,7 @@
 /**
- * A project's `allowed_ips`: who may connect. Each is an address, a network (`203.0.113.0/24`) or a range (`203.0.113.5-203.0.113.9`), of IPv4 or IPv6. With
- * none, everybody may; with `protected_branches_only`, everybody may to branches that are not protected.
+ * A project's `allowed_ips`: the client addresses that may connect. Each entry is an IPv4 or IPv6 address, a network
+ * (`203.0.113.0/24`) or a range (`203.0.113.5-203.0.113.9`). An empty list allows every address. With
+ * `protected_branches_only`, the list applies only to protected branches.
  */
 import { hash } from 'node:crypto';
 import { BlockList, isIP } from 'node:net';
@@ -14,7 +15,7 @@ export interface AllowedIps {
 const CACHED_LISTS_MAX = 32;
 const lists = new Map<string, BlockList>();
 
-/** Throws `bad-request` that names what is none of the forms. */
+/** Validates an `allowed_ips` value. Throws `bad-request`, quoting the malformed value or entry. */
 export function assertAllowedIps(value: unknown): void {
   if (value === undefined || value === null) return;
   const { ips = [], protected_branches_only: isForProtected = false } = value as AllowedIps;
@@ -34,39 +35,42 @@ export function assertAllowedIps(value: unknown): void {
   }
 }
 
-/** What decides who may connect to a branch. */
+/** The settings that determine which addresses may connect to a branch. */
 export interface BranchAccess {
   readonly projectId: string;
   readonly allowedIps: AllowedIps | null | undefined;
   readonly isProtected: boolean;
 }
 
-/** Throws `forbidden` unless a client of that address may connect. */
+/** Throws `forbidden` unless the allowlist permits connections from `address`. */
 export function assertAllowedAddress({ projectId, allowedIps, isProtected }: BranchAccess, address: string): void {
   if (isAllowed(allowedIps, address, isProtected)) return;
   throw new StrataError('forbidden', `${address} is not among the allowed_ips of project ${projectId}`);
 }
 
-/** Whether a client of that address may come in. */
+/** Whether the allowlist permits connections from `address`. */
 export function isAllowed(allowed: AllowedIps | null | undefined, address: string, isProtected: boolean): boolean {
   const { ips = [], protected_branches_only: isForProtected = false } = allowed ?? {};
   if (ips.length === 0 || (isForProtected && !isProtected)) return true;
   return listOf(ips).check(address, familyOf(address));
 }
 
-/** Every connection is checked, and building a list of thousands of networks takes tens of milliseconds. */
+/**
+ * Returns a cached `BlockList`. Every connection is checked, and building a list of thousands of networks takes tens of
+ * milliseconds.
+ */
 function listOf(ips: readonly string[]): BlockList {
   const key = hash('sha256', JSON.stringify(ips));
   let list = lists.get(key);
   if (list !== undefined) return list;
   list = new BlockList();
-  for (const text of ips) add(list, text); // one that was stored before they were checked lets nobody in
+  for (const text of ips) add(list, text); // A malformed entry, stored before validation existed, matches no address.
   if (lists.size >= CACHED_LISTS_MAX) lists.delete(lists.keys().next().value!);
   lists.set(key, list);
   return list;
 }
 
-/** False when it is none of the forms. */
+/** Adds an entry to `list`. Returns false if `text` is not a valid address, network or range. */
 function add(list: BlockList, text: string): boolean {
   const [, first = '', sign, last = ''] = /^\s*([^\s/%-]+)\s*(?:([/-])\s*([^\s/%-]+)\s*)?$/.exec(text) ?? [];
   if (isIP(first) === 0) return false;
@@ -77,7 +81,7 @@ function add(list: BlockList, text: string): boolean {
     else return false;
     return true;
   } catch {
-    return false; // for example a range that ends before it begins
+    return false; // For example, a range whose end precedes its start.
   }
 }
 

@@ -1,26 +1,29 @@
-/** From which lag of storage on a branch is slowed, and at which it waits (proposer/backpressure.ts). */
+/**
+ * Thresholds for storage lag. A branch's commits are throttled above the soft limit and blocked at the hard limit
+ * (proposer/backpressure.ts).
+ */
 export interface LagLimits {
   readonly softBytes: number;
   readonly hardBytes: number;
 }
 
 export interface BackpressureLimits {
-  /** WAL that is committed and not in pages. */
+  /** Limits on committed WAL that the pageserver has not ingested yet. */
   readonly ingest: LagLimits;
-  /** WAL that safekeepers must keep on their disks: its pages are not in the object store. */
+  /** Limits on WAL that safekeepers must retain on disk because its pages are not in the object store yet. */
   readonly keep: LagLimits;
 }
 
 const MB = 1024 * 1024;
 
-/** A branch is slowed from a quarter of what safekeepers may have to keep of it. */
+/** Throttling of a branch starts at a quarter of the WAL retention limit. */
 const SOFT_SHARE = 1 / 4;
 
 export const DEFAULT_WAL_LIMIT_BYTES = 16_384 * MB;
-/** With less, a branch would be slowed by WAL that only waits for the next regular upload. */
+/** With a lower limit, a branch would be throttled by WAL that is only waiting for the next periodic upload. */
 export const MIN_WAL_LIMIT_BYTES = 1024 * MB;
 
-/** `walLimitBytes`: how much WAL of one branch may wait on safekeepers' disks before its commits do. */
+/** `walLimitBytes` is the amount of WAL that safekeepers may retain for one branch before its commits block. */
 export function backpressureLimits(walLimitBytes = DEFAULT_WAL_LIMIT_BYTES): BackpressureLimits {
   return {
     ingest: { softBytes: 256 * MB, hardBytes: 4096 * MB },

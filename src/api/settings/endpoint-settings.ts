@@ -1,6 +1,8 @@
 /**
- * Settings of Postgres that an endpoint may have of its own (`pg_settings`), for all of its sessions and for what runs beside them. They say how it plans, cleans up, logs and measures, and
- * what there is room for. None changes what a statement means, what makes a commit durable, or where files and libraries are. Whether a version has them, and takes a value, it says itself.
+ * The Postgres settings that an endpoint may override (`pg_settings`), for its sessions and background processes. They
+ * control planning, vacuum, logging, statistics and resource limits. None affects the meaning of a statement, the
+ * durability of commits, or the location of files and libraries. Postgres itself validates that its version has the
+ * setting and accepts the value.
  */
 export const ENDPOINT_SETTINGS: ReadonlySet<string> = new Set(
   `
@@ -41,7 +43,10 @@ export const ENDPOINT_SETTINGS: ReadonlySet<string> = new Set(
     .split(/\s+/),
 );
 
-/** What a start needs at least, and what it has memory for. Postgres itself would take more, and then not start. */
+/**
+ * Allowed ranges: from the minimum that a compute needs to start, to the maximum that fits in its memory. Postgres
+ * would accept larger values and then fail to start.
+ */
 export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, most: number]>> = {
   autovacuum_max_workers: [1, 64],
   max_connections: [20, 2000],
@@ -51,7 +56,7 @@ export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, mo
   track_activity_query_size: [100, 65_536],
 };
 
-/** By name, as text; a number or true and false are what they are in a configuration file. */
+/** Setting values by name. Numbers and booleans are stored as text, as in postgresql.conf. */
 export type PgSettings = Readonly<Record<string, string>>;
 
 /** The first major that has each setting, if that is later than 15. */
@@ -77,7 +82,10 @@ const FIRST_VERSIONS: Readonly<Record<string, number>> = {
   min_eager_agg_group_size: 19,
 };
 
-/** Omits what would keep an older major from starting. Project defaults and restores bring it such settings. */
+/**
+ * Omits the settings that would prevent an older major from starting. Project defaults and restores can introduce such
+ * settings.
+ */
 export function settingsForVersion(settings: PgSettings, pgVersion: number): PgSettings {
   const firstVersionOf = (name: string, value: string): number =>
     name === 'log_connections' && /receipt|auth|setup|all/i.test(value) ? 18 : (FIRST_VERSIONS[name] ?? 0);

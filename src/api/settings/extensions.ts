@@ -1,9 +1,9 @@
-/** An extension that a Postgres build has. */
+/** An extension that is available in a Postgres build. */
 export interface Extension {
   readonly name: string;
   readonly version: string;
   readonly description: string;
-  /** Why the owner of a project may not create it, and what to use instead; absent: he may. */
+  /** The reason why a project owner may not create the extension, and what to use instead. Absent if it is allowed. */
   readonly refusal?: string;
 }
 
@@ -32,7 +32,7 @@ export function installCommandOf(name: string, pgVersion: number): string {
   return `strata extensions install ${name} --pg-version ${pgVersion}`;
 }
 
-/** Says that the package has no build for the major. Undefined if `builds` has one. */
+/** Returns a message that the package has no build for `pgVersion`, or undefined if `builds` contains one. */
 export function describeMissingBuild(
   name: string,
   pgVersion: number,
@@ -47,11 +47,11 @@ export function describeMissingBuild(
 export interface InstalledBuild extends PackageBuild {
   /** False if the build was installed already. */
   readonly isNew: boolean;
-  /** Servers that are running cannot load the build. */
+  /** True if Postgres servers that are already running cannot load the build. */
   readonly needsRestart: boolean;
 }
 
-/** Works on this host, with or without a running platform. */
+/** Installs extension packages on this host, with or without a running platform. */
 export interface PackageInstaller {
   /** The pinned builds of all extensions for this host's architecture. */
   extensionBuilds(): readonly PackageBuild[];

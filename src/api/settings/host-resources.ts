@@ -1,11 +1,14 @@
 /** The memory and the disk space that the computes of one host may use, and what they use now. */
 
 export interface HostMemory {
-  /** For all computes together. */
+  /** The memory limit for all computes together. */
   readonly limitBytes: number;
-  /** What the kernel can still give, less a safety margin and the expected growth of new computes. Can be negative. */
+  /**
+   * The memory that the kernel can still provide, less a safety margin and the expected growth of new computes. Can be
+   * negative.
+   */
   readonly availableBytes: number;
-  /** What a compute reserves when it starts. */
+  /** The memory that a compute reserves when it starts. */
   readonly wakeBytes: number;
   /** The computes that are running or stopping. */
   readonly computes: readonly ComputeMemory[];
@@ -18,15 +21,15 @@ export interface HostMemory {
 export interface ComputeMemory {
   readonly endpointId: string;
   readonly usedBytes: number;
-  /** What it uses, plus its untouched shared buffers and room for more sessions. */
+  /** The compute's current memory use, plus its untouched shared buffers and headroom for more sessions. */
   readonly reservedBytes: number;
 }
 
 export interface HostCaches {
   /** The disk budget. */
   readonly limitBytes: number;
-  /** Bases, which computes share. */
+  /** Disk space used by cache bases, which computes share. */
   readonly sharedBytes: number;
-  /** The directories of running and suspended computes, including their WAL. */
+  /** Disk space used by the directories of running and suspended computes, including their WAL. */
   readonly privateBytes: number;
 }

@@ -1,18 +1,19 @@
 /**
- * Libraries that a project may have loaded when its Postgres starts (`shared_preload_libraries`), where the build has them: those that its owner gets something of and that reach nothing but the
- * project. Whoever runs the platform can allow others.
+ * A library that a project may add to `shared_preload_libraries`, if the Postgres build has it. The default list has
+ * only libraries that are useful to the project owner and cannot access anything outside the project. The operator can
+ * allow others.
  */
 
 export interface PreloadLibrary {
-  /** The extension's too. */
+  /** The name of both the library and its extension. */
   readonly name: string;
   readonly description: string;
   readonly version: string;
 }
 
-/** Its extension is created in all databases by the platform. */
+/** The platform creates this extension in every database. */
 export const STATEMENT_STATISTICS = 'pg_stat_statements';
-/** Its extension is created by the project's owner, in the database that the setting names. */
+/** The project owner creates this extension, in the database named by `cron.database_name`. */
 export const JOB_SCHEDULER = 'pg_cron';
 export const JOBS_DATABASE = 'cron.database_name';
 

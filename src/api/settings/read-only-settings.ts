@@ -1,19 +1,34 @@
-/** Settings of read-only endpoints that are the platform's own. They are said and kept with those of Postgres (endpoint-settings.ts), which shows them too. */
+/**
+ * Strata's own settings for read-only endpoints. They are set and stored together with the Postgres settings
+ * (endpoint-settings.ts), and are also visible in Postgres.
+ */
 
-/** What pooled clients write is done by the branch's compute that does (proxy/pool/forwarding.ts). */
+/** Forwards the writes of pooled clients to the branch's primary (proxy/pool/forwarding.ts). */
 export const FORWARD_WRITES = 'strata.forward_writes';
 
-/** Clients go to the branch's compute that writes while the endpoint's own is not there (control/scaling/primary-fallback.ts). */
+/**
+ * Routes clients to the branch's primary while the read-only endpoint's compute is unavailable
+ * (control/scaling/primary-fallback.ts).
+ */
 export const FALL_BACK = 'strata.fall_back_to_primary';
 
-/** How many computes one has: "2", or "1-3" for what its clients need (control/endpoints/replicas.ts). */
+/**
+ * The endpoint's number of computes: a fixed count such as "2", or an autoscaling range such as "1-3"
+ * (control/endpoints/replicas.ts).
+ */
 export const REPLICAS = 'strata.replicas';
 const MOST_REPLICAS = 16;
 
-/** Of one that shows the past, whatever the project says: no session gets from there to a compute that writes. */
+/**
+ * The settings of a point-in-time endpoint. They override the project's defaults, so that its sessions never reach a
+ * primary.
+ */
 export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' } } as const;
 
-/** For its sessions, as on a command line. A hot standby refuses who is serializable by default, and where nothing changes there is no difference. */
+/**
+ * Command-line options for the sessions of a point-in-time endpoint. A hot standby rejects sessions that default to
+ * SERIALIZABLE, and REPEATABLE READ is equivalent on data that never changes.
+ */
 export const PAST_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
 
 export interface ReplicaLimits {
@@ -21,14 +36,14 @@ export interface ReplicaLimits {
   readonly greatest: number;
 }
 
-/** Undefined: it says none. */
+/** Parses a value of `strata.replicas`. Returns undefined if the value is invalid. */
 export function readReplicaLimits(text: string): ReplicaLimits | undefined {
   const [, from, to = from] = /^(\d{1,2})(?:-(\d{1,2}))?$/.exec(text) ?? [];
   const [least, greatest] = [Number(from), Number(to)];
   return least >= 1 && greatest >= least && greatest <= MOST_REPLICAS ? { least, greatest } : undefined;
 }
 
-/** What values they take, and the same in words. */
+/** For each setting, a validator and a description of the valid values. */
 export const READ_ONLY_SETTINGS: ReadonlyMap<string, readonly [takes: (text: string) => boolean, words: string]> =
   new Map([
     [FORWARD_WRITES, [(text) => text === 'on' || text === 'off', 'on or off']],

@@ -1,5 +1,5 @@
-/** History windows: what the command line and the API offer, and the pageserver keeps. */
+/** The retention periods that the CLI and the API offer and the pageserver enforces. */
 
 const HOUR_MS = 60 * 60_000;
-/** How long history is kept, for each project. */
+/** The limits and the default of a project's retention period. */
 export const RETENTION_MS = { min: 6 * HOUR_MS, default: 7 * 24 * HOUR_MS, max: 30 * 24 * HOUR_MS } as const;

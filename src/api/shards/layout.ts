@@ -1,6 +1,6 @@
-/** What the control plane tells a compute about the shards of its branch, and what the router learns from the compute. */
+/** The shard layout that the control plane sends to a compute, and that the router reads from the compute. */
 
-/** Begins the names of the prepared transactions of two-phase commits. */
+/** The name prefix of the prepared transactions of two-phase commits. */
 export const COMMIT_PREFIX = 'strata shards ';
 
 /** The buckets from `first` up to, but not including, `end` (sharding/buckets.ts). */
@@ -10,21 +10,21 @@ export interface BucketRange {
 }
 
 export interface ShardRoute extends BucketRange {
-  /** `s1` is the home shard. */
+  /** The shard's name. `s1` is the home shard. */
   readonly name: string;
-  /** Absent for the home shard, which is the endpoint that the client has named. */
+  /** The shard's read-write endpoint. Absent for the home shard, whose endpoint is the one that the client named. */
   readonly writerId?: string | undefined;
-  /** For the clients of a read-only endpoint. */
+  /** The shard's endpoint for clients that connected to a read-only endpoint. */
   readonly readerId?: string | undefined;
 }
 
-/** The part of one compute in a sharded branch. */
+/** The role of one compute in a sharded branch. */
 export interface ShardSpec {
   /** The sharded database has the same OID on all shards. */
   readonly database: { readonly name: string; readonly oid: number };
-  /** Of the layout. It increases with each split and undo. */
+  /** The layout version. It increases with each split and each undo of a split. */
   readonly version: number;
-  /** Empty for a shard that is not part of the layout. */
+  /** The buckets that the shard owns. Empty for a shard that is not part of the layout. */
   readonly buckets: BucketRange;
   /** All shards in the order of their buckets, so the home shard is the first. Only the home shard has this list. */
   readonly shards?: readonly ShardRoute[] | undefined;
@@ -36,14 +36,16 @@ export interface ShardState {
   readonly schema?: string | undefined;
 }
 
-/** Names are `name` or `schema.name`, as stored and without quotes. */
+/** Declares how a database's tables are sharded. Names are `name` or `schema.name`, as stored and without quotes. */
 export interface Declaration {
-  /** Every table with this column is sharded by it, unless it is listed below. */
+  /**
+   * The shard key column. Every table with this column is sharded by it, unless the table is listed in another field.
+   */
   readonly key: string;
-  /** Sharded tables whose key has another name. */
+  /** Sharded tables whose key column has a different name. */
   readonly sharded: readonly { readonly table: string; readonly key: string }[];
   readonly reference: readonly string[];
   readonly unsharded: readonly string[];
-  /** Functions for which the user promises that they read no rows of other keys. */
+  /** Functions that the user declares to read no rows of other shard keys. */
   readonly functions: readonly string[];
 }

@@ -4,7 +4,10 @@ import type { Lsn } from '../../postgres/lsn.ts';
 export interface UpgradeRequest {
   /** The major to upgrade to. */
   readonly pgVersion: number;
-  /** The end of a record. As in any branch, transactions that are open there count as aborted. */
+  /**
+   * The branch point. `lsn` is the end of a WAL record. As in any branch, transactions that are open at that point
+   * count as aborted.
+   */
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn };
 }
 
@@ -19,7 +22,9 @@ export interface UpgradeReport {
 }
 
 export interface UpgradedTimeline extends UpgradeReport {
-  /** The first state of the new major. It lies beyond the ancestor's LSN, and no record ends between the two. */
+  /**
+   * The LSN at which the new major starts. It lies beyond the ancestor's LSN, and no WAL record ends between the two.
+   */
   readonly startLsn: Lsn;
 }
 
@@ -28,6 +33,9 @@ export interface TimelineUpgrades {
   supports(from: number, to: number): boolean;
   /** Runs the whole upgrade and discards the result. Throws `bad-request` with the findings of pg_upgrade. */
   check(request: UpgradeRequest): Promise<UpgradeReport>;
-  /** Creates a child timeline with new catalogs. Atomic, repeatable, and durable when it resolves. Throws as `check`. */
+  /**
+   * Creates a child timeline with upgraded catalogs. Atomic, idempotent, and durable when it resolves. Throws the same
+   * errors as `check`.
+   */
   createTimeline(timeline: NewUpgradedTimeline): Promise<UpgradedTimeline>;
 }

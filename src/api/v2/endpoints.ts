@@ -9,7 +9,7 @@ import { amount, bytes, flag, integer, text, time } from './values.ts';
 
 const endpointType = enumOf('read_write', 'read_only');
 
-/** Stored as the client sent them, so there may be other fields. */
+/** Endpoint settings are stored as the client sent them, so there may be other fields. */
 export const endpointSettings = object({ pg_settings: map(text) });
 export type EndpointSettings = Static<typeof endpointSettings>;
 
@@ -94,7 +94,7 @@ export const endpointRequestFields = {
   passwordless_access: flag,
 };
 
-/** Without a port. */
+/** A host name or address without a port. */
 const host = { type: 'string', pattern: '^[A-Za-z0-9._:-]{1,253}$', description: 'a host name or an address' } as const;
 
 export const endpointRoutes = {

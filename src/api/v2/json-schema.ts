@@ -1,8 +1,10 @@
 /**
- * Builders for the API's schemas. Each returns plain JSON Schema, declared as the matching TypeBox type, so that TypeBox's `Static` derives the TypeScript type.
+ * Builders for the API's schemas. Each returns plain JSON Schema, declared as the matching TypeBox type, so that
+ * TypeBox's `Static` derives the TypeScript type.
  *
- * TypeBox is imported for its types only. Loading it from node_modules costs about 200 ms of CPU time and 20 MB of memory per process, and its own builders emit
- * other keywords for enums, maps and nullable values than the API's error messages and OpenAPI document rely on.
+ * TypeBox is imported for its types only. Loading it from node_modules costs about 200 ms of CPU time and 20 MB of
+ * memory per process, and its own builders emit other keywords for enums, maps and nullable values than the API's error
+ * messages and OpenAPI document rely on.
  */
 import type {
   TArray,
@@ -26,7 +28,10 @@ type TFields<Fields, Required> = TObject<{
   [Name in keyof Fields]: TReadonly<Name extends Required ? Fields[Name] & TSchema : TOptional<Fields[Name] & TSchema>>;
 }>;
 
-/** An object in a request. Unknown fields are accepted unless `options` forbids them. Fields are validated in the order given. */
+/**
+ * An object in a request. Unknown fields are accepted unless `options` forbids them. Fields are validated in the order
+ * given.
+ */
 export function object<Fields extends TProperties, Required extends keyof Fields = never>(
   properties: Fields,
   required?: readonly Required[],
@@ -35,7 +40,10 @@ export function object<Fields extends TProperties, Required extends keyof Fields
   return declared({ type: 'object', ...(required === undefined ? {} : { required }), properties, ...options });
 }
 
-/** An object in a request that rejects unknown fields, for requests in which an ignored typo would cause an unwanted change. */
+/**
+ * An object in a request that rejects unknown fields, for requests in which an ignored typo would cause an unwanted
+ * change.
+ */
 export function exactObject<Fields extends TProperties, Required extends keyof Fields = never>(
   properties: Fields,
   required?: readonly Required[],
@@ -73,12 +81,15 @@ export function oneOf<Schemas extends TSchema[]>(...schemas: Schemas): TUnion<Sc
   return declared({ oneOf: schemas });
 }
 
-/** For responses. */
+/** A nullable value in a response. */
 export function orNull<Schema extends TSchema>(schema: Schema): TUnion<[Schema, TNull]> {
   return declared(anyOf(schema, { type: 'null' }));
 }
 
-/** For requests. Unlike `orNull`, it reports an invalid value with a single error that names both types. */
+/**
+ * A nullable value in a request. Unlike `orNull`, it reports an invalid value with a single error that names both
+ * types.
+ */
 export function nullable<Schema extends { readonly type: string }>(schema: Schema): TUnion<[Schema, TNull]> {
   return declared({ ...schema, type: [schema.type, 'null'] });
 }

@@ -1,11 +1,14 @@
 /**
- * Values that requests of several resources share. Clients send more fields than Strata knows, so most requests accept unknown ones; the control plane
- * rejects known but unsupported fields by name. The `description` of a pattern completes the error message "… must be".
+ * Values that requests of several resources share. Clients send more fields than Strata knows, so most requests accept
+ * unknown ones; the control plane rejects known but unsupported fields by name. The `description` of a pattern
+ * completes the error message "… must be".
  */
 import type { Static } from 'typebox';
 import { enumOf, map, nullable, object, typed } from './json-schema.ts';
 
-/** Names of projects, branches and endpoints appear in tables and messages, so they must be visible and fit on one line. */
+/**
+ * Names of projects, branches and endpoints appear in tables and messages, so they must be visible and fit on one line.
+ */
 export const displayName = {
   type: 'string',
   minLength: 1,
@@ -35,7 +38,7 @@ export const flagText = enumOf('true', 'false');
 /** Null removes the expiry time. */
 export const expiry = nullable({ type: 'string', maxLength: 64 } as const);
 export const annotations = map(shortText, { maxProperties: 50 });
-/** The control plane validates the contents. */
+/** A settings object whose contents the control plane validates. */
 export const uncheckedSettings = typed<Readonly<Record<string, unknown>>>({ type: 'object' });
 
 /** The maximum `limit` differs between routes, so each handler checks it. */

@@ -1,8 +1,9 @@
 /**
- * What the CLI's tools use instead of a data directory, in a cluster. These routes are not a stable interface.
+ * Routes that the CLI's tools use in a cluster, where they cannot read a data directory. These routes are not a stable
+ * interface.
  *
- * All need a full key for the whole platform. Pages and WAL contain the password hash of Strata's own role, which is
- * the same in every project.
+ * All of them need an API key with full access to the whole platform, because pages and WAL contain the password hash
+ * of Strata's own role, which is the same in every project.
  */
 import type { Static } from 'typebox';
 import { enumOf, exactObject, list, object, record } from './json-schema.ts';
@@ -13,15 +14,18 @@ import { anyObject, count, flag, lsn, text, timelineId } from './values.ts';
 const storageReply = record({ result: anyObject }, { attachment: text });
 export type StorageReply = Static<typeof storageReply>;
 
-/** A directory, or with `data` (base64) a part of a file. */
+/** An entry of an upload: a directory or, if `data` (base64) is present, a part of a file. */
 const uploadEntry = exactObject({ path: text, offset: count, data: text }, ['path']);
 export type UploadEntry = Static<typeof uploadEntry>;
 
-/** `data_directory` is for `POST /projects/import`. */
+/** An upload. Its `data_directory` can be passed to `POST /projects/import`. */
 const upload = record({ id: text, data_directory: text });
 export type Upload = Static<typeof upload>;
 
-/** Each line is a JSON object. A failure after the first line is a last line with the field `error`. */
+/**
+ * A streamed response with one JSON object per line. A failure after the first line is reported as a final line with
+ * the field `error`.
+ */
 const jsonLines = { contentType: 'application/x-ndjson', response: text };
 
 export const toolRoutes = {

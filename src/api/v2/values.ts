@@ -25,7 +25,10 @@ export const cursorPagination = record({ cursor: text });
 export const errorResponse = record({ request_id: text, code: text, message: text });
 export type ErrorResponse = Static<typeof errorResponse>;
 
-/** One of Neon's objects in a response that Strata documents: it has the object's type, but the document only refers to Neon's. */
+/**
+ * Embeds one of Neon's objects in a response that Strata documents. The result has the object's TypeScript type, but
+ * the OpenAPI document only refers to Neon's definition.
+ */
 export function neonObject<Schema extends TSchema>(_schema: Schema, name: string): TUnsafe<Static<Schema>> {
   return typed(described(anyObject, `${name}, as defined in Neon’s API`));
 }
