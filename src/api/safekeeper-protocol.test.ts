@@ -46,7 +46,7 @@ const configuration = fc.oneof(
 );
 const bytes = fc.uint8Array({ maxLength: 300 }).map((array) => Buffer.from(array));
 
-test('an append has the bytes that the table of frames describes', () => {
+test('an append frame has the documented bytes', () => {
   const message = {
     kind: 'append',
     term: 3,
@@ -60,7 +60,7 @@ test('an append has the bytes that the table of frames describes', () => {
   );
 });
 
-test('what proposers send is decoded as it was encoded', () => {
+test('proposer messages round-trip through encoding and decoding', () => {
   const messages: fc.Arbitrary<ProposerMessage> = fc.oneof(
     fc.record({ kind: fc.constant('vote' as const), term: u64, generation: u32, configuration }, plain),
     fc.record({ kind: fc.constant('renew' as const), term: u64, generation: u32, configuration }, plain),
@@ -77,7 +77,7 @@ test('what proposers send is decoded as it was encoded', () => {
   );
 });
 
-test('what acceptors send is decoded as it was encoded', () => {
+test('acceptor messages round-trip through encoding and decoding', () => {
   const messages: fc.Arbitrary<AcceptorMessage> = fc.oneof(
     fc.record(
       {
@@ -116,7 +116,7 @@ test('what acceptors send is decoded as it was encoded', () => {
   );
 });
 
-test('hello, greeting-reply, wal and progress are decoded as they were encoded', () => {
+test('hello, greeting-reply, wal and progress frames round-trip', () => {
   assert.deepEqual(decodeHello(frame(encodeHello('a.b.c')).payload), { token: 'a.b.c', version: 4 });
   const joint = { version: 4, members: [1], newMembers: [1, 2, 3] };
   const none = { version: 0, members: [] };
@@ -137,7 +137,7 @@ test('hello, greeting-reply, wal and progress are decoded as they were encoded',
   assert.deepEqual(decodeProgress(frame(encodeProgress(entries)).payload), entries);
 });
 
-test('another protocol, another version and short frames are refused', () => {
+test('frames of another protocol or version, and truncated frames, are rejected', () => {
   const hello = frame(encodeHello('token')).payload;
   const other = Buffer.from(hello);
   other.writeUInt16LE(9, 4);

@@ -90,7 +90,7 @@ async function until(condition: () => boolean): Promise<void> {
   }
 }
 
-test('a client is entering until it says that it is in', async (context) => {
+test('a client counts as connecting until its admission is settled', async (context) => {
   const { service, client } = await serve(context);
   const waking = client.wake(REQUEST, new AbortController().signal);
   await until(() => service.entering === 1);
@@ -103,19 +103,19 @@ test('a client is entering until it says that it is in', async (context) => {
   await until(() => service.entering === 0);
 });
 
-test('a compute is found by a process of its Postgres', async (context) => {
+test('computeOf finds a compute by the process ID of one of its backends', async (context) => {
   const { client } = await serve(context);
   assert.equal((await client.computeOf(7))?.endpointId, 'ep-one');
   assert.equal(await client.computeOf(8), undefined);
 });
 
-test('a compute whose WAL is waited for is named', async (context) => {
+test('sendWal passes the endpoint ID to the service', async (context) => {
   const { service, client } = await serve(context);
   await client.sendWal('ep-one');
   assert.deepEqual(service.sent, ['ep-one']);
 });
 
-test('a refusal comes with its code and message', async (context) => {
+test('a failed wake reaches the client with its error code and message', async (context) => {
   const { service, client } = await serve(context);
   const waking = client.wake(REQUEST, new AbortController().signal);
   await until(() => service.entering === 1);
@@ -123,7 +123,7 @@ test('a refusal comes with its code and message', async (context) => {
   await assert.rejects(waking, { code: 'not-found', message: 'endpoint "ep-one" does not exist' });
 });
 
-test('clients that leave, and those of a proxy that dies, are entering no more', async (context) => {
+test('a client stops counting as connecting when it aborts or its proxy disconnects', async (context) => {
   const { service, client } = await serve(context);
   const leaving = new AbortController();
   const waking = client.wake(REQUEST, leaving.signal);

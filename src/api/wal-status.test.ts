@@ -18,7 +18,7 @@ function status(more: Partial<TimelineWalStatus>): TimelineWalStatus {
   };
 }
 
-test('what lags is what no safekeeper has seen done, and what one keeps is the most that one does', () => {
+test('WAL lag uses the furthest progress and the largest retained size of any safekeeper', () => {
   const feedback = { timelineId: ID, ingestedLsn: 900, flushedLsn: 500, remoteLsn: 400, oldestLsn: 0 };
   const unknown = { commitLsn: 0, flushLsn: 0, isOffloadFailing: true, damage: 'a wrong CRC' };
   const [lag] = walLags(
@@ -41,7 +41,7 @@ test('what lags is what no safekeeper has seen done, and what one keeps is the m
   });
 });
 
-test('without a pageserver nothing is said of pages', () => {
+test('ingest lag is absent without pageserver feedback', () => {
   const [lag] = walLags(new Map([[1, [status({})]]]));
   assert.equal(lag?.notInPagesBytes, undefined);
   assert.deepEqual(walLags(new Map([[1, []]])), []);

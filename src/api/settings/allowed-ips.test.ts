@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { assertAllowedIps, isAllowed } from './allowed-ips.ts';
 
-test('an address, a network and a range let in whom they hold, of either family', () => {
+test('an IPv4 or IPv6 address, network or range allows exactly the addresses it covers', () => {
   const cases: readonly [text: string, inside: readonly string[], outside: readonly string[]][] = [
     ['203.0.113.5', ['203.0.113.5'], ['203.0.113.6', '::1']],
     ['203.0.113.5/24', ['203.0.113.0', '203.0.113.255'], ['203.0.114.0']],
@@ -21,14 +21,14 @@ test('an address, a network and a range let in whom they hold, of either family'
   }
 });
 
-test('with no list everybody is let in', () => {
+test('an empty or missing allowlist allows every address', () => {
   for (const allowed of [undefined, null, {}, { ips: [] }, { protected_branches_only: true }]) {
     assertAllowedIps(allowed);
     assert(isAllowed(allowed, '127.0.0.1', true));
   }
 });
 
-test('what is none of the forms is refused by its value', () => {
+test('a malformed allowlist entry is rejected with an error that quotes it', () => {
   const wrong = [
     '',
     'my office',
