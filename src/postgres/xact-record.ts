@@ -1,17 +1,25 @@
 /**
- * Records of the transaction resource manager: how transactions end, and how they are prepared. (xact.h, ParseCommitRecord and the like in
- * xactdesc.c.)
+ * Parses the commit, abort and prepare records of the transaction resource manager. See xact.h, and ParseCommitRecord
+ * and related functions in xactdesc.c.
  *
- * The operation is in bits 4 to 6 of the record's info. The main data of a commit or abort:
- *   i64 time; with bit 7 of info (XLOG_XACT_HAS_INFO) u32 xinfo; then, each when its bit of xinfo is set, unaligned:
- *   0x001 u32 database, u32 tablespace         0x002 u32 count, u32 xids of subtransactions
- *   0x004 u32 count, relations of 12 bytes     0x100 u32 count, dropped statistics of 12 bytes (16 from version 18 on)
- *   0x008 u32 count, invalidations of 16 bytes (commits only)
- *   0x010 u32 xid of the prepared transaction  0x080 its name, ended by a zero byte (only with 0x010)
- *   0x020 u64 LSN, i64 time at the replication origin
- * The main data of a prepare is the state file less its CRC: a header of 72 bytes, then each part at a multiple of 8.
+ * Bits 4 to 6 of the record's info give the operation. The main data of a commit or abort starts with an i64 time,
+ * followed by a u32 xinfo if bit 7 of info (XLOG_XACT_HAS_INFO) is set. Each of these parts follows, unaligned, if its
+ * xinfo bit is set:
  *
- * Times are microseconds since 2000-01-01 (TimestampTz), exact as numbers until the year 2285.
+ *   0x001  u32 database, u32 tablespace
+ *   0x002  u32 count, u32 xids of subtransactions
+ *   0x004  u32 count, relations of 12 bytes
+ *   0x100  u32 count, dropped statistics of 12 bytes (16 from Postgres 18)
+ *   0x008  u32 count, invalidations of 16 bytes (commits only)
+ *   0x010  u32 xid of the prepared transaction
+ *   0x080  its zero-terminated name (only with 0x010)
+ *   0x020  u64 LSN, i64 time at the replication origin
+ *
+ * The main data of a prepare record is the two-phase state file without its CRC: a 72-byte header, then each part
+ * aligned to 8 bytes.
+ *
+ * Times are microseconds since 2000-01-01 (TimestampTz), which JavaScript numbers represent exactly until the year
+ * 2285.
  */
 
 import { crc32c } from '../base/crc32c.ts';
@@ -49,7 +57,7 @@ const RELATION_SIZE = 12;
 const INVALIDATION_SIZE = 16;
 const PREPARE_HEADER_SIZE = 72;
 const TWOPHASE_MAGIC = 0x57f94534;
-/** Resource managers of a state file's records (twophase_rmgr.h). */
+/** The resource manager ids of the records in a two-phase state file (twophase_rmgr.h). */
 const TWOPHASE_END = 0;
 const TWOPHASE_LOCK = 1;
 const LOCKTAG_RELATION = 0;
@@ -64,36 +72,36 @@ export interface DroppedStats {
   readonly objectId: number;
 }
 
-/** A transaction that ended. */
+/** A parsed commit or abort record. */
 export interface XactEnd {
   readonly kind: 'commit' | 'abort';
-  /** The transaction had been prepared: its state file goes away. */
+  /** True if the transaction had been prepared, so its state file must be removed. */
   readonly prepared: boolean;
-  /** The transaction that ended: the prepared one, or the record's own. */
+  /** The xid of the transaction that ended: the prepared transaction's, or else the record's own. */
   readonly xid: number;
-  /** Microseconds since 2000-01-01. */
+  /** The commit or abort time, in microseconds since 2000-01-01. */
   readonly timeUs: number;
   readonly xinfo: number;
   readonly db: number;
   readonly spc: number;
   readonly subxacts: readonly number[];
-  /** Relations whose files go away with this. */
+  /** The relations whose files this commit or abort deletes. */
   readonly droppedRelations: readonly RelationKey[];
   readonly droppedStats: readonly DroppedStats[];
   readonly invalidationCount: number;
   readonly gid: string | undefined;
-  /** Where the transaction ended at the server that it came from; undefined when it is of this one. */
+  /** The transaction's end LSN on its replication origin, or undefined for a local transaction. */
   readonly originLsn: Lsn | undefined;
   readonly originTimeUs: number;
 }
 
-/** A transaction that was prepared for a commit in two phases. */
+/** A parsed PREPARE TRANSACTION record. */
 export interface XactPrepare {
   readonly kind: 'prepare';
   readonly xid: number;
   readonly db: number;
   readonly owner: number;
-  /** Microseconds since 2000-01-01. */
+  /** The time of the prepare, in microseconds since 2000-01-01. */
   readonly timeUs: number;
   readonly gid: string;
   readonly subxacts: readonly number[];
@@ -104,7 +112,7 @@ export interface XactPrepare {
   readonly originTimeUs: number;
 }
 
-/** What a record of the transaction resource manager says of a transaction's end; undefined for assignments and invalidations. */
+/** Parses a commit, abort or prepare record. Returns undefined for assignment and invalidation records. */
 export function parseXactRecord(record: WalRecord, version: PgVersion): XactEnd | XactPrepare | undefined {
   switch (record.info & XLOG_XACT_OPMASK) {
     case XLOG_XACT_COMMIT:
@@ -125,13 +133,13 @@ export function parseXactRecord(record: WalRecord, version: PgVersion): XactEnd 
   }
 }
 
-/** A commit without any of the optional parts: its main data is its time. */
+/** Returns whether the record is a commit without optional parts, whose main data is only its time. */
 export function isPlainCommit(record: WalRecord): boolean {
   const mask = XLOG_XACT_OPMASK | XLOG_XACT_HAS_INFO;
   return record.rmid === RM_XACT && (record.info & mask) === XLOG_XACT_COMMIT && record.mainLength === 8;
 }
 
-/** Microseconds since 2000-01-01, of a plain commit. Makes no view of its bytes. */
+/** Returns a plain commit's time in microseconds since 2000-01-01, without allocating a view of the record. */
 export function plainCommitTimeUs({ sourceView, sourceOffset, mainOffset }: WalRecord): number {
   const at = sourceOffset + mainOffset;
   return sourceView.getInt32(at + 4, true) * 0x100000000 + sourceView.getUint32(at, true);
@@ -159,8 +167,8 @@ export interface TwoPhaseState {
 }
 
 /**
- * Reads a file of pg_twophase. Records follow the parts that the header counts: u32 length, u8 resource manager, and
- * the data at offset 8. The data of a lock is its LOCKTAG of 16 bytes and its mode (twophase.c, lock.c).
+ * Decodes a file in pg_twophase. After the parts that the header counts come records: u32 length, u8 resource manager,
+ * and the data at offset 8. A lock's data is its 16-byte LOCKTAG and its mode (twophase.c, lock.c).
  */
 export function decodeTwoPhaseFile(bytes: Buffer, version: PgVersion): TwoPhaseState {
   const { statsItemBytes } = versionFacts(version).redo;
@@ -178,7 +186,7 @@ export function decodeTwoPhaseFile(bytes: Buffer, version: PgVersion): TwoPhaseS
   return { xid: bytes.readUInt32LE(8), subxacts, exclusiveLocks };
 }
 
-/** An abort record that also makes a standby release the transaction's locks. */
+/** Encodes an abort record that also makes a standby release the transaction's locks. */
 export function encodeAbort(time: Date): { info: number; mainData: Buffer } {
   const mainData = Buffer.alloc(12);
   mainData.writeBigInt64LE(BigInt(dateToTimestamp(time)), 0);
@@ -186,12 +194,12 @@ export function encodeAbort(time: Date): { info: number; mainData: Buffer } {
   return { info: XLOG_XACT_ABORT | XLOG_XACT_HAS_INFO, mainData };
 }
 
-/** Microseconds since 2000 as a point in time, to the millisecond before it. */
+/** Converts microseconds since 2000 to a Date, rounding down to a millisecond. */
 export function timestampToDate(timeUs: number): Date {
   return new Date(Math.floor((timeUs + POSTGRES_EPOCH_US) / 1000));
 }
 
-/** A point in time as microseconds since 2000. */
+/** Converts a Date to microseconds since 2000. */
 export function dateToTimestamp(date: Date): number {
   return date.getTime() * 1000 - POSTGRES_EPOCH_US;
 }
@@ -279,7 +287,7 @@ function parsePrepare(record: WalRecord): XactPrepare {
 const NONE: readonly number[] = [];
 const NO_RELATIONS: readonly RelationKey[] = [];
 
-/** Reads a record's main data from its start on; what goes past the end throws WalError. */
+/** Reads a record's main data sequentially. Reading past the end throws a `WalError`. */
 class Cursor {
   readonly #record: WalRecord;
   readonly #bytes: Buffer;
@@ -305,7 +313,7 @@ class Cursor {
     return readRemoteLsn(this.#bytes, this.#take(8));
   }
 
-  /** Exact to 2^53. */
+  /** Reads an i64, which is exact up to 2^53. */
   i64(): number {
     const at = this.#take(8);
     return this.#bytes.readInt32LE(at + 4) * 0x100000000 + this.#bytes.readUInt32LE(at);
@@ -342,7 +350,7 @@ class Cursor {
     });
   }
 
-  /** A text of `length` bytes, of which the last is zero. */
+  /** Reads a string of `length` bytes, including its terminating zero byte. */
   text(length: number): string {
     const start = this.#take(length);
     return this.#bytes.toString('utf8', start, start + Math.max(0, length - 1));
@@ -360,7 +368,7 @@ class Cursor {
     this.#take(count);
   }
 
-  /** Goes to the next multiple of 8 of the main data; the end of the data will do. */
+  /** Advances to the next multiple of 8 within the main data, or to its end if that comes first. */
   align(): void {
     const offset = this.#at - this.#record.mainOffset;
     this.#at = Math.min(this.#record.mainOffset + maxAlign(offset), this.#end);

@@ -21,12 +21,14 @@ const RESTART_OFFSET = 96;
 const INVALIDATED_OFFSET = 104;
 const RS_INVAL_WAL_REMOVED = 1;
 
-/** Undefined for a physical slot. */
+/** Returns a logical slot's restart LSN, or undefined for a physical slot. */
 export function restartLsnOf(slot: Buffer): Lsn | undefined {
   return slot.readUInt32LE(DATABASE_OFFSET) === 0 ? undefined : readLsn(slot, RESTART_OFFSET);
 }
 
-/** The file as Postgres writes it when it removes WAL that the slot needs. */
+/**
+ * Returns the slot's state file marked as invalidated, as Postgres writes it after removing WAL that the slot needs.
+ */
 export function invalidatedSlot(slot: Buffer, pgVersion: number): Buffer {
   const lost = Buffer.from(slot);
   if (pgVersion >= 16) lost.writeUInt32LE(RS_INVAL_WAL_REMOVED, INVALIDATED_OFFSET);
