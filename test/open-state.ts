@@ -1,5 +1,6 @@
 /**
- * Where the control plane's tests keep a state: in a file of SQLite, or, when STRATA_TEST_STATE is the connection string of a Postgres, there. Each path has a schema of its own.
+ * Opens the metadata database for the control plane's tests. It is a SQLite file by default. If STRATA_TEST_STATE is a
+ * Postgres connection string, each path gets its own schema in that database.
  */
 import assert from 'node:assert/strict';
 import { Client } from 'pg';
@@ -12,7 +13,10 @@ const url = process.env['STRATA_TEST_STATE'];
 const freeSchemas: string[] = [];
 const schemas = new Map<string, string>();
 
-/** Opening a state is synchronous and creating a schema is not, so the test runner calls this first. */
+/**
+ * Creates schemas in advance. The test runner calls this first, because opening the metadata database is synchronous
+ * and creating a schema is not.
+ */
 export async function prepareSchemas(connectionString: string): Promise<void> {
   freeSchemas.push(...(await makeSchemas(connectionString, 1000)));
 }
@@ -34,7 +38,7 @@ export function openPostgres(connectionString: string, schema: string, onLost?: 
   });
 }
 
-/** Of this process alone. */
+/** Creates `count` schemas whose names are unique to this process. */
 export async function makeSchemas(connectionString: string, count: number): Promise<string[]> {
   const client = new Client({ connectionString });
   await client.connect();

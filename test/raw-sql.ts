@@ -1,7 +1,10 @@
 /** For tests that inspect or corrupt the metadata database with plain SQL. Product code builds typed queries. */
 import type { Query } from '../src/control/state/query.ts';
 
-/** Imports nothing from Kysely: below test/, that name is the newer copy that the driver tests use. */
+/**
+ * Builds a raw query without importing Kysely. Below test/, that package name resolves to the newer copy that the
+ * driver tests use.
+ */
 export function rawSql<Row = Record<string, unknown>>(sql: string, ...parameters: readonly unknown[]): Query<Row> {
   return { compile: () => ({ sql, parameters }) as ReturnType<Query<Row>['compile']> };
 }

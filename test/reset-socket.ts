@@ -1,4 +1,7 @@
-/** Ends a connection by a reset. Node cannot reset one that it is shutting down: it would never close it, and the process would not end. */
+/**
+ * Ends a connection with a TCP reset. A socket that is already shutting down is destroyed instead, because Node would
+ * never close it after a reset, and the process would not exit.
+ */
 import type { Socket } from 'node:net';
 
 export function resetSocket(socket: Socket): void {

@@ -1,6 +1,6 @@
 /**
- * A throw-away cluster of vanilla Postgres: made by initdb, run for a workload, stopped, and compared with what the pageserver has made of
- * its WAL. Postgres is the one from npm, or the one in STRATA_TEST_PG_BIN_DIR.
+ * A temporary vanilla Postgres cluster. A test creates it with initdb, runs a workload, stops it, and compares its
+ * files with what the pageserver built from its WAL. Uses the Postgres from npm, or the one in STRATA_TEST_PG_BIN_DIR.
  */
 
 import { execFileSync } from 'node:child_process';
@@ -59,7 +59,7 @@ export class Cluster implements AsyncDisposable {
     return join(this.#directory, 'data');
   }
 
-  /** How another server connects to this one. */
+  /** The conninfo string with which another server connects to this one. */
   get connectionInfo(): string {
     return `host=${this.#directory} port=${PORT} user=postgres`;
   }
@@ -69,14 +69,14 @@ export class Cluster implements AsyncDisposable {
     initdb(this.#installation, this.dataDir, ['--no-locale', '-E', 'UTF8', ...checksums]);
   }
 
-  /** Takes over the directory of a cluster that is stopped, and becomes a hot standby of it when both are started. */
+  /** Copies the data directory of a stopped cluster. Once both are started, this cluster is its hot standby. */
   becomeStandbyOf(primary: Cluster): void {
     execFileSync('cp', ['-a', primary.dataDir, this.dataDir]);
     writeFileSync(join(this.dataDir, 'standby.signal'), '');
     this.#own(join(this.dataDir, 'standby.signal'));
   }
 
-  /** Makes the directory out of files; parents as needed. */
+  /** Creates the data directory from `files`, with parent directories as needed. */
   writeDataDirectory(files: readonly { readonly path: string; readonly bytes: Buffer }[]): void {
     for (const directory of ['.', ...DIRECTORIES]) {
       mkdirSync(join(this.dataDir, directory), { recursive: true });
@@ -110,7 +110,7 @@ export class Cluster implements AsyncDisposable {
     });
   }
 
-  /** A session, closed when the cluster stops. */
+  /** Opens a session, which is closed when the cluster stops. */
   async connect(database = 'postgres'): Promise<pg.Client> {
     const client = new pg.Client({ host: this.#directory, port: PORT, user: 'postgres', database });
     await client.connect();
@@ -118,7 +118,7 @@ export class Cluster implements AsyncDisposable {
     return client;
   }
 
-  /** Ends all sessions but one. */
+  /** Closes all sessions except the given one. */
   async disconnectOthers(kept: pg.Client): Promise<void> {
     await Promise.all(this.#clients.filter((client) => client !== kept).map((client) => client.end()));
     this.#clients = [kept];
@@ -132,7 +132,7 @@ export class Cluster implements AsyncDisposable {
     if (stopped === false) throw new Error('Postgres did not shut down');
   }
 
-  /** kill -9, as in a crash of the machine; it can be started again. */
+  /** Kills Postgres with SIGKILL to simulate a crash. The cluster can be started again. */
   async kill(): Promise<void> {
     const server = this.#server;
     this.#server = undefined;
@@ -141,13 +141,13 @@ export class Cluster implements AsyncDisposable {
     this.#clients = [];
   }
 
-  /** What the server has complained about. */
+  /** Returns the warnings and errors in the server's log. */
   complaints(): string[] {
     const log = readFileSync(join(this.#directory, 'log'), 'utf8');
     return log.split('\n').filter((line) => /\b(WARNING|ERROR|FATAL|PANIC):/.test(line));
   }
 
-  /** The records from `startLsn` on, until they end. */
+  /** Yields the WAL records from `startLsn` to the end of the WAL. */
   *records(startLsn: Lsn): Generator<WalRecord> {
     const reader = new WalReader(startLsn, this.version);
     for (let lsn = startLsn; ; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
@@ -161,7 +161,7 @@ export class Cluster implements AsyncDisposable {
       try {
         for (let record = reader.next(); record !== undefined; record = reader.next()) yield record;
       } catch {
-        return; // the zeroes after the last record
+        return; // The reader has reached the zeros after the last record.
       }
     }
   }

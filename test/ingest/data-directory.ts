@@ -1,4 +1,4 @@
-/** Reads a stopped data directory, and makes one of what the pageserver has, so that the two can be compared. */
+/** Reads a stopped data directory, and builds another from the pageserver's data, so that the two can be compared. */
 
 import { readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,7 +12,7 @@ import { WAL_SEGMENT_SIZE } from '../../src/postgres/lsn.ts';
 import type { TimelineReader } from '../../src/pageserver/timeline/timeline-access.ts';
 import { toPgVersion } from '../../src/postgres/version.ts';
 
-/** Relation files by their path, `base/5/1259_vm`. */
+/** Reads all relation files, keyed by relative path, such as `base/5/1259_vm`. */
 export function relationFiles(dataDir: string): Map<string, Buffer> {
   const files = new Map<string, Buffer>();
   const directories = ['global', ...readdirSync(join(dataDir, 'base')).map((name) => `base/${name}`)];
@@ -25,7 +25,10 @@ export function relationFiles(dataDir: string): Map<string, Buffer> {
   return files;
 }
 
-/** The files below some directories of a data directory, by path; lock files and settings are not among them. */
+/**
+ * Reads the files in the given subdirectories of a data directory, keyed by relative path. Lock files and configuration
+ * files are not included.
+ */
 export function otherFiles(dataDir: string, directories: readonly string[]): Map<string, Buffer> {
   const files = new Map<string, Buffer>();
   for (const directory of directories) {
@@ -36,7 +39,10 @@ export function otherFiles(dataDir: string, directories: readonly string[]): Map
   return files;
 }
 
-/** All files of a data directory that starts at the basebackup's LSN with all pages there, as a compute would see it. */
+/**
+ * Returns all files of a data directory at the basebackup's LSN, including every relation page, as a compute would see
+ * them.
+ */
 export function materialize(
   backup: Basebackup,
   reader: TimelineReader,

@@ -1,4 +1,4 @@
-/** Makes WAL records for tests, as bytes that are decoded again. */
+/** Builds WAL records for tests by encoding them to bytes and decoding them again. */
 
 import { maxAlign, writeLsn } from '../../src/postgres/lsn.ts';
 import type { Lsn } from '../../src/postgres/lsn.ts';
@@ -19,7 +19,7 @@ export interface BlockToMake {
   readonly fork?: number;
   readonly blk: number;
   readonly willInit?: boolean;
-  /** A whole page, to be restored. */
+  /** A full-page image that redo restores. */
   readonly image?: Buffer;
   readonly data?: Buffer;
 }

@@ -1,5 +1,6 @@
 /**
- * A timeline in memory, the simplest that keeps the contract: every value of every key in a map. What tests compare real stores with.
+ * The simplest in-memory timeline that meets the contract: a map with every version of every key. Tests use it as the
+ * reference for real stores.
  */
 
 import assert from 'node:assert/strict';
@@ -45,7 +46,7 @@ export class MemoryTimeline implements TimelineWriter, TimelineReader, ImportSin
     this.ancestor = ancestor;
   }
 
-  /** Bytes of all values put. */
+  /** Total size in bytes of all values that were put. */
   get putBytes(): number {
     return this.#putBytes;
   }

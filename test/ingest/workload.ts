@@ -1,4 +1,4 @@
-/** SQL that makes every kind of record that implies more than its blocks say. */
+/** SQL workloads that produce every kind of WAL record with effects beyond its block references. */
 
 import type { Client } from 'pg';
 
@@ -6,14 +6,17 @@ import { parseLsn } from '../../src/postgres/lsn.ts';
 import type { Lsn } from '../../src/postgres/lsn.ts';
 import type { Cluster } from './cluster.ts';
 
-/** A moment in the middle: an LSN and a time, both between two commits. */
+/** A point in the middle of the workload: an LSN and a time, both between the same two commits. */
 export interface Mark {
   readonly lsn: Lsn;
   /** Microseconds since 2000-01-01. */
   readonly timeUs: number;
 }
 
-/** Leaves one prepared transaction, `left`, and the tables that the checks name. Marks the moment when there is only `orders`, whole. */
+/**
+ * Runs the workload, which leaves the tables that the checks use and one prepared transaction, `left`. Returns a mark
+ * at which only the table `orders` exists, with all its rows.
+ */
 export async function runWorkload(cluster: Cluster): Promise<Mark> {
   const first = await cluster.connect();
   await visibility(first);
@@ -38,7 +41,7 @@ async function markNow(client: Client): Promise<Mark> {
   return { lsn: parseLsn(rows[0]!.lsn), timeUs: Number(rows[0]!.us) };
 }
 
-/** After a restart with commit timestamps tracked. */
+/** The workload to run after a restart with `track_commit_timestamp` on. */
 export async function runSecondWorkload(cluster: Cluster): Promise<void> {
   const client = await cluster.connect();
   await client.query('CREATE TABLE timed (i int)');
@@ -111,7 +114,7 @@ async function transactions(client: Client): Promise<void> {
       BEGIN INSERT INTO nested VALUES (i); IF i % 3 = 0 THEN RAISE division_by_zero; END IF;
       EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);
-  // One transaction whose subtransactions lie on two clog pages, then enough to fill them one by one.
+  // First one transaction whose subtransactions span two clog pages, then many single transactions.
   await client.query(`DO $$ BEGIN FOR i IN 1..33000 LOOP
       BEGIN INSERT INTO many VALUES (i); EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);
@@ -120,7 +123,7 @@ async function transactions(client: Client): Promise<void> {
     END LOOP; END $$`);
 }
 
-/** More multixacts than a page of offsets holds, and than several pages of members. */
+/** Creates enough multixacts to fill more than one page of offsets and several pages of members. */
 async function multixacts(first: Client, second: Client): Promise<void> {
   await first.query('CREATE TABLE locked AS SELECT i FROM generate_series(1, 2600) i');
   await first.query('BEGIN');
@@ -152,7 +155,10 @@ async function twoPhase(client: Client): Promise<void> {
   );
 }
 
-/** As subscriptions leave them: how far `first` and `second` are replayed; `third` is gone. */
+/**
+ * Creates replication origins as subscriptions do. `first` and `second` keep their replay progress, and `third` is
+ * dropped.
+ */
 async function origins(client: Client): Promise<void> {
   await client.query('CREATE TABLE replayed (i int)');
   const replay = async (remoteLsn: string, end: string): Promise<void> => {

@@ -1,4 +1,4 @@
-/** The checker of acknowledged commits (harness/checked-writers.ts) on one project of a release. */
+/** Runs the checker of acknowledged commits (harness/checked-writers.ts) on one project of a Helm release. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -12,7 +12,7 @@ const IMPATIENT = { connectionTimeoutMillis: 5000, query_timeout: 5000 };
 const PROBE_INTERVAL_MS = 250;
 const PATIENCE_MS = 90_000;
 
-/** Checks the heaps and indexes of the user's tables. Resolves to the number of corrupt tuples. */
+/** SQL that checks the heaps and indexes of the user's tables, and returns the number of corrupt tuples. */
 export const AMCHECK = `CREATE EXTENSION IF NOT EXISTS amcheck;
   SELECT bt_index_check(c.oid, true) FROM pg_class AS c JOIN pg_am ON pg_am.oid = relam
     WHERE relnamespace = 'public'::regnamespace AND amname = 'btree';
@@ -48,7 +48,9 @@ export class CheckedLoad {
     await eventually('the writers commit', () => this.#history.acknowledged >= goal, PATIENCE_MS);
   }
 
-  /** The time from now until a new connection commits. Attempts overlap, so that a silent one delays no other. */
+  /**
+   * Measures the time until a new connection can commit. Attempts overlap, so that a hanging attempt delays no other.
+   */
   async nextCommitMs(): Promise<number> {
     const startMs = performance.now();
     let elapsedMs: number | undefined;
@@ -96,7 +98,7 @@ export class CheckedLoad {
     }
   }
 
-  /** Writers at full speed would starve the nodes, which share the machine's CPUs. */
+  /** Writers are throttled, because at full speed they would starve the nodes, which share the machine's CPUs. */
   async #connectWriter(): Promise<Client> {
     const client = await connect(this.database.uri, IMPATIENT);
     const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;

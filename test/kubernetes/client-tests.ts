@@ -1,4 +1,4 @@
-/** What users do with a release, in trial mode and in production mode: the quickstart, pgvector and drivers. */
+/** Client tests for a Helm release in trial mode and in production mode: the quickstart, pgvector and drivers. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';

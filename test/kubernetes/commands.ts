@@ -6,13 +6,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
 export const NODES = ['node1', 'node2', 'node3'] as const;
-/** Runs MinIO and the metadata Postgres, outside the nodes. */
+/** The address of the hub, which runs MinIO and the metadata Postgres outside the nodes. */
 export const HUB_ADDRESS = '10.90.0.1';
 export const ROOT = join(import.meta.dirname, '../..');
 
 const COMMAND_TIMEOUT_MS = 300_000;
 
-/** Resolves to the standard output. The message of a failure has both outputs. */
+/** Runs a program, and resolves to its standard output. On failure, the error message has both stdout and stderr. */
 export async function run(
   program: string,
   args: readonly string[],
@@ -71,7 +71,7 @@ export function median(values: readonly number[]): number {
   return values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)]!;
 }
 
-/** Prints a measurement, which `run` repeats at its end. No test asserts one. */
+/** Prints a measurement, which the `run` script repeats at its end. No test asserts a measurement. */
 export function report(what: string, value: number, unit: 's' | 'ms' | 'MB', target?: number): void {
   const goal = target === undefined ? '' : ` (target: ${target} ${unit})`;
   const line = `${what}: ${value.toFixed(unit === 's' ? 1 : 0)} ${unit}${goal}`;

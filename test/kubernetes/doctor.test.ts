@@ -1,4 +1,4 @@
-/** `strata doctor` explains what Kubernetes cannot do for a release, and reports nothing after the repair. */
+/** Checks that `strata doctor` explains Kubernetes problems of a release, and reports nothing once they are fixed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { CheckedLoad } from './checked-load.ts';
@@ -7,7 +7,7 @@ import { sql, useProductionRelease } from './release.ts';
 
 const release = useProductionRelease();
 
-/** Waits until the command fails with this finding, and resolves to the next step that it gives. */
+/** Waits until `strata doctor` fails with this finding, and returns the hint that it gives. */
 async function assertDoctorReports(about: string, problem: RegExp): Promise<string> {
   const finding = await eventually(`doctor reports ${about}`, async () => {
     const findings = await release.findings();
@@ -26,7 +26,7 @@ async function assertDoctorReports(about: string, problem: RegExp): Promise<stri
 async function assertDoctorIsSatisfied(): Promise<void> {
   await release.settle();
   await eventually('doctor reports nothing', async () => {
-    // Doctor remembers the wake that pods.test.ts lets fail.
+    // Ignore the wake that pods.test.ts makes fail, which doctor still reports.
     const findings = (await release.findings()).filter(({ problem }) => !/^a wake failed[^;]*$/.test(problem));
     assert.deepEqual(findings, []);
     return true;

@@ -1,10 +1,12 @@
 /**
- * Builds the container images of the Kubernetes tests with buildah, without a container registry. Strata's image comes from deploy/Dockerfile and the
- * working tree. The images that it would pull, and the trial's object store, are stand-ins from debootstrap and conda-forge. As a program, this file
- * builds the images and prints them as JSON.
+ * Builds the container images of the Kubernetes tests with buildah, without a container registry. Strata's image comes
+ * from deploy/Dockerfile and the working tree. The base images that it would pull, and the trial's object store, are
+ * substitutes built from debootstrap and conda-forge. Run as a program, this file builds the images and prints them as
+ * JSON.
  *
- * It needs root, IMAGE_PACKAGES and micromamba. All files are in STRATA_TEST_IMAGE_CACHE; delete that directory to free the space or to get newer
- * packages. The build takes these from the environment: DEBIAN_MIRROR, CONDA_CHANNEL, npm's registry, SSL_CERT_FILE and the proxy variables.
+ * Needs root, IMAGE_PACKAGES and micromamba. All files are in STRATA_TEST_IMAGE_CACHE; delete that directory to free
+ * the space or to get newer packages. The build reads DEBIAN_MIRROR, CONDA_CHANNEL, npm's registry, SSL_CERT_FILE and
+ * the proxy variables from the environment.
  */
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -13,13 +15,13 @@ import { join, resolve } from 'node:path';
 
 export interface Image {
   readonly name: string;
-  /** For `ctr images import`. */
+  /** Path of the archive to pass to `ctr images import`. */
   readonly archive: string;
-  /** Changes only when the content does. */
+  /** The image ID, which changes only when the content changes. */
   readonly id: string;
 }
 
-/** Debian packages. */
+/** The Debian packages that building the images requires. */
 export const IMAGE_PACKAGES = ['buildah', 'debootstrap'];
 
 const ROOT = resolve(import.meta.dirname, '../..');
@@ -28,10 +30,10 @@ const BASE = 'localhost/base:bookworm';
 const MICROMAMBA = 'localhost/micromamba:test';
 const STRATA = 'localhost/strata:test';
 const OBJECT_STORE = 'localhost/object-store:test';
-/** The version of trial.objectStore.image in the chart. */
+/** Must match the version of `trial.objectStore.image` in the chart. */
 const OBJECT_STORE_PACKAGE = 'seaweedfs=4.18';
 const CHANNEL = process.env['CONDA_CHANNEL'] ?? 'conda-forge';
-/** What Debian's slim images lack too. */
+/** Paths omitted from the base image, as in Debian's slim images. */
 const NOT_IN_BASE =
   'usr/share/doc/* usr/share/info/* usr/share/locale/* usr/share/man/* var/cache/apt/* var/lib/apt/lists/* dev/*';
 
@@ -45,7 +47,7 @@ export function buildImages(): Promise<{ strata: Image; objectStore: Image }> {
   });
 }
 
-/** An image with the same layers and another id, for tests of upgrades. */
+/** Creates an image with the same layers and a different ID, for upgrade tests. */
 export function deriveImage(image: Image, name: string): Promise<Image> {
   return withLock(async () => {
     await assemble(name, image.id, (container) => buildah('config', '--label', `strata.test=${name}`, container));
@@ -116,7 +118,7 @@ async function assemble(name: string, from: string, change: (container: string) 
   }
 }
 
-/** Writes a new file, because another process may be reading the previous archive. */
+/** Saves an image to a new archive file, because another process may be reading the previous one. */
 async function save(name: string): Promise<Image> {
   const id = (await idOf(name))!;
   const archive = join(CACHE, `${name.replaceAll(/\W/g, '-')}.tar`);
@@ -138,7 +140,7 @@ async function idOf(name: string): Promise<string | undefined> {
   return /[0-9a-f]{64}/.exec(line ?? '')?.[0];
 }
 
-/** The lock ends with the pipe, and so also when this process dies. */
+/** Runs `work` under a lock. The lock is released when a pipe closes, so also when this process dies. */
 async function withLock<Result>(work: () => Promise<Result>): Promise<Result> {
   mkdirSync(join(CACHE, 'tmp'), { recursive: true });
   const holder = spawn('flock', [join(CACHE, 'lock'), 'cat'], { stdio: ['pipe', 'pipe', 'inherit'] });
@@ -159,7 +161,7 @@ function buildah(...args: string[]): Promise<string> {
   return run('buildah', [...storage(), ...args]);
 }
 
-/** Resolves to the program's output, unless that is shown on standard error. */
+/** Runs a program, and resolves to its output. With `'shown'`, the output goes to standard error instead. */
 async function run(program: string, args: readonly string[], output?: 'shown'): Promise<string> {
   // buildah keeps the Dockerfile's cache mounts in TMPDIR.
   const env = program === 'buildah' ? { ...process.env, TMPDIR: join(CACHE, 'tmp') } : process.env;

@@ -11,7 +11,7 @@ let load: CheckedLoad;
 const nodeOf = (pod: Pod): string => pod.spec.nodeName;
 const otherThan = (node: string): string[] => NODES.filter((other) => other !== node);
 
-/** Deletes the pods, and lets their successors start only on the node. */
+/** Deletes the pods, and lets their replacements start only on `node`. */
 async function recreateOn(node: string, pods: readonly Pod[]): Promise<void> {
   if (pods.length === 0) return;
   await whileCordoned(otherThan(node), async () => {
@@ -20,7 +20,7 @@ async function recreateOn(node: string, pods: readonly Pod[]): Promise<void> {
   });
 }
 
-/** Resolves to the component's pod on the node, and its pod elsewhere. */
+/** Places one pod of the component on `node`. Returns that pod and the component's pod on another node. */
 async function placeOneOn(node: string, component: Component): Promise<{ here: Pod; elsewhere: Pod }> {
   let pods = await release.pods(component);
   const count = pods.filter((pod) => nodeOf(pod) === node).length;
@@ -29,7 +29,10 @@ async function placeOneOn(node: string, component: Component): Promise<{ here: P
   return { here: pods.find((pod) => nodeOf(pod) === node)!, elsewhere: pods.find((pod) => nodeOf(pod) !== node)! };
 }
 
-/** Puts the writers' compute on the node, and the leader and the project's pageserver either there or elsewhere. */
+/**
+ * Places the writers' compute on `node`. The control plane's leader and the project's pageserver go on the same node or
+ * on others, as `others` says.
+ */
 async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void> {
   const isMisplaced = (pod: Pod): boolean => (nodeOf(pod) === node) !== (others === 'here');
   if (isMisplaced(await release.leader())) {
@@ -41,7 +44,7 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
   const pageserver = (await placeOneOn(node, 'pageserver'))[others].metadata.name;
   await release.api('POST', `/projects/${load.database.projectId}/move`, { pageserver });
 
-  // Control chooses among the spares, which the chart spreads over the nodes.
+  // The control plane chooses among the spare pods, which the chart spreads over the nodes.
   const compute = await release.podOf(load.database);
   if (nodeOf(compute) !== node) {
     await whileCordoned(NODES, async () => {
@@ -61,7 +64,7 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
   assert(!isMisplaced(await release.leader()));
 }
 
-/** Resolves to the seconds from the loss to the next commit. */
+/** Kills the node, and returns the seconds until the next commit. */
 async function lose(node: string, whileLost?: () => Promise<void>): Promise<number> {
   await load.progress();
   const startMs = performance.now();

@@ -33,7 +33,7 @@ async function readRow({ uri }: Database): Promise<void> {
   assert.equal(await sql(uri, 'SELECT id FROM items'), '1');
 }
 
-/** Afterwards, the next wake is cold. */
+/** Scales an endpoint to zero, so that its next wake is cold. */
 async function scaleToZero(database: Database): Promise<void> {
   const pod = await release.podOf(database);
   await release.suspend(database);

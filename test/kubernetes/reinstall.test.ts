@@ -1,4 +1,4 @@
-/** Checks all data that the earlier files have left, and that it survives `helm uninstall`. */
+/** Checks all data that the earlier test files have left, and that it survives `helm uninstall`. */
 import assert from 'node:assert/strict';
 import { hash } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
@@ -15,7 +15,7 @@ const TABLES = `SELECT quote_ident(relname) FROM pg_class
 
 const release = useProductionRelease();
 
-/** One line for each table. The query is one that a sharded branch accepts too. */
+/** Returns a digest of each table, one per line. The query also works on a sharded branch. */
 async function digestsOf(uri: string): Promise<string> {
   const lines: string[] = [];
   for (const table of (await sql(uri, TABLES)).match(/.+/g) ?? []) {
@@ -52,7 +52,7 @@ test('helm uninstall leaves no pod, and a new installation has all data', async 
   await eventually('no pod is left', async () => (await release.pods()).length === 0);
 
   await release.install('--values', values);
-  await release.settle(); // With the previous API key and root certificate
+  await release.settle(); // Uses the previous API key and root certificate.
   await load.check('after the new installation');
   assert.deepEqual(await checkProjects(projectIds), digests);
 });

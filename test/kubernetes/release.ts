@@ -64,7 +64,7 @@ export interface Database {
 }
 
 export interface Storage {
-  /** For `strata cluster load`. */
+  /** The environment for `strata cluster load`. */
   readonly environment: NodeJS.ProcessEnv;
   readonly helmArgs: readonly string[];
 }
@@ -100,7 +100,7 @@ export class Release {
     process.once('exit', () => rmSync(this.#directory, { recursive: true, force: true }));
   }
 
-  /** What the CLI needs. */
+  /** The environment variables that the CLI needs to reach the release. */
   get environment(): NodeJS.ProcessEnv {
     return {
       ...process.env,
@@ -123,7 +123,7 @@ export class Release {
     return run('helm', ['--namespace', this.namespace, ...args]);
   }
 
-  /** Resolves to the chart's notes, without waiting for the pods. */
+  /** Installs the chart, and resolves to its notes without waiting for the pods. */
   install(...args: string[]): Promise<string> {
     return this.helm('install', 'strata', CHART, '--values', VALUES, ...args);
   }
@@ -148,7 +148,7 @@ export class Release {
     return run(executable, args, { env: this.environment });
   }
 
-  /** Rejects unless the status is below 300. */
+  /** Calls the API and returns the response body. Rejects unless the status is below 300. */
   async api<T>(method: string, path: string, body?: unknown): Promise<T> {
     const headers = { authorization: `Bearer ${this.#apiKey}`, 'content-type': 'application/json' };
     const signal = AbortSignal.timeout(method === 'GET' ? 10_000 : 60_000);
@@ -160,7 +160,10 @@ export class Release {
     return JSON.parse(content) as T;
   }
 
-  /** Includes pods that are terminating. `label`: a further requirement, such as `strata/state=spare`. */
+  /**
+   * Lists the release's pods, including terminating ones. `label` is an additional selector, such as
+   * `strata/state=spare`.
+   */
   async pods(component?: Component, label?: string): Promise<Pod[]> {
     const selector = ['strata/cluster=strata', component && `app.kubernetes.io/component=${component}`, label];
     return (await this.get<{ items: Pod[] }>('pods', '--selector', selector.filter(Boolean).join())).items;
@@ -181,7 +184,7 @@ export class Release {
     return (await this.api<NodeList>('GET', '/nodes')).nodes;
   }
 
-  /** The pod that runs the endpoint, once control has labelled it. */
+  /** Returns the pod that runs the endpoint, once the control plane has labelled it. */
   podOf({ endpointId }: Pick<Database, 'endpointId'>): Promise<Pod> {
     return eventually(`${endpointId} has a claimed pod`, async () => {
       const node = (await this.nodes()).find((each) => each.state === 'up' && each.endpoint_ids?.includes(endpointId));
@@ -201,7 +204,10 @@ export class Release {
     return (await this.api<DoctorReport>('GET', '/doctor')).findings;
   }
 
-  /** Waits until all rollouts are complete, control knows exactly the pods that exist, and all WAL has three copies. */
+  /**
+   * Waits until all rollouts are complete, the control plane knows exactly the pods that exist, and all WAL has three
+   * copies.
+   */
   async settle(): Promise<void> {
     const assertSettled = async (): Promise<true> => {
       const { items } = await this.get<{ items: Workload[] }>('deployments,statefulsets');
@@ -259,7 +265,7 @@ export class Release {
     });
   }
 
-  /** Frees the nodes for the next test. */
+  /** Suspends all endpoints, to free the nodes for the next test. */
   async suspendAll(): Promise<void> {
     for (const projectId of await this.projectIds()) {
       const { endpoints } = await this.api<EndpointList>('GET', `/projects/${projectId}/endpoints`);
@@ -268,7 +274,7 @@ export class Release {
     }
   }
 
-  /** For the output of a failed test. */
+  /** Returns the release's logs, for the output of a failed test. */
   async logs(): Promise<string> {
     const sections = [
       await this.kubectl('get', 'pods', '--output', 'wide', '--label-columns', 'strata/leader,strata/project'),
@@ -298,7 +304,7 @@ export function componentOf(pod: Pod): Component {
   return pod.metadata.labels['app.kubernetes.io/component'] as Component;
 }
 
-/** Verifies the server's certificate, as node-postgres does for `sslmode=require`. */
+/** Connects and verifies the server's certificate, as node-postgres does for `sslmode=require`. */
 export async function connect(uri: string, config: ClientConfig = {}): Promise<Client> {
   const connectionString = uri.replace('sslmode=require', 'sslmode=verify-full');
   const client = new Client({ connectionString, connectionTimeoutMillis: 60_000, query_timeout: 60_000, ...config });
@@ -307,7 +313,7 @@ export async function connect(uri: string, config: ClientConfig = {}): Promise<C
   return client;
 }
 
-/** The rows of the last statement on a new connection: a line each, with `|` between columns. */
+/** Runs SQL on a new connection. Returns the rows of the last statement, one per line, with `|` between columns. */
 export async function sql(uri: string, statements: string, config: ClientConfig = {}): Promise<string> {
   const client = await connect(uri, config);
   try {

@@ -1,6 +1,7 @@
 /**
- * A TCP proxy between an HTTP client and its server that spoils chosen requests: for tests of what a client does when the network or the server fails.
- * It knows of HTTP only that a request begins with its request line, and that a client sends that at the start of a chunk.
+ * A TCP proxy between an HTTP client and its server that injects faults into chosen requests, to test how the client
+ * handles network and server failures. Its only assumption about HTTP is that a client sends each request line at the
+ * start of a chunk.
  */
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
@@ -8,30 +9,30 @@ import type { AddressInfo, Server, Socket } from 'node:net';
 import { resetSocket } from '../reset-socket.ts';
 
 export type ProxyFault =
-  /** The connection breaks before the server sees anything. */
+  /** The connection breaks before the server receives anything. */
   | { readonly kind: 'refuse' }
-  /** The connection breaks when this much of the request went through. */
+  /** The connection breaks after `afterBytes` bytes of the request. */
   | { readonly kind: 'cut-request'; readonly afterBytes: number }
-  /** The server does it, but its reply never arrives. */
+  /** The server executes the request, but its response never arrives. */
   | { readonly kind: 'lose-reply' }
-  /** The connection breaks after this much of the reply, headers included. */
+  /** The connection breaks after `afterBytes` bytes of the response, including headers. */
   | { readonly kind: 'cut-reply'; readonly afterBytes: number }
-  /** A bit of the reply is wrong, at this distance from the end of its headers. */
+  /** One bit of the response body is flipped, at offset `atBodyByte`. */
   | { readonly kind: 'damage-reply'; readonly atBodyByte: number }
-  /** The reply comes late. */
+  /** The response is delayed. */
   | { readonly kind: 'slow'; readonly delayMs: number }
-  /** Nothing ever comes. */
+  /** No response ever arrives. */
   | { readonly kind: 'hang' }
-  /** The proxy answers itself, without the server. */
+  /** The proxy responds with this error, without contacting the server. */
   | { readonly kind: 'answer'; readonly status: number; readonly code: string }
-  /** The page of a portal, with HTTP 200. */
+  /** The proxy responds with a captive portal's HTML page and HTTP 200. */
   | { readonly kind: 'page' };
 
 export class FaultProxy {
   readonly port: number;
   /** Request lines, in order of arrival. */
   readonly requests: string[] = [];
-  /** Says what happens to a request; told its line, `PUT /bucket/name?query HTTP/1.1`. */
+  /** Chooses the fault for a request, given its request line, such as `PUT /bucket/name?query HTTP/1.1`. */
   chooseFault: (requestLine: string) => ProxyFault | undefined = () => undefined;
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
@@ -53,7 +54,7 @@ export class FaultProxy {
     return `http://127.0.0.1:${this.port}`;
   }
 
-  /** The first request whose line matches gets the fault, later ones do not. */
+  /** Injects the fault into only the first request whose line matches. */
   failOnce(pattern: RegExp, fault: ProxyFault): void {
     let isDone = false;
     this.chooseFault = (line) => {

@@ -1,6 +1,6 @@
 /**
- * A small S3 server in memory on loopback whose answers a test replaces: with those of a proxy, of another bucket, of a server that does not know a header.
- * It does what S3Store asks for and no more; signatures are not checked.
+ * A small in-memory S3 server on loopback. A test can replace its responses to imitate a proxy, another bucket, or a
+ * server that ignores a header. It implements only what `S3Store` uses, and does not check signatures.
  */
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -13,7 +13,7 @@ import type { S3Credentials } from '../../src/object-store/s3-connector.ts';
 export interface S3Request {
   readonly method: string;
   readonly bucket: string;
-  /** '' of a request to the bucket itself. */
+  /** The object key. Empty for a request to the bucket itself. */
   readonly key: string;
   readonly query: URLSearchParams;
   readonly headers: IncomingHttpHeaders;
@@ -38,7 +38,7 @@ export class MemoryS3 {
   readonly bucket = 'strata';
   readonly objects = new Map<string, Buffer>();
   readonly requests: S3Request[] = [];
-  /** Told of each request; what it returns is the answer, and the server does nothing. */
+  /** Called for each request. If it returns a response, the server sends that and does not execute the request. */
   answer: (request: S3Request) => S3Answer | undefined = () => undefined;
   readonly #server: Server;
   readonly #uploads = new Map<string, Upload>();
@@ -161,9 +161,9 @@ export interface ListAnswer {
   readonly keys: readonly string[];
   readonly isTruncated: boolean;
   readonly sizeOf?: (key: string) => number;
-  /** Absent: what is right. */
+  /** Overrides `KeyCount`. Defaults to the number of keys. */
   readonly keyCount?: number;
-  /** Absent: the last key, when there is more. */
+  /** The continuation token. Defaults to the last key if the listing is truncated. */
   readonly token?: string;
 }
 
@@ -180,7 +180,7 @@ export function xml(body: string, status = 200): S3Answer {
   return { status, headers, body: `<?xml version="1.0" encoding="UTF-8"?>\n${body}` };
 }
 
-/** `more`: further elements of the error. */
+/** Builds an S3 error response. `more` is additional XML inside the error element. */
 export function s3Error(status: number, code: string, more = ''): S3Answer {
   return xml(`<Error><Code>${code}</Code><Message>by the test</Message>${more}</Error>`, status);
 }

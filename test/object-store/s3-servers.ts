@@ -1,6 +1,6 @@
 /**
- * S3 servers that tests run against on loopback: MinIO, and any other by STRATA_TEST_S3_ENDPOINT and STRATA_TEST_S3_BUCKET, with credentials from the usual places. What the tests write there is under a
- * random prefix.
+ * The S3 servers that tests run against: MinIO on loopback, and any server named by STRATA_TEST_S3_ENDPOINT and
+ * STRATA_TEST_S3_BUCKET, with the usual AWS credentials. Tests write only under a random prefix.
  */
 import { spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
@@ -61,7 +61,7 @@ export async function startMinio(host = '127.0.0.1'): Promise<MinioServer> {
   };
 }
 
-/** The server that the environment names, if it names one. */
+/** Returns the server that STRATA_TEST_S3_ENDPOINT and STRATA_TEST_S3_BUCKET name, or undefined if they are not set. */
 export async function namedServer(): Promise<S3Server | undefined> {
   const endpoint = process.env['STRATA_TEST_S3_ENDPOINT'];
   const bucket = process.env['STRATA_TEST_S3_BUCKET'];

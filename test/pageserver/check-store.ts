@@ -1,4 +1,4 @@
-/** For tests: what crash-writer.ts has left on disk, against the model. */
+/** Checks the files that crash-writer.ts has left on disk against the model. */
 
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';
@@ -18,7 +18,7 @@ export function newModel(): ModelTimeline {
   return model;
 }
 
-/** Gives the model the records that a writer writes up to `lsn`. */
+/** Advances the model with the records that a writer with this seed writes up to `lsn`. */
 export function bringOn(model: ModelTimeline, seed: number, lsn: number): void {
   while (model.lastRecordLsn < lsn) {
     model.lastRecordLsn += RECORD_BYTES;
@@ -28,21 +28,21 @@ export function bringOn(model: ModelTimeline, seed: number, lsn: number): void {
   }
 }
 
-/** At which the states are compared: the oldest, one between, and the newest. */
+/** Returns the LSNs at which the store and the model are compared: the oldest, an intermediate one, and the newest. */
 export function sampledLsns({ oldestLsn, lastRecordLsn }: Timeline): number[] {
   return [oldestLsn, oldestLsn + Math.floor((lastRecordLsn - oldestLsn) / 3), lastRecordLsn];
 }
 
 export interface LeftStore {
   readonly seed: number;
-  /** The last that the writer was told is durable. */
+  /** The last LSN that the writer was told is durable. */
   readonly confirmedLsn: number;
-  /** Brought on to where the store is. */
+  /** The model, which the check advances to the store's last record. */
   readonly model: ModelTimeline;
   readonly what: string;
 }
 
-/** The state at some record at or past what was confirmed, whole, with no file that belongs to nothing. */
+/** Asserts that the store equals the model at some record at or after the confirmed LSN, and has no orphan files. */
 export async function checkStore(directory: string, { seed, confirmedLsn, model, what }: LeftStore): Promise<void> {
   const log = createLog({ name: 'test', level: 'error' });
   const timelines = await Timelines.open(directory, { replay: replayPoke, log });
@@ -69,7 +69,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   for (const branch of timelines.all()) {
     if (branch !== root) assert.equal(branch.ancestor, root);
   }
-  // What a child inherits is what the model had there.
+  // A child timeline must inherit what the model had at the branch point.
   const branch = [...timelines.all()].find(
     (timeline) => timeline !== root && timeline.isVisible(timeline.index.startLsn),
   );
@@ -80,7 +80,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   await timelines.close();
 }
 
-/** Blocks past their fork's end are nobody's to read, and go with what is collected. */
+/** Drops the blocks past the end of their fork. They are never read, and garbage collection may remove them. */
 function readable(entries: [Key, Buffer][]): [Key, Buffer][] {
   const sizes = new Map(entries.map(([key, image]) => [key.kind * 2 ** 32 + key.rel, image]));
   return entries.filter(([{ kind, rel, blk }]) => {

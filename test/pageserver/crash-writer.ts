@@ -1,12 +1,12 @@
 /**
- * A process that writes history until it is killed: an endless log of records on one timeline, the same for the same seed, frozen and
- * flushed often, with branches made and deleted on the way. Run as a child of the crash test:
+ * A child process of the crash test that writes history until it is killed. It writes an endless sequence of records,
+ * determined by the seed, to one timeline. It freezes and flushes often, and creates and deletes branches.
  *
- *   crash-writer.ts <directory> <seed> <step> <count>     it dies when it comes to the named step for the count-th time; '': never by itself
- *   crash-writer.ts <directory> <seed> faulty             its disk may fail: it goes on, and ends with 3 when it reads what is not so
+ *   crash-writer.ts <directory> <seed> <step> <count>   kills itself the count-th time at that step; '' never does
+ *   crash-writer.ts <directory> <seed> faulty           retries disk failures; exits with 3 if it reads wrong data
  *
- * It begins where the store says that it is, as a pageserver does that pulls WAL again. Each line of its output is an LSN up to which a
- * flush was confirmed.
+ * It resumes at the store's last record, as a pageserver does when it pulls WAL again. Each line of output is an LSN up
+ * to which a flush was confirmed.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -24,15 +24,18 @@ export const BRANCHES_MAX = 3;
 export const ROOT = '1'.padStart(32, '0');
 export const START_LSN = 0x100000;
 export const RECORD_BYTES = 8;
-/** Of each relation; no relation ever has fewer, as then what it grows over would have to begin anew (ingest.ts). */
+/**
+ * Number of blocks of each relation. Relations never shrink, because blocks that they regrow would have to be
+ * reinitialized (see ingest.ts).
+ */
 const BLOCKS = 40;
-/** Of so many records one replaces all blocks of this relation. */
+/** One in this many records replaces all blocks of `COPIED_REL`. */
 const BULK_EVERY = 331;
 const COPIED_REL = 16385;
-/** How far back history is kept. */
+/** The amount of history to retain, in bytes of WAL. */
 const HISTORY_BYTES = 600 * RECORD_BYTES;
 
-/** What is imported: values at START_LSN. */
+/** The values that the initial import stores at START_LSN. */
 export const IMPORTED: readonly [Key, Buffer][] = [
   [databaseKey(1663, 0), Buffer.from('first')],
   ...[16384, 16385, 16386].map((rel): [Key, Buffer] => [
@@ -41,7 +44,7 @@ export const IMPORTED: readonly [Key, Buffer][] = [
   ]),
 ];
 
-/** The puts of the record that ends at `lsn`, those in bulk first. */
+/** Returns the puts of the record that ends at `lsn`, with the bulk puts first. */
 export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
   const bulk = bulkOf(seed, lsn);
   const isApart = ([{ kind, rel }]: [Key, Buffer]): boolean =>
@@ -49,7 +52,9 @@ export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
   return [...bulk, ...otherPutsOf(seed, lsn).filter(isApart)];
 }
 
-/** What is put in bulk for the record that ends at `lsn`: now and then, all blocks of one relation. */
+/**
+ * Returns the bulk puts of the record that ends at `lsn`: usually none, and occasionally all blocks of one relation.
+ */
 function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   if ((lsn / RECORD_BYTES + seed) % BULK_EVERY !== 0) return [];
   const random = generator(seed * 1_000_033 + lsn);
@@ -59,7 +64,7 @@ function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   });
 }
 
-/** Has the timeline take the record that ends at `lsn`. */
+/** Writes the record that ends at `lsn` to the timeline. */
 export async function takeRecord(timeline: Timeline, seed: number, lsn: number): Promise<void> {
   const bulk = bulkOf(seed, lsn);
   if (bulk.length > 0) await timeline.putBulk(inPieces(bulk), lsn);
@@ -119,8 +124,8 @@ async function write(directory: string, seed: number, dieAtStep: string, dieAtCo
     },
   });
   nowMs += LEASE_MS;
-  setInterval(() => {}, 1000); // As a server has it: retries alone do not keep a process alive.
-  /** What fails is tried again as whoever calls the store would. */
+  setInterval(() => {}, 1000); // Keeps the process alive, as a server's socket would. Retry timers alone do not.
+  /** With a faulty disk, retries `work` until it succeeds, as the store's real callers do. */
   const persist = async <T>(work: () => Promise<T>): Promise<T> => {
     for (;;) {
       try {
@@ -170,7 +175,7 @@ async function write(directory: string, seed: number, dieAtStep: string, dieAtCo
   }
 }
 
-/** A read may fail; what is read is right. */
+/** Compares some blocks with the model. A read may fail, but must never return wrong data. */
 function check(root: Timeline, model: ModelTimeline): void {
   for (const lsn of [root.oldestLsn, root.lastRecordLsn - 100 * RECORD_BYTES, root.lastRecordLsn]) {
     for (const blk of [0, 7, 23]) {

@@ -1,19 +1,20 @@
 /*
- * For tests: a disk that fails. Loaded before libc (LD_PRELOAD), it lets calls on files below STRATA_FAULT_DIRECTORY fail as the file
- * STRATA_FAULT_CONTROL says, 20 bytes that are mapped and may be written at any time (faulty-disk.ts):
+ * Simulates a failing disk for tests. Loaded with LD_PRELOAD, it makes calls on files below STRATA_FAULT_DIRECTORY
+ * fail. The file STRATA_FAULT_CONTROL selects the faults. Its 20 bytes are mapped, and may be written at any time (see
+ * faulty-disk.ts):
  *
  *   offset  size  field (little-endian)
- *        0     4  what fails: FAULT_…; 0 nothing
- *        4     4  calls of that kind that still succeed; counted down
- *        8     4  how many fail then
- *       12     4  how many have failed; counted up
- *       16     4  by how many seconds the clock is ahead, signed
+ *        0     4  the fault (FAULT_…), or 0 for none
+ *        4     4  number of matching calls that still succeed; counts down
+ *        8     4  number of calls that then fail
+ *       12     4  number of calls that have failed; counts up
+ *       16     4  clock offset in seconds, signed
  *
- * With STRATA_FAULT_PROCESS, only in processes whose command line ends so.
+ * If STRATA_FAULT_PROCESS is set, faults apply only to processes whose command line ends with it.
  *
- * An fsync that fails loses what was written, as on Linux, where the pages count as clean afterwards: the file's last 64 KiB become zeroes, so that
- * whoever goes on with the file as if a second fsync had saved it is found out. A death (FAULT_DEATH) strikes before any call that changes a disk, whatever kind of call it
- * is: so a process can be killed between any two of them.
+ * A failed fsync loses the written data, as on Linux, where the pages count as clean afterwards. The file's last 64 KiB
+ * become zeros, which exposes code that trusts a second fsync. FAULT_DEATH kills the process before any kind of call
+ * that changes the disk, so a test can kill it between any two such calls.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -106,7 +107,7 @@ static int is_our_file(int file)
   return is_ours(path);
 }
 
-/* Whether this call, on a file of ours, is to fail. */
+/* Counts a matching call on a file in the fault directory, and returns whether the call must fail. */
 static int strikes(uint32_t kind)
 {
   uint32_t left = atomic_load(&control->succeed);
@@ -145,7 +146,7 @@ static void die(void)
     pause();
 }
 
-/* To be called before each change of the disk. */
+/* Kills the process if FAULT_DEATH is due. Call before each change to the disk. */
 static void may_die_on_file(int file)
 {
   if (fails_on_file(FAULT_DEATH, file))
@@ -207,7 +208,7 @@ static size_t length_of(const struct iovec *parts, int count)
   return length;
 }
 
-/* A short write of several parts writes the first of them. */
+/* A short vectored write writes only the first buffer. */
 #define WRITEV_FAULTS(file, parts, count) \
   do { \
     size_t length = length_of(parts, count); \
@@ -280,7 +281,7 @@ ssize_t pread64(int file, void *bytes, size_t length, off64_t offset)
   return read_faults(file, bytes, real(file, bytes, length, offset));
 }
 
-/* Zeroes where the file's last writes went. */
+/* Overwrites the end of the file with zeros, to simulate lost writes. */
 static void lose(int file)
 {
   static const char zeroes[65536];
@@ -368,7 +369,7 @@ int rmdir(const char *path)
   return real(path);
 }
 
-/* What an open with these flags may change, or fail at. */
+/* Injects faults into an open that may create a file: FAULT_DEATH, or ENOSPC for FAULT_OPEN. */
 #define OPEN_FAULTS(path, flags) \
   do { \
     if ((flags & O_CREAT) != 0) { \

@@ -1,6 +1,6 @@
 /**
- * For tests: a folder on a disk that fails when it is told to, and a clock that is set, for the processes that are started with
- * `environment`. (faults.c has the way.)
+ * Gives the processes started with `environment` a directory whose disk fails on command, and an adjustable clock.
+ * faults.c implements both.
  */
 
 import assert from 'node:assert/strict';
@@ -22,7 +22,10 @@ export const FAULTS = {
   'no new files': 11,
 } as const;
 
-/** Not a failure of the disk: the process is killed before one of its changes. */
+/**
+ * The fault that kills the process just before a change to the disk. It is not a disk failure, so it is not in
+ * `FAULTS`.
+ */
 const DEATH = 12;
 
 const CONTROL_BYTES = 20;
@@ -39,7 +42,10 @@ export class FaultyDisk {
     this.environment = environment;
   }
 
-  /** For files below `directory`; what the test itself needs lies in `scratch`. Undefined where there is no C compiler. `onlyProcess`: how its command line ends. */
+  /**
+   * Creates a faulty disk for the files below `directory`, and puts its own files in `scratch`. `onlyProcess` limits
+   * the faults to processes whose command line ends with it. Returns undefined if there is no C compiler.
+   */
   static make(directory: string, scratch: string, onlyProcess?: string): FaultyDisk | undefined {
     const library = join(scratch, 'faults.so');
     try {
@@ -60,19 +66,19 @@ export class FaultyDisk {
     });
   }
 
-  /** From the call after `succeed` more on, `fail` calls fail. */
+  /** Lets `succeed` more matching calls succeed, and then makes the next `fail` calls fail. */
   fail(fault: Fault, succeed = 0, fail = 2 ** 31): void {
     this.#write([0, 0, 0, 0]);
     this.#write([FAULTS[fault], succeed, fail, 0]);
   }
 
-  /** Whoever changes the disk after `changes` more changes is killed (SIGKILL) in that moment. */
+  /** Allows `changes` more changes to the disk, then kills the process that attempts the next one with SIGKILL. */
   killAfter(changes: number): void {
     this.#write([0, 0, 0, 0]);
     this.#write([DEATH, changes, 1, 0]);
   }
 
-  /** Nothing fails any more. Returns how many calls have failed. */
+  /** Stops injecting faults. Returns the number of calls that have failed. */
   recover(): number {
     const { failedCount } = this;
     this.#write([0, 0, 0, 0]);
@@ -83,7 +89,7 @@ export class FaultyDisk {
     return readFileSync(this.#control).readUInt32LE(12);
   }
 
-  /** By how much the clock is ahead from now on. */
+  /** Sets how many seconds the processes' clock is ahead from now on. */
   setClockAhead(seconds: number): void {
     this.#clockAhead = seconds;
     this.recover();
@@ -92,7 +98,7 @@ export class FaultyDisk {
   #write(words: readonly number[]): void {
     const bytes = Buffer.from(new Uint32Array([...words, this.#clockAhead]).buffer);
     assert.equal(bytes.length, CONTROL_BYTES);
-    // In place: it is mapped by others.
+    // Write in place, because other processes have the file mapped.
     writeFileSync(this.#control, bytes, { flag: 'r+' });
   }
 }

@@ -1,6 +1,9 @@
 /**
- * For tests: the page store as simply as it can be. Every value is kept in a list, and a read replays all of it.
- * Pages change by "pokes": a poke sets one byte at an offset, adds one to the byte after it, and so shows order, loss and repetition.
+ * The simplest possible model of the page store, for tests. It stores every value in a list, and a read replays all of
+ * them.
+ *
+ * Pages change through "pokes". A poke sets the byte at an offset and increments the next byte, which reveals
+ * reordered, lost and repeated changes.
  */
 
 import { BLOCK_SIZE } from '../../src/postgres/page-size.ts';
@@ -15,13 +18,13 @@ interface Put {
   readonly value: Buffer;
 }
 
-/** A change of a page, as derived change, as record, or as record that begins with a page of zeroes. */
+/** Encodes a poke as a derived change, a WAL record, or a record that first zeroes the page. */
 export function encodePoke(how: 'derived' | 'record' | 'init', offset: number, byte: number): Buffer {
   const poke = Buffer.from([offset & 0xff, offset >> 8, byte]);
   return how === 'derived' ? encodeDerived(1, poke) : encodeRecord(poke, 1, 0, how === 'init');
 }
 
-/** The Replay of pokes. */
+/** Applies a poke to a page. This is the tests' `Replay` function. */
 export function replayPoke(page: Buffer, value: Buffer): void {
   const change = decodeValue(value);
   if (change.kind === 'image' || change.kind === 'tombstone') throw new Error('not a poke');
@@ -36,7 +39,7 @@ export function replayPoke(page: Buffer, value: Buffer): void {
 export class ModelTimeline {
   readonly ancestor: ModelTimeline | undefined;
   readonly ancestorLsn: Lsn;
-  /** In order; only added to. */
+  /** All puts in order. Append-only. */
   readonly puts: Put[] = [];
   readonly #byKey = new Map<string, Put[]>();
   #sortedCount = 0;

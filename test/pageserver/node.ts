@@ -1,6 +1,6 @@
 /**
- * For tests: what of a pageserver has to do with layers and the object store, in this process, without WAL, clients or timers. Several may use one store, each
- * with a directory and a generation of its own.
+ * The layer and object store parts of a pageserver, running in the test's process without WAL, clients or timers.
+ * Several nodes may share one object store, each with its own directory and generation.
  */
 
 import { mkdirSync } from 'node:fs';
@@ -32,13 +32,13 @@ export interface NodeOptions {
   readonly piecesFromBytes?: number;
   readonly lsnAt?: TimelinesOptions['lsnAt'];
   readonly now?: () => number;
-  /** For repairs; without it there is no WAL. */
+  /** The WAL source for repairs. If absent, no WAL is available. */
   readonly walOf?: RepairsOptions['walOf'];
-  /** Called at each step; when it throws, the node is as good as dead. */
+  /** Called at each step. If it throws, the node behaves as if it had crashed. */
   readonly onStep?: OnStep;
 }
 
-/** What every step throws once a node is dead. */
+/** The error that every step throws once a node is dead. */
 export class NodeDeath extends Error {
   override name = 'NodeDeath';
 }
@@ -126,7 +126,7 @@ export class TestNode {
     return readWhole(() => this.timelines.get(timelineId).getImage(key, lsn), this.timelines.repair);
   }
 
-  /** As a stop does. */
+  /** Stops the node cleanly. */
   async close(): Promise<void> {
     await this.timelines.close();
     await this.remote.settled(20_000);
@@ -137,7 +137,9 @@ export class TestNode {
     return this.#life.isOver;
   }
 
-  /** As when it is killed, as far as that can be in one process: no further step is taken, nothing is flushed or uploaded any more. */
+  /**
+   * Simulates a kill as far as one process can: the node takes no further step, and flushes and uploads nothing more.
+   */
   async abandon(): Promise<void> {
     this.#life.isOver = true;
     await this.remote.close();
@@ -145,7 +147,7 @@ export class TestNode {
   }
 }
 
-/** Generations in memory, that can be asked unless told otherwise. */
+/** An in-memory source of generations. Set `isReachable` to false to simulate an outage. */
 export class TestGenerations implements Generations {
   latest = 0;
   isReachable = true;
@@ -161,7 +163,7 @@ export class TestGenerations implements Generations {
   }
 }
 
-/** A store that never shares bytes with local files, as one elsewhere. */
+/** Wraps a store so that its objects never share storage with local files, like a remote store. */
 export function farStore(inner: ObjectStore): ObjectStore {
   const alone = <Options extends CallOptions>(options: Options | undefined): Options =>
     ({ ...options, share: false }) as unknown as Options;

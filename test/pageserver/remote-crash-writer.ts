@@ -1,10 +1,13 @@
 /**
- * A process that writes history to a disk and an object store until it is killed, as crash-writer.ts does to a disk alone. Run as a child of the crash test:
+ * A child process of the crash test that writes history to a disk and an object store until it is killed.
+ * crash-writer.ts does the same with a disk alone.
  *
- *   remote-crash-writer.ts <directory> <disk> <seed> <step> <count>     it dies when it comes to the named step for the count-th time; '': never by itself
+ *   remote-crash-writer.ts <directory> <disk> <seed> <step> <count>
  *
- * <directory> has `store/` and the state that generations come from; <disk> is the pageserver's own, and may be empty. Each line of its output is something that was
- * acknowledged: `flushed <LSN>`, `confirmed <LSN>` (remoteConsistentLsn), `made <timeline>`, `deleted <timeline>`.
+ * The process kills itself the count-th time that it reaches the named step, or never if the step is ''. <directory>
+ * holds `store/` and the metadata database that issues generations. <disk> is the pageserver's local directory, and may
+ * be empty. Each line of output is an acknowledgement: `flushed <LSN>`, `confirmed <LSN>` (remoteConsistentLsn), `made
+ * <timeline>` or `deleted <timeline>`.
  */
 
 import { join } from 'node:path';
@@ -17,7 +20,7 @@ import { LEASE_MS } from '../../src/pageserver/timeline/retention.ts';
 import { BRANCHES_MAX, IMPORTED, RECORD_BYTES, ROOT, START_LSN, takeRecord } from './crash-writer.ts';
 import { farStore, TestNode } from './node.ts';
 
-/** How far back history is kept. */
+/** The amount of history to retain, in bytes of WAL. */
 const HISTORY_BYTES = 600 * RECORD_BYTES;
 
 async function write(directory: string, disk: string, seed: number, dieAt: string, dieAtCount: number): Promise<never> {
@@ -48,7 +51,7 @@ async function write(directory: string, disk: string, seed: number, dieAt: strin
   );
   say(`made ${ROOT}`);
   for (;;) {
-    // What was evicted, or was never here, is fetched.
+    // The scan downloads the layers that were evicted or were never on this disk.
     await node.scan(ROOT, ALL_KEYS, root.lastRecordLsn);
     for (let i = 0; i < 400; i++) {
       await takeRecord(root, seed, root.lastRecordLsn + RECORD_BYTES);

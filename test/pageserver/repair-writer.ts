@@ -1,9 +1,10 @@
 /**
- * A process that ingests WAL, damages its layers and has them made anew from that WAL, until it is killed. Run as a child of the repair test:
+ * A child process of the repair test. Until it is killed, it ingests WAL, corrupts its layers, and rebuilds them from
+ * that WAL.
  *
- *   repair-writer.ts <directory> <step> <count>     it dies when it comes to the named step of a repair for the count-th time
+ *   repair-writer.ts <directory> <step> <count>   kills itself the count-th time at that step of a repair
  *
- * Each line of its output is an LSN up to which a flush was confirmed.
+ * Each line of output is an LSN up to which a flush was confirmed.
  */
 
 import { openSync, closeSync, fstatSync, writeSync } from 'node:fs';
@@ -32,7 +33,7 @@ const RECORDS = 4_000;
 const RECORDS_IN_A_CYCLE = 150;
 const WAL_PIECE_BYTES = 10_000;
 
-/** Tables are made, and transactions commit. */
+/** Synthetic WAL that creates tables and commits transactions. */
 const WAL = makeWal();
 
 function makeWal(): Buffer {
@@ -57,12 +58,15 @@ function makeWal(): Buffer {
 export interface Repairable {
   readonly timelines: Timelines;
   readonly root: Timeline;
-  /** All that can be read at the LSN, without the WAL index, whose entries end where flushes did; what is damaged is repaired first. */
+  /**
+   * Returns every key and value at the LSN, repairing corrupt layers first. Omits the WAL index, whose entries depend
+   * on where flushes ended.
+   */
   readonly state: (lsn: Lsn) => Promise<[Key, Buffer][]>;
   readonly take: (count: number) => void;
 }
 
-/** A cluster without tables, whose WAL is ours. */
+/** Imports a cluster without tables, on which the synthetic WAL continues. */
 export function importCluster(timelines: Timelines): Promise<Timeline> {
   const request = { tenantId: ID, timelineId: ID, pgVersion: 17, lsn: START_LSN, recordLsn: START_LSN - 64 } as const;
   return timelines.import(request, async (target) => {
@@ -78,7 +82,7 @@ export async function* walFrom(_timeline: Timeline, fromLsn: Lsn): AsyncIterable
   }
 }
 
-/** Ingests so many records, or as many as there are. */
+/** Ingests `count` records, or fewer if the WAL ends. */
 export function takeWal(timeline: Timeline, count: number): void {
   const reader = new WalReader(timeline.lastRecordLsn, 17);
   reader.push(timeline.lastRecordLsn, WAL.subarray(timeline.lastRecordLsn - START_LSN));
@@ -91,13 +95,13 @@ export function takeWal(timeline: Timeline, count: number): void {
   }
 }
 
-/** The store in the directory, made when there is none. */
+/** Opens the store in `directory`, or creates it. */
 export async function openRepairable(directory: string, onStep?: OnStep): Promise<Repairable> {
   const log = createLog({ name: 'repair-writer', level: 'silent' });
   const timelines = await Timelines.open(directory, {
     replay: replayValue,
     log,
-    // What was read before is read from the disk again.
+    // Disable the caches, so that every read goes to the disk.
     limits: { flushBytes: 20_000, pageCacheBytes: 0, blockCacheBytes: 0, openFilesMax: 1 },
     ...(onStep === undefined ? {} : { onStep }),
   });
@@ -120,7 +124,7 @@ export async function openRepairable(directory: string, onStep?: OnStep): Promis
   };
 }
 
-/** Overwrites a layer that WAL can be taken again for. */
+/** Corrupts one of the layers that can be rebuilt from WAL. */
 function damageOne({ index, directory }: Timeline, number: number): void {
   const layers = index.layers.filter((layer) => layer.lsnEnd > START_LSN + 1);
   const file = openSync(layerPath(directory, layers[number % layers.length]!), 'r+');
@@ -135,7 +139,7 @@ if (process.argv[1] === import.meta.filename) {
     if (step === dieAt && ++stepCount === Number(dieAtCount)) process.kill(process.pid, 'SIGKILL');
   });
   for (let cycle = 0; ; cycle++) {
-    await state(root.lastRecordLsn); // Ingest reads too.
+    await state(root.lastRecordLsn); // Repair first, because ingest also reads layers.
     take(RECORDS_IN_A_CYCLE);
     await root.flush();
     process.stdout.write(`${root.diskConsistentLsn}\n`);

@@ -1,15 +1,15 @@
-/** For tests: runs a writer (crash-writer.ts, remote-crash-writer.ts) until it dies. */
+/** Runs a writer process (crash-writer.ts, remote-crash-writer.ts) until it dies. */
 
 import { spawn } from 'node:child_process';
 
 export interface Death {
-  /** What it has said before, whole lines. */
+  /** The complete lines that the writer printed before it died. */
   readonly lines: readonly string[];
-  /** False when it had to be killed from outside, after `killAfterMs`. */
+  /** True if the writer killed itself, and false if it was killed after `killAfterMs`. */
   readonly wasItself: boolean;
 }
 
-/** Rejects when the writer ends in another way than by SIGKILL. */
+/** Runs the writer. Rejects if it ends in any way other than SIGKILL. */
 export async function runUntilKilled(
   writer: string,
   args: readonly (string | number)[],

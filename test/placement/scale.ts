@@ -1,4 +1,7 @@
-/** Control's CPU time with 20 pageservers, 77 agents, 3 safekeepers and 5,000 computes. It includes the model's time. */
+/**
+ * Measures the control plane's CPU time with 20 pageservers, 77 agents, 3 safekeepers and 5,000 computes. The result
+ * includes the model's own time.
+ */
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
 import { ComputeTable, type ComputeTableOptions } from '../../src/cluster/agents/compute-table.ts';
@@ -11,7 +14,7 @@ const COMPUTES_PER_AGENT = 65;
 
 export async function measureScale(state: State, projectCount: number, report: (line: string) => void): Promise<void> {
   const { computes, agents, link } = runningComputes(projectCount);
-  // As in roles/control-storage.ts.
+  // Wires the leader's parts as roles/control-storage.ts does.
   const alter = (parts: LeaderParts): void => {
     parts.awake = () => new Set(computes.agentsByTenant().keys());
     parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);
@@ -48,7 +51,7 @@ export async function measureScale(state: State, projectCount: number, report: (
   world.leader.attachments.close();
 }
 
-/** The real table, which adopts the computes from the reports of stub agents. */
+/** Builds the real table of computes, which adopts them from the reports of stub agents. */
 function runningComputes(projectCount: number) {
   const agents = Array.from({ length: AGENTS }, (_agent, at) => {
     const computes = Array.from({ length: COMPUTES_PER_AGENT }, (_compute, index) => {

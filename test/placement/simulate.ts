@@ -1,4 +1,4 @@
-/** One seeded run: faults, then calm, and then the cluster must have converged. */
+/** One seeded simulation run: a period of faults, then a quiet period, after which the cluster must have converged. */
 import assert from 'node:assert/strict';
 import type { State } from '../../src/control/state/state.ts';
 import { type Host, World, type WorldOptions } from './world.ts';
@@ -29,7 +29,7 @@ export async function simulate(state: State, options: WorldOptions): Promise<voi
       if (random.chance(0.5)) random.pick(FAULTS)(world, random.pick(world.pageservers), random.pick([1, 3, 7, 12]));
       await world.tick();
     }
-    await world.run(140); // Two sweeps.
+    await world.run(140); // Long enough for two sweeps.
     assertConverged(world);
     const { size } = world.issued;
     await world.run(15);

@@ -1,6 +1,7 @@
 /**
- * Control's real placement, failover and heartbeat code against modelled nodes. A step is a quarter of a tick. Calls and
- * replies are delayed and reordered, and a call can still run after its connection or its leader is gone.
+ * Runs the control plane's real placement, failover and heartbeat code against simulated nodes. A step is a quarter of
+ * a tick. Calls and replies are delayed and reordered, and a call can still run after its connection or its leader is
+ * gone.
  */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
@@ -23,16 +24,16 @@ import { Random } from '../simulation/random.ts';
 
 export interface Host {
   readonly row: NodeRow;
-  /** The generation of each tenant. A restart replaces the map. */
+  /** The generation of each tenant that the host holds. A restart replaces the map. */
   held: Map<string, number>;
-  /** Until that tick, it is dead, stopped or cut off. */
+  /** Until this tick, the host is dead, stopped or partitioned. */
   silentUntil: number;
-  /** Until that tick, it cannot reach the object store. */
+  /** Until this tick, the host cannot reach the object store. */
   failingUntil: number;
   connection?: Pick<RpcConnection, 'close'> & { readonly calls: Set<(error: Error) => void> };
 }
 
-/** What each leader is built from. A planted bug replaces a part. */
+/** The parts that each leader is built from. A test plants a bug by replacing one. */
 export interface LeaderParts {
   readonly table: AttachmentTable;
   readonly routes: PageserverRoutes;
@@ -57,17 +58,22 @@ export class World {
   readonly pageservers: Host[];
   readonly tenantIds: string[] = [];
   leader: LeaderParts & { readonly attachments: Attachments; hadMajority: boolean };
-  /** The leader reaches only `reached`. `healthy`: the nodes that it heard just before. */
+  /**
+   * A partition in which the leader reaches only the host `reached`. `healthy` lists the nodes that it heard from just
+   * before.
+   */
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;
-  /** Every attachment that control has asked for, by generation. */
+  /** Every attachment that the control plane has requested, by generation. */
   readonly issued = new Map<number, string>();
   readonly #state: State;
   readonly #options: WorldOptions;
   readonly #safekeepers: Host[];
   /** By tenant: the highest generation in the object store. */
   readonly #stored = new Map<string, number>();
-  /** Control catches the errors of calls, so violations are collected. */
+  /**
+   * Invariant violations are collected instead of thrown, because the control plane catches the errors of its calls.
+   */
   readonly #violations: string[] = [];
   #messages: { readonly host: Host; readonly deliver: () => void }[] = [];
 
@@ -93,7 +99,7 @@ export class World {
     return id;
   }
 
-  /** Attaches a project without any call. The next leader adopts it. */
+  /** Attaches a project to a host without an RPC. The next leader adopts the attachment. */
   preload(tenantId: string, host: Host): void {
     const generation = this.leader.table.assign(tenantId, host.row.id, 0);
     host.held.set(tenantId, generation);
@@ -178,7 +184,7 @@ export class World {
     return { ...parts, attachments: new Attachments({ ...parts, log }), hadMajority: false };
   }
 
-  /** Follows src/pageserver/tenants/tenants.ts. */
+  /** Simulates a pageserver's service, following src/pageserver/tenants/tenants.ts. */
   #serviceOf(host: Host, node: ClusterNode): PageserverNode['service'] {
     const call = <T>(work: () => T): Promise<T> => this.#call(host, node, work);
     const useStore = (): void => {

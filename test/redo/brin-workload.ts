@@ -1,4 +1,4 @@
-/** A workload that makes every type of BRIN record appear. */
+/** A workload that produces every type of BRIN WAL record. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -13,13 +13,13 @@ export async function brinWorkload({ sql }: WorkloadSessions): Promise<void> {
     `INSERT INTO brin_grow SELECT i, repeat(md5(i::text), ${width}), ('10.0.' || i % 250 || '.1')::inet FROM generate_series(${from}, ${to}) i`;
   await sql(rows(1, 3000, 3));
   await sql(`SELECT brin_summarize_new_values(c) FROM unnest('{brin_grow_i,brin_grow_t,brin_grow_m}'::regclass[]) c`);
-  // New values in ranges that have summaries: these change in place, or move when they no longer fit their page.
+  // Insert into summarized ranges. Their summaries are updated in place, or move if they no longer fit their page.
   await sql(`DELETE FROM brin_grow WHERE i % 2 = 0`);
   await sql(`VACUUM brin_grow`);
   await sql(rows(5001, 6500, 8));
   await sql(`INSERT INTO brin_grow SELECT -i, repeat('~', i % 2000), '2001:db8::1' FROM generate_series(1, 800) i`);
   await sql(`VACUUM brin_grow`);
-  // More ranges than a page of the revmap has room for; the summaries in the way of the next page are moved.
+  // Create more ranges than one revmap page holds, so that summaries are moved out of the way of the next revmap page.
   await sql(`CREATE TABLE brin_wide (i int, filler text)`);
   await sql(`ALTER TABLE brin_wide ALTER filler SET STORAGE PLAIN`);
   await sql(`CREATE INDEX brin_wide_i ON brin_wide USING brin (i) WITH (pages_per_range = 1)`);

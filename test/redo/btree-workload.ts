@@ -1,4 +1,4 @@
-/** A workload that makes every type of btree record appear. */
+/** A workload that produces every type of B-tree WAL record. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -11,7 +11,9 @@ export async function btreeWorkload({ sql }: WorkloadSessions): Promise<void> {
 
 type Sql = WorkloadSessions['sql'];
 
-/** Deduplication, posting lists that are split by an insertion, and posting lists that lose heap pointers in VACUUM. */
+/**
+ * Exercises deduplication, posting list splits on insertion, and VACUUM's removal of heap pointers from posting lists.
+ */
 async function duplicates(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE bt_dup (k int, filler text) WITH (fillfactor = 50)`);
   await sql(`CREATE INDEX bt_dup_k ON bt_dup (k)`);
@@ -20,14 +22,14 @@ async function duplicates(sql: Sql): Promise<void> {
     `DELETE FROM bt_dup WHERE ctid IN (SELECT ctid FROM bt_dup ORDER BY ctid OFFSET 500 LIMIT 3000) AND (k % 3 = 0 OR k = 7)`,
   );
   await sql(`VACUUM bt_dup`);
-  // The freed places are in the middle of what the posting lists hold.
+  // New rows reuse the freed heap slots, whose TIDs fall in the middle of existing posting lists.
   await sql(`INSERT INTO bt_dup SELECT i % 20, 'y' FROM generate_series(1, 4000) i`);
   await sql(`INSERT INTO bt_dup SELECT 7, repeat('z', i % 10) FROM generate_series(1, 3000) i`);
   await sql(`DELETE FROM bt_dup WHERE k IN (1, 2)`);
   await sql(`VACUUM bt_dup`);
 }
 
-/** Insertions into the middle of posting lists on pages that are full: the page and the list are split at once. */
+/** Inserts into the middle of posting lists on full pages, so that the page and the list are split at once. */
 async function fullPagesOfPostingLists(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE bt_full (k int)`);
   await sql(`INSERT INTO bt_full SELECT i % 300 FROM generate_series(1, 36000) i`);
@@ -36,7 +38,8 @@ async function fullPagesOfPostingLists(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX bt_full_k ON bt_full (k) WITH (fillfactor = 100)`);
   await sql(`INSERT INTO bt_full SELECT i * 7919 % 300 FROM generate_series(1, 6000) i`);
 
-  // One value only: a page may be split between a list and the item that follows from splitting it.
+  // With a single key value, a page can split between a posting list and the new item that results from splitting that
+  // list.
   await sql(`CREATE TABLE bt_same (k int)`);
   await sql(`INSERT INTO bt_same SELECT 1 FROM generate_series(1, 30000) i`);
   await sql(`DELETE FROM bt_same WHERE ctid::text ~ '[357],'`);
@@ -45,7 +48,10 @@ async function fullPagesOfPostingLists(sql: Sql): Promise<void> {
   await sql(`INSERT INTO bt_same SELECT 1 FROM generate_series(1, 9000) i`);
 }
 
-/** Wide keys, few to a page: deep trees from few rows. Splits on all levels, whole subtrees deleted, a fast root, reused pages. */
+/**
+ * Uses wide keys to get a deep tree from few rows. Exercises splits on all levels, deletion of whole subtrees, a fast
+ * root, and page reuse.
+ */
 async function deepTree(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE bt_deep (k text)`);
   await sql(`ALTER TABLE bt_deep ALTER k SET STORAGE PLAIN`);
@@ -59,7 +65,7 @@ async function deepTree(sql: Sql): Promise<void> {
   }
   await sql(`DELETE FROM bt_deep WHERE k < (SELECT max(k) FROM bt_deep)`);
   await sql(`VACUUM bt_deep`);
-  // Deleted pages are reused once no transaction can see them, from the VACUUM on that finds them so.
+  // A deleted page is reused only after a VACUUM finds that no transaction can still see it.
   await sql(`SELECT txid_current()`);
   await sql(`VACUUM bt_deep`);
   await sql(`INSERT INTO bt_deep SELECT ${key('99000 + i')} FROM generate_series(1, 60) i`);
@@ -70,7 +76,10 @@ async function deepTree(sql: Sql): Promise<void> {
   await sql(`INSERT INTO bt_deep SELECT ${key('(i * 31) % 1000')} FROM generate_series(1, 100) i`);
 }
 
-/** Items that scans mark as dead, and versions of rows that changed elsewhere, removed when their page is full. */
+/**
+ * Exercises the removal of index items from a full page: items that scans marked dead, and items of obsolete row
+ * versions.
+ */
 async function deadItems(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE bt_dead (id int, k int, v int)`);
   await sql(`CREATE UNIQUE INDEX bt_dead_id ON bt_dead (id)`);

@@ -1,9 +1,9 @@
 /**
- * Replays the WAL of a directory with our redo and compares each page with the image that wal_consistency_checking put into the WAL,
- * under the masks of the resource managers.
+ * Replays the WAL in a directory with Strata's redo, and compares each page with the image that
+ * `wal_consistency_checking` put into the WAL, under the resource managers' masks.
  *
- * Pages are held in memory. A page first met without an image that is applied, and that the record does not make anew, is taken from the
- * image it should become: it counts as trusted, not as compared.
+ * Pages are held in memory. If the first record for a page neither restores an image nor initializes the page, the page
+ * is taken from the expected image. It then counts as trusted, not as compared.
  */
 
 import assert from 'node:assert/strict';
@@ -25,9 +25,12 @@ import type { WorkloadSessions } from './recorded-wal.ts';
 export interface AccessMethodRedo {
   readonly redo: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   readonly mask: (page: Buffer, blk: number, version: PgVersion) => void;
-  /** What remains to be done on a page that was restored from the record's image. */
+  /** The remaining redo for a page that was restored from the record's full-page image. */
   readonly redoOnImage?: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
-  /** A mask that hides less, for the comparison with files, where what is set after the record was written is there too. */
+  /**
+   * A stricter mask for the comparison with data files, which also have the fields that Postgres sets after writing the
+   * record.
+   */
   readonly fileMask?: (page: Buffer, blk: number, version: PgVersion) => void;
 }
 
@@ -42,7 +45,10 @@ export interface TypeCounts {
 export interface ReplayReport {
   readonly counts: ReadonlyMap<string, TypeCounts>;
   readonly mismatches: readonly string[];
-  /** The pages as they are after the last record, by `tablespace/database/relation/fork/block`, each with who changed it last. */
+  /**
+   * The pages after the last record, keyed by `tablespace/database/relation/fork/block`, each with the resource manager
+   * that changed it last.
+   */
   readonly pages: ReadonlyMap<string, ReplayedPage>;
 }
 
@@ -51,7 +57,7 @@ interface ReplayedPage {
   readonly rmid: number;
 }
 
-/** Replays the records of the given resource managers; others are passed by, but for full page images. */
+/** Replays the records of the given resource managers. Skips all other records except full-page images. */
 export function checkReplay(
   directory: string,
   startLsn: Lsn,
@@ -98,7 +104,7 @@ export function* readRecords(directory: string, startLsn: Lsn, version: PgVersio
       try {
         record = reader.next();
       } catch {
-        return; // Segments are preallocated: what follows the last record is no WAL.
+        return; // Segments are preallocated, so the bytes after the last record are not WAL.
       }
       if (record === undefined) break;
       yield record;
@@ -152,8 +158,9 @@ function replayBlock(
 }
 
 /**
- * Compares the pages with the files that Postgres wrote at its shutdown: under the masks, and, what the masks hide, their LSNs. Returns
- * the differences and how many pages were compared. Pages that no record of `rmid` changed last are passed by.
+ * Compares the replayed pages with the files that Postgres wrote at shutdown. Compares their masked contents, and also
+ * their LSNs, which the masks hide. Skips pages that were not last changed by a record of `rmid`. Returns the
+ * differences and the number of pages compared.
  */
 export function compareWithFiles(
   pages: ReadonlyMap<string, ReplayedPage>,
@@ -172,7 +179,7 @@ export function compareWithFiles(
     if (!files.has(path)) files.set(path, existsSync(path) ? readFileSync(path) : undefined);
     const expected = files.get(path)?.subarray(blk * 8192, blk * 8192 + 8192);
     if (expected === undefined || expected.length !== 8192) continue;
-    // SP-GiST takes an empty page, makes it anew without WAL, and may then not use it.
+    // SP-GiST can reinitialize an empty page without WAL, and then not use it.
     if (pageLsn(expected) === 0) continue;
     compared++;
     if (pageLsn(expected) !== pageLsn(page)) {
@@ -195,8 +202,8 @@ function imageOf(record: WalRecord, block: WalBlock): Buffer {
 }
 
 /**
- * Runs a workload and asserts that every page that its resource manager's records change is, after replay, what Postgres made of it; and
- * that every type of record appeared, but for `absent`.
+ * Runs a workload, and asserts that redo reproduces every page that the resource manager's records change. Also asserts
+ * that every record type appeared, except those in `absent`.
  */
 export async function assertReplays(
   rmid: number,

@@ -1,4 +1,4 @@
-/** A workload of generic records: those of the bloom index access method. */
+/** A workload that produces generic WAL records, using the bloom index access method. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 

@@ -1,4 +1,4 @@
-/** A workload that makes every type of gin record appear. */
+/** A workload that produces every type of GIN WAL record. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -10,7 +10,10 @@ export async function ginWorkload({ sql }: WorkloadSessions): Promise<void> {
   await entryTree(sql);
 }
 
-/** A key of many rows: its posting tree is made, grows, is vacuumed, loses pages, and takes rows in the middle again. */
+/**
+ * Uses one key with many rows. Its posting tree is created, grows, is vacuumed, loses pages, and then gets insertions
+ * in the middle.
+ */
 async function postingTrees(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_tree (k int[], filler text) WITH (fillfactor = 30)`);
   await sql(`CREATE INDEX gin_tree_k ON gin_tree USING gin (k) WITH (fastupdate = off)`);
@@ -19,7 +22,7 @@ async function postingTrees(sql: Sql): Promise<void> {
   await sql(`DELETE FROM gin_tree WHERE ctid::text ~ '[37],'`);
   await sql(`VACUUM gin_tree`);
   await sql(`INSERT INTO gin_tree SELECT ARRAY[1, 2 + i % 5], '' FROM generate_series(1, 1500) i`);
-  // Into the index as it was built: leaves are full, rows come by the thousand.
+  // Insert thousands of rows at once into a freshly built index, whose leaves are full.
   await sql(`CREATE TABLE gin_big (k int[])`);
   await sql(`INSERT INTO gin_big SELECT ARRAY[1] FROM generate_series(1, 60000) i`);
   await sql(`CREATE INDEX gin_big_k ON gin_big USING gin (k) WITH (fastupdate = on)`);
@@ -31,7 +34,7 @@ async function postingTrees(sql: Sql): Promise<void> {
   await sql(`VACUUM gin_big`);
 }
 
-/** New rows wait in the list of pending pages, which is emptied when it is full, by VACUUM and on request. */
+/** Exercises the pending list, which is flushed when it is full, by VACUUM, and by `gin_clean_pending_list`. */
 async function pendingList(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_pending (k int[])`);
   await sql(
@@ -44,7 +47,7 @@ async function pendingList(sql: Sql): Promise<void> {
   await sql(`VACUUM gin_pending`);
 }
 
-/** Many keys: splits of the entry tree on its levels; keys whose rows all go. */
+/** Uses many keys, to split the entry tree on all levels. Some keys lose all their rows. */
 async function entryTree(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_entry (id int, k text[])`);
   await sql(`CREATE INDEX gin_entry_k ON gin_entry USING gin (k) WITH (fastupdate = off)`);

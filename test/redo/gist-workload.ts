@@ -1,4 +1,4 @@
-/** A workload that makes every type of gist record appear, save ASSIGN_LSN, which takes wal_level = minimal. */
+/** A workload that produces every type of GiST WAL record except ASSIGN_LSN, which needs wal_level = minimal. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -9,7 +9,7 @@ export async function gistWorkload({ sql }: WorkloadSessions): Promise<void> {
   await deadItems(sql);
 }
 
-/** Insertion with splits up to the root, deletion of whole pages, reuse of deleted pages. */
+/** Exercises insertion with splits up to the root, deletion of whole pages, and reuse of deleted pages. */
 async function growAndShrink(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gist_grow (id int, p point, r tsrange)`);
   await sql(`CREATE INDEX gist_grow_p ON gist_grow USING gist (p)`);
@@ -30,7 +30,7 @@ async function growAndShrink(sql: Sql): Promise<void> {
   await sql(rows(6001, 6500));
 }
 
-/** Items that scans mark as dead, removed when their page is full. */
+/** Exercises the removal of items that scans marked dead, which happens when their page is full. */
 async function deadItems(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gist_dead (id int, p point)`);
   await sql(`CREATE INDEX gist_dead_p ON gist_dead USING gist (p)`);

@@ -1,4 +1,4 @@
-/** A workload that makes every type of hash record appear. */
+/** A workload that produces every type of hash index WAL record. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -9,13 +9,13 @@ export async function hashWorkload({ sql }: WorkloadSessions): Promise<void> {
   await deadItems(sql);
 }
 
-/** A small index grows: buckets split, overflow pages come and go, and with them bits of the bitmap. */
+/** Grows a small index, so that buckets split, and overflow pages and their bitmap bits are allocated and freed. */
 async function splitsAndOverflow(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE hash_grow (id int, k int)`);
   await sql(`CREATE INDEX hash_grow_id ON hash_grow USING hash (id)`);
   await sql(`CREATE INDEX hash_grow_k ON hash_grow USING hash (k) WITH (fillfactor = 10)`);
   await sql(`INSERT INTO hash_grow SELECT i, i % 3 FROM generate_series(1, 3000) i`);
-  // All of a bucket's chain but its end goes, so that VACUUM moves what is left to the front and frees pages.
+  // Delete all but the end of a bucket's overflow chain, so that VACUUM moves the rest to the front and frees pages.
   for (const rest of [5, 2, 11]) {
     await sql(`DELETE FROM hash_grow WHERE k = 1 AND id % ${rest} <> 0`);
     await sql(`DELETE FROM hash_grow WHERE k = 2 AND id < 2500`);
@@ -31,7 +31,7 @@ async function splitsAndOverflow(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX hash_large_j ON hash_large USING hash (i) WITH (fillfactor = 10)`);
 }
 
-/** Items that scans mark as dead, removed when their page is full. */
+/** Exercises the removal of items that scans marked dead, which happens when their page is full. */
 async function deadItems(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE hash_dead (id int, k int)`);
   await sql(`CREATE INDEX hash_dead_k ON hash_dead USING hash (k)`);

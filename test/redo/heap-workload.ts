@@ -1,4 +1,4 @@
-/** A workload that makes every type of heap, heap2 and sequence record appear that the server's settings allow. */
+/** A workload that produces every type of heap, heap2 and sequence WAL record that the server's settings allow. */
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -22,7 +22,7 @@ export async function heapWorkload({ sql: query, connect }: WorkloadSessions): P
   await databases(sql);
 }
 
-/** What only a server with wal_level = logical writes. */
+/** Produces the WAL records that a server writes only with wal_level = logical. */
 export async function logicalWorkload({ sql: query }: WorkloadSessions): Promise<void> {
   const sql = statementByStatement(query);
   await sql(`SELECT pg_create_logical_replication_slot('strata', 'pgoutput')`);
@@ -36,7 +36,10 @@ export async function logicalWorkload({ sql: query }: WorkloadSessions): Promise
   await sql(`SELECT pg_logical_emit_message(true, 'strata', 'hello')`);
 }
 
-/** Statements sent as one text would be one transaction, in which VACUUM may not run. Returns the last one's result. */
+/**
+ * Wraps `sql` to send each statement separately and return the last result. Statements sent together would form one
+ * transaction, in which VACUUM cannot run.
+ */
 function statementByStatement(sql: Sql): Sql {
   return async (text) => {
     const statements = text.includes('$$') ? [text] : text.split(/;\s*/);
@@ -46,7 +49,7 @@ function statementByStatement(sql: Sql): Sql {
   };
 }
 
-/** Insertions, updates of every part of a row, deletions, toasted values, nulls, columns added and dropped. */
+/** Exercises inserts, updates of every part of a row, deletes, TOASTed values, nulls, and added and dropped columns. */
 async function rows(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_rows (id int, a text, b int, c text, d timestamptz DEFAULT now(), e numeric)`);
   await sql(`CREATE INDEX h_rows_id ON h_rows (id)`);
@@ -70,7 +73,10 @@ async function rows(sql: Sql): Promise<void> {
   await sql(`VACUUM h_toast`);
 }
 
-/** HOT chains that are pruned on access and by VACUUM, with and without indexes, and pages that lose line pointers. */
+/**
+ * Exercises HOT chains that are pruned on access and by VACUUM, with and without indexes, and truncation of line
+ * pointer arrays.
+ */
 async function chains(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_chain (id int PRIMARY KEY, n int, pad text) WITH (fillfactor = 60)`);
   await sql(`INSERT INTO h_chain SELECT i, 0, repeat('p', 50) FROM generate_series(1, 600) i`);
@@ -90,7 +96,7 @@ async function chains(sql: Sql): Promise<void> {
   await sql(`DELETE FROM h_bare; VACUUM h_bare; INSERT INTO h_bare VALUES (1, 'one')`);
 }
 
-/** Rows as long as a page takes, and null bitmaps of several bytes. */
+/** Exercises rows that fill a whole page, and null bitmaps of several bytes. */
 async function wideRows(sql: Sql): Promise<void> {
   const columns = Array.from({ length: 60 }, (_, i) => `c${i} int`).join(', ');
   await sql(`CREATE TABLE h_wide (id int, ${columns}, v text)`);
@@ -103,7 +109,7 @@ async function wideRows(sql: Sql): Promise<void> {
   await sql(`UPDATE h_wide SET c1 = 1 WHERE id % 6 = 0; UPDATE h_wide SET c1 = NULL, c59 = NULL WHERE id % 6 = 0`);
 }
 
-/** COPY and INSERT … SELECT in batches: on new pages and on pages that have rows, frozen from the start and not. */
+/** Exercises bulk inserts by COPY and INSERT … SELECT, into new and partly filled pages, with and without FREEZE. */
 async function bulk(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_bulk (id int, v text)`);
   await sql(`INSERT INTO h_bulk VALUES (0, 'first')`);
@@ -115,7 +121,9 @@ async function bulk(sql: Sql): Promise<void> {
   await sql(`UPDATE h_frozen SET v = 'thawed' WHERE id % 400 = 0; COPY h_frozen FROM ${program(50)}`);
 }
 
-/** Bits of the visibility map set by VACUUM and cleared by each kind of change; tables whose end is cut off. */
+/**
+ * Exercises visibility map bits, which VACUUM sets and each kind of change clears, and the truncation of a table's end.
+ */
 async function visibility(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_vis (id int PRIMARY KEY, v text) WITH (fillfactor = 90)`);
   await sql(`INSERT INTO h_vis SELECT i, repeat('v', 100) FROM generate_series(1, 2000) i`);
@@ -149,7 +157,10 @@ async function sequences(sql: Sql): Promise<void> {
   );
 }
 
-/** More subtransactions than a backend remembers, some rolled back; a transaction prepared and one rolled back when prepared. */
+/**
+ * Exercises more subtransactions than a backend caches, some of them rolled back, and prepared transactions that commit
+ * and roll back.
+ */
 async function subtransactions(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_sub (id int PRIMARY KEY, v int)`);
   await sql(`DO $$ BEGIN FOR i IN 1..150 LOOP BEGIN INSERT INTO h_sub VALUES (i, 0); UPDATE h_sub SET v = i WHERE id = i - 1;
@@ -170,7 +181,7 @@ async function rewrites(sql: Sql): Promise<void> {
   await sql(`BEGIN; CREATE TABLE h_gone AS SELECT generate_series(1, 500) i; ROLLBACK`);
 }
 
-/** Rows locked by several transactions, versions of rows locked while they are updated, and both frozen afterwards. */
+/** Exercises rows locked by several transactions, row versions locked during an update, and the freezing of both. */
 async function locks({ sql, connect }: WorkloadSessions): Promise<void> {
   const second = await connect();
   const third = await connect();
@@ -202,8 +213,9 @@ async function locks({ sql, connect }: WorkloadSessions): Promise<void> {
 }
 
 /**
- * INSERT … ON CONFLICT that goes through, one that finds a row, and one that takes back its own row because another session inserted
- * the same key meanwhile: the index's expression waits the second time it is asked for, which is after the row is in the heap.
+ * Exercises INSERT … ON CONFLICT that inserts, that finds a row, and that aborts its speculative insertion because
+ * another session inserted the same key. To force the abort, the index expression blocks on its second call, which
+ * comes after the row is in the heap.
  */
 async function speculation({ sql, connect }: WorkloadSessions): Promise<void> {
   await sql(`CREATE FUNCTION spec_key(k text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
@@ -241,7 +253,9 @@ async function databases(sql: Sql): Promise<void> {
   await sql(`DROP DATABASE h_db_log`);
 }
 
-/** Sessions that change, lock, delete and bring back the same few rows at once, while another one runs VACUUM. */
+/**
+ * Several sessions concurrently update, lock, delete and reinsert the same few rows, while another session runs VACUUM.
+ */
 export async function concurrentWorkload({ sql, connect }: WorkloadSessions): Promise<void> {
   await sql(`CREATE TABLE c_rows (id int PRIMARY KEY, n int, pad text) WITH (fillfactor = 70)`);
   await sql(`INSERT INTO c_rows SELECT i, 0, repeat('c', i % 60) FROM generate_series(1, 4000) i`);
@@ -261,7 +275,7 @@ export async function concurrentWorkload({ sql, connect }: WorkloadSessions): Pr
     for (let step = session; Date.now() < until; step++) {
       const statements = 1 + (step % 4);
       if (statements > 1) await client.query('BEGIN');
-      // Rising ids within a transaction: sessions never wait for each other in a circle.
+      // IDs increase within a transaction, so that sessions cannot deadlock.
       const first = (step * 7919) % 3500;
       for (let i = 0; i < statements; i++) {
         await client.query({

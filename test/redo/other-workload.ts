@@ -1,6 +1,7 @@
 /**
- * A workload that makes the record types appear that are not of one access method: transactions, statuses, multixacts, commit timestamps,
- * storage, databases, tablespaces, origins, and those of XLOG itself. 70,000 subtransactions, as statuses are cut off by whole segments.
+ * A workload that produces the WAL record types that belong to no access method: transactions, clog, multixacts, commit
+ * timestamps, storage, databases, tablespaces, replication origins and XLOG. It uses 70,000 subtransactions, because
+ * SLRUs are truncated only by whole segments.
  */
 
 import pg from 'pg';
@@ -19,7 +20,7 @@ export async function otherWorkload({ sql, connect }: WorkloadSessions): Promise
   await sql(`BEGIN; INSERT INTO other VALUES (-3, ''); ROLLBACK`);
   await sql(`SELECT pg_logical_emit_message(false, 'strata', 'hello')`);
   await origins(sql);
-  // This enables logical decoding while it runs.
+  // REPACK (CONCURRENTLY), from Postgres 19 on, enables logical decoding while it runs.
   const { rowCount } = await sql(`SELECT WHERE current_setting('server_version_num')::int >= 190000`);
   if (rowCount === 1) await sql(`REPACK (CONCURRENTLY) other`);
   await multixacts({ sql, connect });
@@ -43,7 +44,9 @@ async function origins(sql: WorkloadSessions['sql']): Promise<void> {
   await sql(`SELECT pg_replication_origin_drop('strata')`);
 }
 
-/** More than a segment of multixacts, then all of them frozen in every database, so that the oldest segments go. */
+/**
+ * Creates more than a segment of multixacts, then freezes every database, so that the oldest segments are truncated.
+ */
 async function multixacts({ sql, connect }: WorkloadSessions): Promise<void> {
   const other = await connect();
   await other.query('BEGIN');

@@ -1,4 +1,7 @@
-/** Reads the page images that wal_consistency_checking wrote to a safekeeper, and compares pages under Postgres' masks. */
+/**
+ * Reads from a safekeeper the page images that `wal_consistency_checking` wrote, and compares pages under Postgres's
+ * masks.
+ */
 import { readWal } from '../../src/api/safekeeper.ts';
 import { restoreImage } from '../../src/pageserver/redo/image.ts';
 import { maskPage } from '../../src/pageserver/redo/redo.ts';
@@ -13,7 +16,7 @@ import type { WalRecord } from '../../src/postgres/wal/record.ts';
 
 export const PAGE_HEADER_BYTES = 24;
 
-/** What WAL says of one page: its bytes after the record that ends at `lsn`. */
+/** A page image from the WAL: the page's bytes after the record that ends at `lsn`. */
 export interface Image {
   readonly fork: RelationForkKey;
   readonly blk: number;
@@ -22,7 +25,7 @@ export interface Image {
   readonly page: Buffer;
 }
 
-/** A timeline's own records up to `endLsn`, by chunk of WAL. */
+/** Yields a timeline's own records up to `endLsn`, in one batch per chunk of WAL. */
 export async function* readRecords(source: {
   port: number;
   token: string;
@@ -53,13 +56,16 @@ export function imagesOf(record: WalRecord): Image[] {
     .map((block) => {
       const page = Buffer.alloc(BLOCK_SIZE);
       restoreImage(page, record, block);
-      if (block.applyImage && !pageIsNew(page)) setPageLsn(page, record.endLsn); // as redo does
+      if (block.applyImage && !pageIsNew(page)) setPageLsn(page, record.endLsn); // Redo sets the LSN in the same way.
       const { spc, db, rel, fork, blk } = block;
       return { fork: { spc, db, rel, fork }, blk, lsn: record.endLsn, rmid: record.rmid, page };
     });
 }
 
-/** How two pages differ under the masks; `isSettled`: no record is under way, so maps must have the same bits. */
+/**
+ * Describes how two pages differ under the masks, or returns undefined. `isSettled` means that no change is in
+ * progress, so visibility map pages must have identical bits.
+ */
 export function differenceOf(
   ours: Buffer,
   theirs: Buffer,

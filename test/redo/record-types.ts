@@ -1,6 +1,6 @@
 /**
- * Which record types each workload is to make appear, so that together they are all that pg_waldump knows (recordTypes), but for those that
- * are named here with the reason.
+ * The WAL record types that each workload must produce. Together they cover every type that pg_waldump knows
+ * (`recordTypes`), except those that this file lists with a reason.
  */
 
 import { versionFacts } from '../../src/postgres/version.ts';
@@ -23,7 +23,7 @@ const HEAP_TYPES = [
   'XLOG/FPI',
 ];
 
-/** Of heapWorkload. */
+/** Returns the record types that `heapWorkload` must produce. */
 export function heapTypes(version: PgVersion): string[] {
   const prune = versionFacts(version).redo.pruneFreezeCombined
     ? ['PRUNE_ON_ACCESS', 'PRUNE_VACUUM_SCAN', 'PRUNE_VACUUM_CLEANUP']
@@ -31,12 +31,12 @@ export function heapTypes(version: PgVersion): string[] {
   return [...HEAP_TYPES, visibilityType(version), ...prune.map((type) => `Heap2/${type}`)];
 }
 
-/** The record with which VACUUM sets a page all-visible. */
+/** Returns the record type with which VACUUM marks a page all-visible. */
 export function visibilityType(version: PgVersion): string {
   return versionFacts(version).redo.pruneSetsVisibility ? 'Heap2/PRUNE_VACUUM_SCAN' : 'Heap2/VISIBLE';
 }
 
-/** Of logicalWorkload, with wal_level = logical and wal_log_hints. */
+/** The record types that `logicalWorkload` must produce, with wal_level = logical and wal_log_hints. */
 export const LOGICAL_TYPES = [
   'Heap/TRUNCATE',
   'Heap2/NEW_CID',
@@ -45,7 +45,7 @@ export const LOGICAL_TYPES = [
   'Transaction/INVALIDATION',
 ];
 
-/** Of otherWorkload. */
+/** Returns the record types that `otherWorkload` must produce. */
 export function otherTypes(version: PgVersion): string[] {
   return [
     ...['COMMIT', 'ABORT', 'PREPARE', 'COMMIT_PREPARED', 'ABORT_PREPARED', 'ASSIGNMENT'].map((t) => `Transaction/${t}`),
@@ -66,7 +66,7 @@ export function otherTypes(version: PgVersion): string[] {
   ];
 }
 
-/** What no workload makes, and why. */
+/** Returns the record types that no workload produces, each with the reason. */
 export function typesNotMade(version: PgVersion): Readonly<Record<string, string>> {
   return {
     'XLOG/NOOP': 'no Postgres from 15 on writes it',

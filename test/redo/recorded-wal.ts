@@ -1,7 +1,7 @@
 /**
- * WAL to try redo on: a throw-away Postgres runs a workload with wal_consistency_checking, so that each record carries its pages as they
- * must be after replay, and leaves its pg_wal behind. Only index access methods are checked unless a test asks for more: images of heap
- * pages would make most of the WAL.
+ * Records WAL for redo tests. A temporary Postgres runs a workload with `wal_consistency_checking`, so that each record
+ * carries the expected images of its pages, and its pg_wal is retained. By default only index access methods are
+ * checked, because heap page images would make up most of the WAL.
  */
 
 import { chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -27,7 +27,10 @@ export interface RecordedWal extends Disposable {
   readonly startLsn: Lsn;
 }
 
-/** What a workload may do: `sql` runs on the first session; `connect` opens another one, closed at the end. */
+/**
+ * The sessions of a workload. `sql` runs on the first session. `connect` opens another session, which is closed when
+ * the workload ends.
+ */
 export interface WorkloadSessions {
   readonly sql: (text: string) => Promise<pg.QueryResult>;
   readonly connect: () => Promise<pg.Client>;
@@ -35,7 +38,8 @@ export interface WorkloadSessions {
 
 const PORT = 5432;
 
-// Few and small buffers; no full page writes, so that records are replayed rather than restored; no autovacuum, so that runs are alike.
+// Settings of the recording server. Buffers are small. Full-page writes are off, so that records are replayed instead
+// of restored. Autovacuum is off, so that runs are reproducible.
 const SETTINGS = `
 listen_addresses = ''
 fsync = off
@@ -56,13 +60,13 @@ export interface RecordOptions {
   readonly settings?: string;
 }
 
-/** STRATA_TEST_PG_VERSION runs the tests on another major than the default. */
+/** Returns the Postgres major version that STRATA_TEST_PG_VERSION selects, if it is set. */
 export function chosenVersion(): { pgVersion?: number } {
   const version = process.env['STRATA_TEST_PG_VERSION'];
   return version === undefined || version === '' ? {} : { pgVersion: Number(version) };
 }
 
-/** Runs the workload and returns its WAL; disposing removes it. */
+/** Runs the workload and returns its WAL. Disposing of the result deletes the WAL. */
 export async function recordWal(
   workload: (sessions: WorkloadSessions) => Promise<void>,
   options: RecordOptions = {},

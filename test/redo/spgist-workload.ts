@@ -1,4 +1,4 @@
-/** A workload that makes every type of SP-GiST record appear. */
+/** A workload that produces every type of SP-GiST WAL record. */
 
 import type { WorkloadSessions } from './recorded-wal.ts';
 
@@ -9,7 +9,9 @@ export async function spgistWorkload({ sql }: WorkloadSessions): Promise<void> {
   await points(sql);
 }
 
-/** A radix tree of texts: prefixes are split, nodes are added, chains of leaves move to pages with room. */
+/**
+ * Exercises a radix tree of texts: prefixes are split, nodes are added, and leaf chains move to pages with free space.
+ */
 async function texts(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE spg_text (id int, t text)`);
   await sql(`CREATE INDEX spg_text_t ON spg_text USING spgist (t)`);
@@ -18,7 +20,8 @@ async function texts(sql: Sql): Promise<void> {
   await sql(`VACUUM spg_text`);
   await sql(`INSERT INTO spg_text SELECT i, CASE WHEN i % 50 = 0 THEN NULL ELSE repeat(chr(97 + i % 5), i % 90) || md5(i::text) END
     FROM generate_series(1, 4000) i`);
-  // One character more at a time below a long common prefix: nodes are added, and their tuple moves when its page is full.
+  // Add one character at a time below a long common prefix. This adds nodes, and their inner tuple moves when its page
+  // is full.
   await sql(`INSERT INTO spg_text SELECT i, 'https://example.org/' || repeat('p', 150) || chr(33 + i % 90) || chr(33 + i / 90) || repeat('q', i % 40)
     FROM generate_series(1, 3000) i`);
   await sql(
@@ -36,7 +39,10 @@ async function texts(sql: Sql): Promise<void> {
   await sql(`INSERT INTO spg_text SELECT i, md5(i::text) FROM generate_series(1, 300) i`);
 }
 
-/** Quadrants of points: every inner tuple has the same number of nodes. Many equal points end in tuples whose nodes are all the same. */
+/**
+ * Exercises a quadtree of points, where every inner tuple has the same number of nodes. Many equal points produce "all
+ * the same" inner tuples.
+ */
 async function points(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE spg_point (id int, p point, a inet)`);
   await sql(`CREATE INDEX spg_point_p ON spg_point USING spgist (p)`);

@@ -7,13 +7,13 @@ import { isQuick } from './quick-suite.ts';
 export interface Affected {
   readonly files: readonly string[];
   readonly onEveryMajor: readonly string[];
-  /** The changed paths that have no row, and therefore select all files. */
+  /** The changed paths that match no row of the table, and therefore select all test files. */
   readonly unlisted: readonly string[];
 }
 
 const IMPORT = /(?:\bfrom |\bimport ?\(?)'(\.[^']+)'/g;
 
-/** Those of `files` that `npm test` runs, and those that the changed `paths` can affect. */
+/** Selects from `files` the tests that `npm test` runs, and the tests that the changed `paths` can affect. */
 export function affectedBy(paths: readonly string[], files: readonly string[], table = ROWS): Affected {
   const sources = paths.filter((path) => !isTestFile(path));
   const rows = table.filter((row) => sources.some((path) => matches(path, row.paths)));
@@ -21,13 +21,17 @@ export function affectedBy(paths: readonly string[], files: readonly string[], t
   const users = withImporters(paths);
   const isSelected = (file: string): boolean =>
     unlisted.length > 0 || isQuick(file) || users.has(file) || rows.some((row) => matches(file, row.tests));
-  // A changed test must also pass on the other majors, before the next change to the shim runs it there.
+  // A changed test runs on the other major versions now. Otherwise it would first fail there at the next change to the
+  // shim.
   const runsOnEveryMajor = (file: string): boolean =>
     (paths.includes(file) ? table : rows).some((row) => matches(file, row.onEveryMajor ?? []));
   return { files: files.filter(isSelected), onEveryMajor: files.filter(runsOnEveryMajor), unlisted };
 }
 
-/** One line for each test file that no change to the product selects, and for each entry that matches no file. */
+/**
+ * Returns one message for each test file that no change to the product selects, and for each entry that matches no
+ * file.
+ */
 export function tableViolations(files: readonly string[], table = ROWS): string[] {
   const isAboutProduct = (row: Row): boolean => !row.paths.every((path) => path.startsWith('test/'));
   const selected = table.filter(isAboutProduct).flatMap((row) => row.tests);
@@ -51,7 +55,7 @@ function isTestFile(path: string): boolean {
   return path.endsWith('.test.ts') && !path.startsWith('examples/');
 }
 
-/** `paths`, and the test code that imports one of them, directly or through other test code. */
+/** Returns `paths` and the test code that imports any of them, directly or through other test code. */
 function withImporters(paths: readonly string[]): Set<string> {
   const patterns = ['test/**/*.ts', '{src,tools}/**/*.{test,test-data,contract}.ts', 'src/**/testing/*.ts'];
   const imports = globSync(patterns, { exclude: ['test/node_modules'] }).flatMap((file) =>

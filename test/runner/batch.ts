@@ -1,4 +1,7 @@
-/** Unit test files share a few processes, because loading the modules costs more than most of their tests. */
+/**
+ * Number of unit test files per process. Files share processes, because loading the modules costs more than most of
+ * their tests.
+ */
 import { writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join, resolve } from 'node:path';
@@ -6,7 +9,10 @@ import { describe } from 'node:test';
 
 const FILES_PER_BATCH = 30;
 
-/** Writes one entry file per batch and returns their paths. Neighbours stay together: they load the same modules. */
+/**
+ * Writes one entry file per batch, and returns their paths. Neighbouring files share a batch, because they load the
+ * same modules.
+ */
 export function writeBatches(files: readonly string[], directory: string): string[] {
   const batches = Map.groupBy(files, (_, index) => Math.floor(index / FILES_PER_BATCH));
   return [...batches].map(([index, batch]) => {

@@ -33,7 +33,7 @@ export function changedPaths(commit: string, cwd = '.'): string[] | undefined {
   }
 }
 
-/** The commit that the working tree equals. Throws if there is none. */
+/** Returns the commit that the working tree equals. Throws if the tree has uncommitted changes. */
 export function cleanCommit(): string {
   const [first] = changedPaths('HEAD') ?? [];
   if (first !== undefined) throw new Error(`cannot save a tested commit while ${first} has uncommitted changes`);

@@ -3,14 +3,14 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 const FILE = join(import.meta.dirname, 'durations.json');
-/** The order of shorter files makes no difference. */
+/** Durations below this are not saved, because the order of short files makes no difference. */
 const SAVED_SECONDS_MIN = 5;
 
 export function readDurations(): Map<string, number> {
   return new Map(Object.entries(JSON.parse(readFileSync(FILE, 'utf8')) as Record<string, number>));
 }
 
-/** Files that did not run keep their entries. */
+/** Saves the measured durations. Files that did not run keep their entries. */
 export function saveDurations(measured: ReadonlyMap<string, number>): void {
   const rows = [...new Map([...readDurations(), ...measured])]
     .filter(([file, seconds]) => seconds >= SAVED_SECONDS_MIN && existsSync(file))

@@ -7,16 +7,16 @@ import { changedPaths, readTestedCommit } from './changes.ts';
 import { isQuick } from './quick-suite.ts';
 import { allFiles, filterFiles } from './tiers.ts';
 
-/** One process. */
+/** A test file that runs in one process. */
 export interface Job {
   readonly file: string;
-  /** The Postgres version, unless it is that of the environment. */
+  /** The Postgres major version to run on. If absent, the environment selects it. */
   readonly major?: number;
 }
 
 export interface Plan {
   readonly jobs: readonly Job[];
-  /** What was selected, and why. */
+  /** A description of which tests were selected, and why. */
   readonly description: string;
 }
 
@@ -38,7 +38,8 @@ export function planRun(request: Request): Plan {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
     const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
     if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-    // CI will no longer see the changes up to this commit, so this run includes the majors that they select.
+    // CI will no longer see the changes up to this commit, so this run includes the major versions that those changes
+    // select.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
   }

@@ -20,7 +20,7 @@ if (isMainThread) {
   if (stateUrl !== undefined) await (await import('../open-state.ts')).prepareSchemas(stateUrl);
 }
 
-/** Gives fast-check the seed of the run. It is loaded only on demand, because most files do not use it. */
+/** Makes fast-check use the seed of the run. fast-check is loaded only on demand, because most files do not use it. */
 function seedPropertyTests(): void {
   const seeded = new URL('seeded-fast-check.ts', import.meta.url).href;
   registerHooks({
@@ -31,7 +31,10 @@ function seedPropertyTests(): void {
   });
 }
 
-/** Keeps the unit tier fast. Exits instead of throwing, so that no `catch` can hide it. */
+/**
+ * Forbids child processes, to keep the unit tier fast. A violation exits instead of throwing, so that no `catch` can
+ * hide it.
+ */
 function forbidProcesses(): void {
   const reject = (): never => {
     console.trace('a unit test starts a process: name its file *.integration.test.ts');

@@ -1,4 +1,4 @@
-/** The exit status of the runner follows the report's failures, so no kind of failure may be missing from them. */
+/** The runner's exit status depends on the report's failures, so the report must record every kind of failure. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';

@@ -9,9 +9,9 @@ const SLOWEST_COUNT = 10;
 const SUMMARY_ERROR_LINES = 20;
 
 export class Report {
-  /** By file. */
+  /** Duration in seconds, by test file. */
   readonly seconds = new Map<string, number>();
-  /** Of all tests and suites, skipped ones included. */
+  /** The names of all tests and suites, including skipped ones. */
   readonly names: string[] = [];
   /** Each has the test's name and the first lines of its error. */
   readonly failures: string[] = [];
@@ -29,7 +29,7 @@ export class Report {
   /** Reads the events of one job. Its output is printed only if it fails, or if the report is verbose. */
   async follow(job: Job, events: AsyncIterable<TestEvent>): Promise<void> {
     const startMs = performance.now();
-    const isBatch = isAbsolute(job.file); // batch.ts
+    const isBatch = isAbsolute(job.file); // Only the entry files from batch.ts have absolute paths.
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];
     let hasFailed = false;
@@ -87,7 +87,7 @@ export class Report {
   }
 }
 
-/** Minutes and seconds since the runner started. */
+/** Formats the time since the runner started as minutes and seconds. */
 function formatClock(): string {
   const seconds = Math.round(process.uptime());
   return `${Math.floor(seconds / 60)}:${`${seconds % 60}`.padStart(2, '0')}`.padStart(5);

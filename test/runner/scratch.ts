@@ -10,7 +10,7 @@ const FREE_BYTES_MIN = 6 * 2 ** 30;
 const ON_DISK =
   /\/(base|storage|safekeeper|object-store|store|remote|pgdata|shim|wal)\/|\/(backup|compute-size|shared-memory)/;
 
-/** A memory file system that is large enough and allows programs to run, or else the usual temporary directory. */
+/** Returns /dev/shm if it is large enough and allows execution, or else the usual temporary directory. */
 export function scratchParent(): string {
   const options = /^\S+ \/dev\/shm tmpfs (\S+)/m.exec(readFileSync('/proc/mounts', 'utf8'))?.[1];
   if (options === undefined || options.includes('noexec') || process.env['TMPDIR'] !== undefined) return tmpdir();

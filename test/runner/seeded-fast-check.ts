@@ -1,4 +1,4 @@
-/** fast-check with the seed of a run (preload.ts). */
+/** Re-exports fast-check, configured with the seed of the test run (see preload.ts). */
 import fc from 'fast-check';
 
 fc.configureGlobal({ seed: Number(process.env['STRATA_TEST_SEED']) });

@@ -1,6 +1,7 @@
 /**
- * A whole cluster in one process and virtual time: acceptors, of which some are members, proposers that come and go, sometimes several at once, those who
- * change the membership, and a network and disks that fail. One seed decides everything, so a seed repeats a run exactly.
+ * Simulates a whole cluster in one process and in virtual time: acceptors (some of them members), proposers that come
+ * and go and may overlap, coordinators of membership changes, and a network and disks that fail. One seed determines
+ * everything, so a seed reproduces a run exactly.
  */
 import { type Configuration, nodesOf } from '../../src/consensus/configuration.ts';
 import { Invariants, Violation } from './invariants.ts';
@@ -20,11 +21,11 @@ const MAX_HEALING_ROUNDS = 20;
 const CATCHING_UP_MS = 2_000;
 const MAX_PROPOSERS = 3;
 
-/** What goes wrong in a run, and how often. */
+/** The faults of a run, and their rates. */
 interface Faults {
   readonly dropRate: number;
   readonly duplicateRate: number;
-  /** Messages of a connection overtake each other. */
+  /** If true, messages of one connection can be reordered. */
   readonly isReordering: boolean;
   readonly maxDelayMs: number;
   readonly crashEveryMs: number;
@@ -33,13 +34,16 @@ interface Faults {
   readonly partitionEveryMs: number;
   readonly newProposerEveryMs: number;
   readonly changeEveryMs: number;
-  /** That who changes the membership dies, at each step. */
+  /** Probability that the coordinator of a membership change dies at each step. */
   readonly changerDeathRate: number;
-  /** How often who wins an election, or has just started to write, reaches only one acceptor from then on. */
+  /** Probability that a proposer that has just won an election or begun to write can then reach only one acceptor. */
   readonly isolationRate: number;
 }
 
-/** That logs and histories lose their beginning is drawn from a seed of its own, so that it changes no run without it. */
+/**
+ * Removal of old WAL and pruning of term histories use a separate random stream, so that they do not change runs
+ * without removal.
+ */
 const REMOVAL_SEED = 0x5bd1e995;
 const REMOVE_EVERY_MS = [5, 20, 100];
 
@@ -49,21 +53,24 @@ export interface RunResult {
   readonly crashCount: number;
   readonly wipeCount: number;
   readonly configurationCount: number;
-  /** Logs that were given from a later point than LOG_START. */
+  /** Number of logs that were created at an LSN after LOG_START. */
   readonly lateLogCount: number;
-  /** Of members that were replaced before they had everything. */
+  /** Number of members that were replaced before they had caught up. */
   readonly unfinishedLogCount: number;
 }
 
 export interface RunOptions {
-  /** Whether acceptors remove what is old, and newcomers get only what others still have; drawn by the seed when absent. */
+  /**
+   * Whether acceptors remove old WAL, so that new members get only what the others still have. If absent, the seed
+   * decides.
+   */
   readonly removesWal?: boolean | undefined;
   readonly bug?: Bug | undefined;
   /** Called for each event, with the virtual time in milliseconds. */
   readonly onEvent?: ((nowMs: number, who: string, what: string) => void) | undefined;
 }
 
-/** Throws a Violation that names the seed. */
+/** Runs the simulation for one seed. Throws a `Violation` that names the seed if an invariant is broken. */
 export function simulate(seed: number, options: RunOptions = {}): RunResult {
   const cluster = new Cluster(seed, options);
   try {
@@ -89,13 +96,13 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   readonly #removal: Random;
   readonly #acceptors: SimulatedAcceptor[] = [];
   readonly #proposers = new Map<string, SimulatedProposer>();
-  /** Connection → acceptor. */
+  /** The acceptor of each connection. */
   readonly #connections = new Map<string, number>();
-  /** Pairs that cannot reach each other, `proposer/acceptor`; the proposer may be `*`. */
+  /** The partitioned pairs, as `proposer/acceptor`. The proposer may be `*`. */
   readonly #cut = new Set<string>();
   readonly #lastArrival = new Map<string, number>();
   #faults: Faults;
-  /** As who assigns versions has written them down. */
+  /** The configurations as the authority that assigns versions has stored them. */
   readonly #configurations: Configuration[];
   readonly #settled = new Set<number>();
   #changerCount = 0;
@@ -105,7 +112,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   #wipeCount = 0;
   #lateLogCount = 0;
   #unfinishedLogCount = 0;
-  /** As the control plane would remember it. */
+  /** Whether any proposer was ever established. The real control plane stores this fact. */
   #wasEstablished = false;
   isHealing = false;
 
@@ -182,7 +189,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     return this.#acceptors[nodeId]!;
   }
 
-  /** Mostly one is replaced. */
+  /** Chooses the next set of members. Usually it replaces a single member. */
   drawMembers(): number[] {
     const { members } = this.configuration;
     const others = this.#acceptors.map(({ index }) => index).filter((index) => !members.includes(index));
@@ -233,13 +240,16 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     return [...this.#connections].filter(([, to]) => to === acceptor.index).map(([connection]) => connection);
   }
 
-  /** A proposer leads, or writes its first records: the worst moments to lose it. */
+  /**
+   * Called when a proposer becomes leader or writes its first records. These are the worst moments to lose it, so it
+   * may be isolated now.
+   */
   advanced(proposer: SimulatedProposer): void {
     if (proposer.isEstablished) this.#wasEstablished = true;
     this.scheduler.after(this.random.pick([0, 0, this.random.between(0, 30)]), () => this.#isolate(proposer.name));
   }
 
-  /** Delivers after a while, or never, or twice. */
+  /** Delivers a message after a random delay. The message may also be dropped or duplicated. */
   #transmit(connection: string, acceptor: number, deliver: () => void): void {
     const { dropRate, duplicateRate, isReordering, maxDelayMs } = this.#faults;
     const pair = `${nameOf(connection)}/${acceptor}`;
@@ -279,7 +289,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   #startChanger(): void {
-    // Whoever may still make the log believes that it was never used: as long as there may be one, nobody leaves.
+    // A proposer that may still create the log assumes that the log was never used. No member may leave while such a
+    // proposer exists.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     startChanger(`c${this.#changerCount++}`, this.#faults.changerDeathRate, this);
   }
@@ -309,8 +320,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * One at a time: who lost its disk is made whole by the others before another may fail in this way. Not the only one that a set of members has. Who is no
-   * member may lose it at any time.
+   * Wipes the disk of a random acceptor. A member is wiped only if all other members are complete and each of its sets
+   * has at least three members. A non-member may be wiped at any time.
    */
   #wipeOne(): void {
     const acceptor = this.random.pick(this.#acceptors);
@@ -321,7 +332,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       const sets = [members, newMembers ?? []].filter((set) => set.includes(acceptor.index));
       if (sets.some((set) => set.length < 3) || !others.every((other) => other.isWhole)) return;
     }
-    // Whoever may still make the log believes that it was never used, and disks are not lost before it is.
+    // A proposer that may still create the log assumes that the log was never used. No member loses its disk while such
+    // a proposer exists.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     this.#wipeCount++;
     if (acceptor.isUp) {
@@ -352,7 +364,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     this.#cutFor(pair);
   }
 
-  /** A leader that reaches one acceptor only leaves logs behind that a quorum never had. */
+  /** May cut a proposer off from all acceptors but one. Such a leader leaves log entries that no quorum ever had. */
   #isolate(name: string): void {
     if (this.isHealing || !this.random.chance(this.#faults.isolationRate)) return;
     const reached = this.random.between(0, ACCEPTOR_COUNT - 1);
@@ -374,7 +386,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     });
   }
 
-  /** Faults stop: one of the proposers, or a new one, must get through, and all logs become the same. */
+  /** Ends all faults, and checks liveness: an existing or new proposer must commit, and all logs must become equal. */
   #heal(): void {
     this.trace('world', () => 'faults stop');
     this.isHealing = true;
@@ -389,10 +401,11 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     for (const proposer of this.#proposers.values()) this.#tell(proposer);
     startChanger('last', 0, this);
     for (let round = 0; round < MAX_HEALING_ROUNDS; round++) {
-      // Whoever runs computes starts another when one was fenced, as by a term that a candidate left and never led.
+      // Start a new proposer if all are fenced, as the control plane would. A term from a candidate that never led can
+      // fence them.
       if ([...this.#proposers.values()].every((proposer) => proposer.isFenced)) this.#startProposer();
       this.scheduler.runUntil(this.now + HEALING_ROUND_MS);
-      // Candidates that are left take over from each other, once each.
+      // The remaining candidates may each take over once before a single leader is left.
       const [first, ...others] = [...this.#proposers.values()].filter((proposer) => !proposer.isFenced);
       const isStable = this.configuration.newMembers === undefined && this.isSettled(this.configuration.version);
       if (first?.isEstablished === true && others.length === 0 && isStable) {

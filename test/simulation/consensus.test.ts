@@ -1,4 +1,7 @@
-/** Consensus under faults, by seeds. `npm run simulate` runs any number of them, and shows all that happens in one. */
+/**
+ * Simulates consensus under faults for a range of seeds. `npm run simulate` runs any number of seeds, and can trace a
+ * single one.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { simulate } from './cluster.ts';
@@ -7,9 +10,12 @@ import { type Bug, BUGS } from './simulated-acceptor.ts';
 
 const SEED_COUNT = 200;
 const MAX_SEEDS_FOR_BUG = 2_000;
-/** Bugs of logs and histories that lose their beginning. The others are looked for in runs without that, in which their seeds were found. */
+/**
+ * The planted bugs that need removal of old WAL and pruning of histories. The other bugs are searched for without
+ * removal, because their seeds were found that way.
+ */
 const BUGS_OF_REMOVAL: readonly Bug[] = ['remove-unsaved', 'begin-past-commit', 'prune-at-commit'];
-/** Where to begin for bugs that one seed in hundreds shows. */
+/** The first seed to try for bugs that only one seed in hundreds reveals. */
 const FIRST_SEED: Partial<Record<Bug, number>> = {
   'count-old-term-acks': 730,
   'vote-before-caught-up': 1_480,
@@ -43,11 +49,11 @@ test('nothing committed is lost or changed, whatever crashes, and commits go on 
   );
 });
 
-/** Each showed a mistake that was made in earnest. */
+/** Regression seeds. Each once revealed a real bug. */
 const KEPT_SEEDS = [
-  // A new configuration told by a message that was lost.
+  // The message that announced a new configuration was lost.
   11_243,
-  // WAL that was read from another safekeeper in an earlier term of the same proposer came after its next election.
+  // WAL that a proposer had requested from another safekeeper in an earlier term arrived after its next election.
   90_043,
 ];
 

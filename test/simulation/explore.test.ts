@@ -1,4 +1,4 @@
-/** Small clusters, completely. `npm run simulate -- --explore` takes larger bounds. */
+/** Explores all states of small clusters. `npm run simulate -- --explore` accepts larger bounds. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { explore, SMALL_BOUNDS } from './explore.ts';

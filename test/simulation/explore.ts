@@ -1,20 +1,28 @@
 /**
- * Every state that a small cluster can get into: the real state machines under all orders of what can happen, within bounds on terms, entries, crashes
- * and broken connections. What the simulation does at random for large clusters, this does completely for small ones.
+ * A model checker that visits every reachable state of a small cluster. It runs the real state machines under all
+ * orders of events, within bounds on terms, entries, crashes and broken connections. The simulation samples large
+ * clusters at random; this covers small clusters completely.
  *
  *   npm run simulate -- --explore [--terms 2] [--entries 1] [--delays 0] [--crashes 0] [--breaks 0]
  *     [--restarts 0] [--members 0/1] [--max-states N]
  *
- * All proposers are connected at first. A step is one of: a connection is made anew, an acceptor gets a message and its answer is heard at once, or on its way for as long as it takes (a
- * delay), a connection breaks with all that was on it, an acceptor restarts or prunes its history, a proposer starts an election anew, writes an entry, or is
- * replaced. What is never delivered is lost; hints about higher terms always are. Disks are atomic here: torn and late writes are
- * the simulation's. The bytes of a log are, for each entry, the term of the leader who wrote it.
+ * All proposers are connected at first. A step is one of these events:
+ * - A connection is re-established.
+ * - An acceptor receives a message. Its reply arrives at once, or stays in flight for any length of time (a delay).
+ * - A connection breaks, and its messages in flight are lost.
+ * - An acceptor restarts or prunes its history.
+ * - A proposer restarts its election, writes an entry, or is replaced.
  *
- * With several sets of members, acceptors outside of the first have an empty log from the start, the members are changed from set to set through joint configurations,
- * and each proposer takes a newer configuration over at any time, or never. A final configuration is set once any leader has settled the joint one.
+ * A message that is never delivered counts as lost, and notices of higher terms are always lost. Disk writes are atomic
+ * here; the simulation covers torn and late writes. Each log entry holds the term of the leader that wrote it.
  *
- * States that differ only in the names of acceptors or proposers count once (of acceptors only while the members stay). Those seen are kept as 53-bit hashes: with a million states
- * the chance that two share one is below 1 in 10,000.
+ * With several member sets, acceptors outside the first set start with an empty log. The membership moves from set to
+ * set through joint configurations, and each proposer adopts a newer configuration at any time, or never. A final
+ * configuration is set once any leader has settled the joint one.
+ *
+ * States that differ only in the names of proposers count once. So do states that differ only in the names of
+ * acceptors, if the membership is fixed. Visited states are stored as 53-bit hashes. With a million states, the chance
+ * of a collision is below 1 in 10,000.
  */
 import { type Bounds, type ExploredBug, ExploredWorld } from './explored-world.ts';
 import { Violation } from './invariants.ts';
@@ -22,13 +30,13 @@ import { Violation } from './invariants.ts';
 export interface Exploration {
   readonly states: number;
   readonly steps: number;
-  /** Of the longest shortest way to a state. */
+  /** The length of the longest shortest path to a state. */
   readonly depth: number;
-  /** False: maxStates was reached before everything was seen. */
+  /** False if `maxStates` was reached before all states were visited. */
   readonly isComplete: boolean;
 }
 
-/** Seen completely in seconds. */
+/** Bounds whose states can all be visited in seconds. */
 export const SMALL_BOUNDS: Bounds = {
   acceptors: 3,
   proposers: 2,
@@ -43,7 +51,10 @@ export const SMALL_BOUNDS: Bounds = {
   maxStates: Infinity,
 };
 
-/** Throws a Violation with the shortest way to it. */
+/**
+ * Explores all states breadth-first. If an invariant is broken, throws a `Violation` with the shortest path to that
+ * state.
+ */
 export function explore(bounds: Bounds, bug?: ExploredBug): Exploration {
   const seen = new Set<number>();
   let frontier: Node[] = [{ world: ExploredWorld.initial(bounds, bug), way: undefined }];

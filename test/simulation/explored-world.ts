@@ -1,4 +1,4 @@
-/** One state of a small cluster with all that can happen next; explore.ts goes through them and says what is modelled. */
+/** One state of a small cluster, with its possible next steps. explore.ts visits the states and describes the model. */
 import { Acceptor, blankState, type BoundaryTracker } from '../../src/consensus/acceptor.ts';
 import {
   type Configuration,
@@ -15,19 +15,19 @@ import { Violation } from './invariants.ts';
 export interface Bounds {
   readonly acceptors: number;
   readonly proposers: number;
-  /** Elections under higher terms are not looked at. */
+  /** The highest term to explore. States with a higher term are skipped. */
   readonly terms: number;
-  /** Length of the log. */
+  /** Maximum number of log entries. */
   readonly entries: number;
-  /** Answers that do not arrive at once. */
+  /** Maximum number of delayed replies. */
   readonly delays: number;
   readonly crashes: number;
   readonly breaks: number;
-  /** Proposers replaced by new ones. */
+  /** Maximum number of times that a proposer is replaced by a new one. */
   readonly restarts: number;
-  /** Whether acceptors forget who wrote what is committed, at any time. */
+  /** Whether acceptors may prune the term history of committed entries at any time. */
   readonly prunes: boolean;
-  /** One after the other; a single empty set: all acceptors, for ever. */
+  /** The successive member sets. A single empty set means that all acceptors are always members. */
   readonly memberSets: readonly (readonly number[])[];
   readonly maxStates: number;
 }
@@ -69,7 +69,7 @@ interface ProposerSide {
   machine: ProposerState;
   log: number[];
   isEstablished: boolean;
-  /** By acceptor: what is on its way to it, and back. */
+  /** The messages in flight to and from each acceptor. */
   requests: ProposerMessage[][];
   replies: AcceptorMessage[][];
 }
@@ -79,20 +79,20 @@ export class ExploredWorld {
   readonly #bug: ExploredBug | undefined;
   #acceptors: AcceptorSide[] = [];
   #proposers: ProposerSide[] = [];
-  /** What was ever committed, with the lowest term whose leader did so. */
+  /** Every entry that was ever committed, with the lowest term whose leader committed it. */
   #committed: readonly Committed[] = [];
-  /** By term, the log that its leader began with. */
+  /** For each term, the log that its leader began with. */
   #led: readonly Led[] = [];
   #delays = 0;
   #crashes = 0;
   #breaks = 0;
   #restarts = 0;
-  /** As who assigns versions has it. */
+  /** The current configuration, as the authority that assigns versions has stored it. */
   #configuration: Configuration;
-  /** How many of the sets have had their turn. */
+  /** Number of member sets that have been used so far. */
   #setCount = 1;
   #settledVersion = 0;
-  /** An election went past the bound. */
+  /** True if an election has exceeded the bound on terms. */
   isBeyond = false;
 
   private constructor(bounds: Bounds, bug: ExploredBug | undefined) {
@@ -144,7 +144,7 @@ export class ExploredWorld {
     return copy;
   }
 
-  /** All that can happen now. */
+  /** Returns every step that is possible in this state. */
   steps(): Step[] {
     const steps: Step[] = [];
     const { delays, crashes, breaks, restarts, entries } = this.#bounds;
@@ -204,7 +204,7 @@ export class ExploredWorld {
     return steps;
   }
 
-  /** The same for states that differ in names only. */
+  /** Returns a hash that is equal for states that differ only in the names of nodes. */
   hash(): number {
     const orders =
       this.#proposers.length === 2
@@ -240,7 +240,7 @@ export class ExploredWorld {
   #configure(p: number): void {
     this.#perform(p, (state) => state.configure(this.#configuration));
     if (this.#bug !== 'count-earlier-acks') return;
-    // As if what was acknowledged under the configuration before had been under this one.
+    // The planted bug: acknowledgements from the previous configuration count for this one.
     this.#acceptors.forEach((_, a) => {
       this.#perform(p, (state) => {
         const peer = peerOf(state, a);
@@ -263,12 +263,12 @@ export class ExploredWorld {
     this.#perform(p, (state) => this.#lose(state, p, a));
   }
 
-  /** Restarts with what is durable, which is everything. */
+  /** Restarts an acceptor. In this model, all of its state is durable. */
   #restart(a: number): void {
     this.#crashes++;
     const { machine } = this.#acceptors[a]!;
     const { history, commitLsn, flushLsn } = machine;
-    // With the bug, what was not written down with the log is forgotten.
+    // With the planted bug, a term that was not stored together with the log is forgotten.
     const term = this.#bug === 'vote-without-persisting' ? history[history.length - 1]!.term : machine.term;
     this.#acceptors[a]!.machine = new Acceptor<number>({
       nodeId: a,
@@ -294,7 +294,7 @@ export class ExploredWorld {
     this.#proposers[p] = newProposer(this.#bounds);
   }
 
-  /** What who changes the members may do next. */
+  /** Returns the configuration that a membership change may set next, if any. */
   #nextConfiguration(): Configuration | undefined {
     const current = this.#configuration;
     if (current.newMembers !== undefined) {
@@ -400,8 +400,8 @@ export class ExploredWorld {
           this.#commit(p, action.lsn);
           proposer.isEstablished = true;
           break;
-        case 'added': // Connects later.
-        case 'create': // All of them have the log from the first.
+        case 'added': // The new peer connects in a later step.
+        case 'create': // In this model, every acceptor has the log from the start.
         case 'fenced':
         case 'retry':
         case 'stream':
@@ -422,7 +422,7 @@ export class ExploredWorld {
     return peer === undefined ? [] : state.lost(peer);
   }
 
-  /** What is on the way between them is lost. */
+  /** Drops the messages in flight between a proposer and an acceptor. */
   #forget(p: number, a: number): void {
     const proposer = this.#proposers[p]!;
     proposer.requests[a] = [];
@@ -440,7 +440,7 @@ export class ExploredWorld {
     return { ...message, configuration: NO_CONFIGURATION };
   }
 
-  /** One append at a time to each acceptor; the commit LSN travels with the next entry. */
+  /** Sends each acceptor one append at a time. The commit LSN travels with the next entry. */
   #pump(p: number): void {
     const { machine, requests, log } = this.#proposers[p]!;
     if (machine.phase === 'fenced') return;
@@ -480,7 +480,7 @@ export class ExploredWorld {
     this.#checkLeaders();
   }
 
-  /** What one term commits, each later term begins with. */
+  /** Checks that each leader began with every entry that an earlier term committed. */
   #checkLeaders(): void {
     for (const { term, log } of this.#led) {
       this.#committed.forEach(({ entry, byTerm }, index) => {
@@ -501,13 +501,13 @@ export class ExploredWorld {
   }
 }
 
-/** Everybody knows it from the start. */
+/** Returns the initial configuration, which all nodes know from the start. */
 function firstConfiguration({ acceptors, memberSets }: Bounds): Configuration {
   if (memberSets.length > 1) return { version: 1, members: memberSets[0]! };
   return { version: 0, members: Array.from({ length: acceptors }, (_, nodeId) => nodeId) };
 }
 
-/** The index of an acceptor, as the proposer has it; undefined when it is none of its members. */
+/** Returns the proposer's peer index for an acceptor, or undefined if the acceptor is not one of its members. */
 function peerOf(machine: ProposerState, nodeId: number): number | undefined {
   for (let index = 0; index < machine.peerCount; index++) {
     const peer = machine.peer(index);
@@ -547,7 +547,7 @@ function indexOf(lsn: number): number {
   return (lsn - START) / ENTRY_BYTES;
 }
 
-/** Two FNV-1a sums, over the characters in both directions. */
+/** Computes a 53-bit hash from two FNV-1a-style sums, one over the characters in each direction. */
 function hashOf(text: string): number {
   let low = 0x811c9dc5;
   let high = 0x9747b28c;

@@ -1,9 +1,9 @@
 /**
- * What must hold at each step, whatever fails:
- *   - a committed position never changes its bytes: all who say that something is committed mean the same log;
- *   - a new leader's log holds everything committed before it;
- *   - one leader for a term, and one vote of an acceptor in it;
- *   - what an acceptor acknowledged is still there after a crash, unless a leader had it cut.
+ * The invariants that must hold at each step, under any fault:
+ * - The bytes at a committed position never change. All nodes that report a commit mean the same log.
+ * - A new leader's log holds everything that was committed before its term.
+ * - A term has at most one leader, and an acceptor votes at most once per term.
+ * - WAL that an acceptor acknowledged survives a crash, unless a leader truncated it.
  */
 import { findEnd, LOG_START } from './log-records.ts';
 import { LOG_CAPACITY } from './simulated-disk.ts';
@@ -17,7 +17,7 @@ export class Invariants {
   readonly #committed = Buffer.alloc(LOG_CAPACITY);
   #committedEnd = LOG_START;
   #lastStart = 0;
-  /** By term, how far its leader committed. */
+  /** The commit LSN that the leader of each term reached. */
   readonly #committedIn = new Map<number, number>();
   readonly #leaders = new Map<number, string>();
   readonly #votes = new Map<string, string>();
@@ -50,9 +50,9 @@ export class Invariants {
     this.#votes.set(key, proposer);
   }
 
-  /** A leader's log, from LOG_START, is committed up to `lsn`. */
+  /** Records and checks that a leader's log, which begins at LOG_START, is committed up to `lsn`. */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
-    // A late leader of a lower term than others may still get its start committed; it will never commit more.
+    // A late leader with a lower term than others may still commit its start position, but never more.
     for (const [other, endLsn] of isStart ? this.#committedIn : []) {
       this.check(other >= term || lsn >= endLsn, `${proposer} starts at ${lsn}, ${endLsn} was committed before`);
     }
@@ -68,7 +68,7 @@ export class Invariants {
     this.#lastStart = lastStart;
   }
 
-  /** An acceptor, whose disk has the log from `startLsn` on, says that it is committed up to `lsn`. */
+  /** Checks an acceptor's claim that the log is committed up to `lsn`. Its disk has the log from `startLsn` on. */
   committedOn(acceptor: number, log: Buffer, startLsn: number, lsn: number): void {
     this.check(lsn <= this.#committedEnd, `acceptor ${acceptor} knows of a commit at ${lsn} that no leader made`);
     const from = Math.min(Math.max(this.#checkedLsn.get(acceptor) ?? LOG_START, startLsn), lsn) - LOG_START;

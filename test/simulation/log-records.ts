@@ -1,15 +1,18 @@
 /**
- * The log of the simulation: like WAL in what matters to consensus. Records of varying length, aligned to 8, each with a checksum and a link to the
- * start of the one before it.
+ * The log format of the simulation, which resembles WAL in what matters to consensus. Records have varying lengths and
+ * are aligned to 8 bytes. Each has a checksum and a link to the start of the previous record.
  *
- *   0  u32 length, of the whole record    4  u32 checksum of all else    8  u32 start of the record before    12  filling
+ *    0  u32  length of the whole record
+ *    4  u32  checksum of all other bytes
+ *    8  u32  start of the previous record
+ *   12       filler
  */
 import type { BoundaryTracker } from '../../src/consensus/acceptor.ts';
 import type { Random } from './random.ts';
 
 export const LOG_START = 4096;
 const HEADER_BYTES = 16;
-/** Few lengths, so that records of different leaders often end at the same place. */
+/** There are few distinct lengths, so that records of different leaders often end at the same LSN. */
 const RECORD_BYTES = [24, 24, 24, 24, 24, 24, 24, 104];
 const MAX_RECORD_BYTES = 104;
 
@@ -24,11 +27,11 @@ export function makeRecord(previousStart: number, random: Random): Buffer {
 
 export interface LogEnd {
   readonly endLsn: number;
-  /** Start of the last record, `previousStart` when there is none. */
+  /** Start of the last record, or `previousStart` if there is no record. */
   readonly lastStart: number;
 }
 
-/** Follows whole, right records from `fromLsn` on. `image[0]` is at LOG_START. */
+/** Finds the end of the complete, valid records that follow `fromLsn`. `image[0]` is at LOG_START. */
 export function findEnd(image: Buffer, fromLsn: number, limitLsn: number, previousStart?: number): LogEnd {
   let lsn = fromLsn;
   let lastStart = previousStart;
@@ -47,7 +50,10 @@ export function findEnd(image: Buffer, fromLsn: number, limitLsn: number, previo
   return { endLsn: lsn, lastStart: lastStart ?? 0 };
 }
 
-/** The first end of a record at or after `lsn`, and not after `limitLsn`. `image[0]` is at LOG_START. */
+/**
+ * Returns the first record boundary at or after `lsn`, or undefined if it is after `limitLsn`. `image[0]` is at
+ * LOG_START.
+ */
 export function boundaryFrom(image: Buffer, lsn: number, limitLsn: number): number | undefined {
   let at = LOG_START;
   while (at < lsn) {
@@ -68,7 +74,7 @@ export class RecordBoundaries implements BoundaryTracker {
     this.#boundaryLsn = startLsn;
   }
 
-  /** End of the last whole record. */
+  /** End of the last complete record. */
   get boundaryLsn(): number {
     return this.#boundaryLsn;
   }

@@ -1,6 +1,6 @@
 /**
- * Runs the simulation for as many seeds as wanted, on as many threads, or one seed with all that happened in it; or the explorer. Exit code 1 when a seed broke
- * an invariant, 2 when an option is not what it should be.
+ * The command behind `npm run simulate`. Runs any number of seeds on any number of threads, traces a single seed, or
+ * runs the exhaustive exploration. Exits with 1 if a seed broke an invariant, and with 2 if an option is invalid.
  */
 import { isMainThread, parentPort, Worker, workerData } from 'node:worker_threads';
 import { Command, Option } from 'commander';
@@ -13,7 +13,7 @@ import { BUGS } from './simulated-acceptor.ts';
 
 const PROGRESS_MS = 10_000;
 
-/** Seeds from, from + step, … below end. */
+/** One thread's share of the seeds: `from`, `from + step`, … below `end`. */
 interface Share {
   readonly from: number;
   readonly end: number;
@@ -214,7 +214,7 @@ function addCounts(a: Counts, b: Counts): Counts {
   return Object.fromEntries(names.map((name) => [name, (a[name] ?? 0) + (b[name] ?? 0)]));
 }
 
-/** Sets of acceptors, by their numbers. */
+/** Parses member sets such as `0,1/1,2`, where each number is an acceptor. */
 function parseMembers(text: string): number[][] {
   return text.split('/').map((set) => set.split(',').map((node) => wholeNumber(0)(node)));
 }

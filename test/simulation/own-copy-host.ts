@@ -1,8 +1,11 @@
 /**
- * One machine in virtual time, whose disk has the only acceptor and the leader's own copy of the log (consensus/own-copy.ts): what Postgres has flushed there is acknowledged, and comes to the
- * acceptor in batches. Postgres, the platform and the acceptor are killed, the power is cut, the copy's directory goes away, and one of an older term comes back.
+ * Simulates one machine in virtual time. Its disk holds the only acceptor and the leader's own copy of the log (see
+ * consensus/own-copy.ts). WAL is acknowledged once Postgres has flushed it to that copy, and reaches the acceptor later
+ * in batches.
  *
- * The acceptor, the proposer and the rules for the copy are the product's. Whenever the log is led again, everything acknowledged must be in it.
+ * Postgres, the platform and the acceptor are killed, the power is cut, the copy's directory disappears, and a copy
+ * from an older term reappears. The acceptor, the proposer and the rules for the copy are the real code. Whenever the
+ * log gets a new leader, it must contain all acknowledged WAL.
  */
 import { type Leader, nextStep } from '../../src/consensus/own-copy.ts';
 import type { FromAcceptor, ToAcceptor } from './acceptor-messages.ts';
@@ -15,7 +18,7 @@ import { LOG_CAPACITY, type PendingWrite, SimulatedDisk } from './simulated-disk
 import { type ProposerWorld, SimulatedProposer } from './simulated-proposer.ts';
 import { NO_TRACE, type Trace } from './trace.ts';
 
-/** Mistakes made on purpose, to see that the simulation finds them. */
+/** Planted bugs, which check that the simulation can find them. */
 export const OWN_COPY_BUGS = [
   'start-without-bringing',
   'bring-without-claiming',
@@ -36,17 +39,17 @@ export interface OwnCopyResult {
   readonly acknowledgedBytes: number;
   readonly computeCount: number;
   readonly crashCount: number;
-  /** How often the log got what only the copy had. */
+  /** Number of times that WAL which only the copy had was appended to the log. */
   readonly broughtCount: number;
-  /** Copies of an older term that came back and had nothing to give. */
+  /** Number of copies from an older term that reappeared and contributed no WAL. */
   readonly outdatedCount: number;
 }
 
-/** What the Postgres of one compute has written. */
+/** The local WAL that the Postgres of one compute has written. */
 class Copy {
   readonly startLsn: number;
   readonly disk: SimulatedDisk;
-  /** All that it wrote, whatever the disk has lost; `[0]` is at LOG_START. */
+  /** All bytes that Postgres wrote, including those that the disk has lost. `[0]` is at LOG_START. */
   readonly written = Buffer.alloc(LOG_CAPACITY);
 
   constructor(startLsn: number, random: Random) {
@@ -59,21 +62,24 @@ class Copy {
     return this.disk.write(lsn, records);
   }
 
-  /** Whether the log has nothing from its start on but what it wrote. */
+  /** Returns whether the log, from the copy's start on, holds only bytes that this Postgres wrote. */
   isOf(log: Buffer): boolean {
     const from = this.startLsn - LOG_START;
     return log.compare(this.written, from, log.length, from) === 0;
   }
 }
 
-/** What goes on in the machine: it yields for how many milliseconds it waits, and ends in the middle when the machine, or the platform, does. */
+/**
+ * A simulated process. It yields the number of milliseconds to wait, and is abandoned when the machine or the platform
+ * crashes.
+ */
 type Process<T = void> = Generator<number, T>;
 
 const FAULTS_MS = 2_500;
 const HEALING_MS = 1_500;
 const MAX_IO_MS = 8;
 
-/** Throws a Violation that names the seed. */
+/** Runs the simulation for one seed. Throws a `Violation` that names the seed if an invariant is broken. */
 export function simulateOwnCopy(seed: number, options: OwnCopyOptions = {}): OwnCopyResult {
   const host = new Host(seed, options);
   try {
@@ -101,11 +107,11 @@ class Host implements AcceptorWorld, ProposerWorld {
   readonly #maxBatchMs: number;
   #copy: Copy;
   #markTerm: number | undefined;
-  /** Being written; a crash decides whether it is there. */
+  /** The marker that is being written. After a crash, it may or may not exist. */
   #nextMark: { readonly term: number | undefined } | undefined;
-  /** Whose mark somebody removed while its directory was gone. */
+  /** A copy whose marker an operator removed while the copy's directory was missing. */
   #older: { readonly markTerm: number; readonly copy: Copy } | undefined;
-  /** That was done, and with it what was acknowledged may be lost. */
+  /** True if an operator removed the marker, so that acknowledged WAL may be lost. */
   #isGivenUp = false;
   readonly #acknowledged = Buffer.alloc(LOG_CAPACITY);
   #acknowledgedLsn = LOG_START;
@@ -114,7 +120,7 @@ class Host implements AcceptorWorld, ProposerWorld {
   #connectionCount = 0;
   #wasEstablished = false;
   #isHealing = false;
-  /** What belongs to an earlier life of the platform does not go on. */
+  /** Counts restarts of the platform. Processes from before a restart do not continue. */
   #life = 0;
   #arrivalMs = 0;
   #computeCount = 0;
@@ -218,7 +224,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     });
   }
 
-  /** The platform, and Postgres with it. */
+  /** Kills the platform, and Postgres with it. */
   #kill(): void {
     this.trace('platform', () => 'is killed');
     this.#life++;
@@ -246,12 +252,12 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.#older = undefined;
   }
 
-  /** As OwnWal.bring. */
+  /** Models `OwnWal.bring`, which appends the WAL that only the copy has to the log. */
   *#bring(): Process {
     if (this.#markTerm === undefined || this.#ownBug === 'start-without-bringing') return;
     if (!this.#isHealing && this.random.chance(0.2)) {
       this.trace('world', () => 'the directory of the copy is gone');
-      yield this.random.between(0, 100); // Nobody leads the log.
+      yield this.random.between(0, 100); // The log has no leader during this time.
       if (this.random.chance(0.5)) {
         this.trace('world', () => 'somebody removes the mark');
         this.#older = { markTerm: this.#markTerm, copy: this.#copy };
@@ -265,7 +271,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     proposer.stop();
   }
 
-  /** As OwnWal.bringBy. */
+  /** Models `OwnWal.bringBy`. */
   *#bringBy(proposer: SimulatedProposer): Process {
     const step = this.#nextStep(proposer);
     this.invariants.check(step !== 'leave', 'one at a time leads the log of one machine');
@@ -327,7 +333,7 @@ class Host implements AcceptorWorld, ProposerWorld {
       }
       const write = this.#copy.write(beginLsn, records);
       yield random.between(0, MAX_IO_MS);
-      if (random.chance(0.02)) break; // Postgres dies before it is flushed.
+      if (random.chance(0.02)) break; // Postgres dies before the write is flushed.
       this.#copy.disk.sync(write);
       this.#acknowledge(lsn);
       if (scheduler.now >= batchMs) {
@@ -341,7 +347,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.#copy.disk.kill();
     yield* this.#bringBy(proposer);
     if (random.chance(0.5)) {
-      // What a clean shutdown adds.
+      // Append the record that a clean shutdown writes.
       const record = makeRecord(findEnd(proposer.log, LOG_START, Infinity, 0).lastStart, random);
       proposer.append(record);
       const { length } = proposer.log;
@@ -361,7 +367,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     return proposer;
   }
 
-  /** Writes or removes the mark. */
+  /** Writes the marker of the copy, or removes it if `term` is undefined. */
   *#mark(term: number | undefined): Process {
     this.#nextMark = { term };
     yield this.random.between(0, MAX_IO_MS);
@@ -387,7 +393,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.trace('Postgres', () => `acknowledges up to ${lsn}`);
   }
 
-  /** A compute is about to begin where the log ends. */
+  /** Checks that the log has all acknowledged WAL, just before a compute starts at its end. */
   #checkHead({ log, startLsn }: SimulatedProposer): void {
     const length = this.#acknowledgedLsn - LOG_START;
     if (!this.#isGivenUp) {

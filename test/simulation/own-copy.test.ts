@@ -1,4 +1,7 @@
-/** The leader's own copy of the log under faults, by seeds; `npm run simulate -- --own-copy` runs any number of them. */
+/**
+ * Simulates the leader's own copy of the log under faults, for a range of seeds. `npm run simulate -- --own-copy` runs
+ * any number of seeds.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Violation } from './invariants.ts';

@@ -1,4 +1,6 @@
-/** Virtual time: events run in order of their time, then in the order in which they were made. */
+/**
+ * A scheduler in virtual time. Events run in order of their time, and then in the order in which they were scheduled.
+ */
 interface Event {
   readonly at: number;
   readonly order: number;
@@ -6,7 +8,7 @@ interface Event {
 }
 
 export class Scheduler {
-  /** A binary heap. */
+  /** The pending events, as a binary heap. */
   readonly #events: Event[] = [];
   #now = 0;
   #made = 0;

@@ -1,4 +1,4 @@
-/** One safekeeper of the simulation: the real acceptor on a simulated disk, which crashes and comes back. */
+/** A simulated safekeeper: the real acceptor on a simulated disk, with crashes and restarts. */
 import { Acceptor, type AcceptorAction, type AcceptorState, blankState } from '../../src/consensus/acceptor.ts';
 import { type Configuration, isMember, NO_CONFIGURATION } from '../../src/consensus/configuration.ts';
 import type { AcceptorMessage, TermHistory } from '../../src/consensus/messages.ts';
@@ -11,7 +11,7 @@ import type { Scheduler } from './scheduler.ts';
 import { SimulatedDisk } from './simulated-disk.ts';
 import { describe, describeHistory, type Trace } from './trace.ts';
 
-/** A mistake made on purpose, to see that the simulation finds it. */
+/** Planted bugs, which check that the simulation can find them. */
 export const BUGS = [
   'acknowledge-before-sync',
   'count-old-term-acks',
@@ -36,7 +36,7 @@ export const BUGS = [
 
 export type Bug = (typeof BUGS)[number];
 
-/** Old WAL is removed in pieces of so much. */
+/** The unit in which old WAL is removed. */
 const SEGMENT_BYTES = 256;
 const MAX_IO_MS = 8;
 const READ_BYTES = 120;
@@ -47,12 +47,12 @@ export interface AcceptorWorld {
   readonly invariants: Invariants;
   readonly bug: Bug | undefined;
   readonly trace: Trace;
-  /** What acceptors have brought to the object store; `[0]` is at LOG_START. It is all committed. */
+  /** The WAL that acceptors have offloaded to the object store, all of it committed. `[0]` is at LOG_START. */
   readonly offloaded: Buffer;
   reply(from: SimulatedAcceptor, to: string, message: FromAcceptor): void;
-  /** Connections that were greeted here and may still be there. */
+  /** Returns the connections that have greeted this acceptor and may still be open. */
   connectionsOf(acceptor: SimulatedAcceptor): Iterable<string>;
-  /** It is given a log that begins after LOG_START. */
+  /** Called when an acceptor gets a log that begins after LOG_START. */
   lateLog(acceptor: SimulatedAcceptor): void;
 }
 
@@ -65,7 +65,7 @@ export class SimulatedAcceptor {
   #isUp = false;
   #isCreating = false;
   #wasWiped = false;
-  /** Completions of I/O that belong to an earlier life are ignored. */
+  /** Counts restarts, so that I/O completions from before a crash are ignored. */
   #life = 0;
 
   constructor(index: number, world: AcceptorWorld) {
@@ -80,7 +80,10 @@ export class SimulatedAcceptor {
     return this.#isUp;
   }
 
-  /** Has all that it ever acknowledged, or what makes up for it, and would have it after a power cut: it votes. */
+  /**
+   * True if the acceptor is a voting member: it durably has everything that it ever acknowledged, or has caught up
+   * after losing its disk.
+   */
   get isWhole(): boolean {
     const state = this.disk.durableState;
     if (state === undefined || this.#acceptor?.isVoter === false) return false;
@@ -91,7 +94,7 @@ export class SimulatedAcceptor {
     return isMember(configuration, this.index) && isComplete;
   }
 
-  /** Of the log, with what the object store has of it where this disk has it not. */
+  /** Returns the log up to `endLsn`. The part that this disk no longer has comes from the object store. */
   image(endLsn: number): Buffer {
     const image = Buffer.from(this.disk.visible.subarray(0, endLsn - LOG_START));
     this.#world.offloaded.copy(image, 0, 0, Math.min(image.length, this.disk.startLsn - LOG_START));
@@ -102,7 +105,10 @@ export class SimulatedAcceptor {
     return this.#acceptor!.history;
   }
 
-  /** As safekeeper/wal-cursor.ts has it. Undefined when it cannot be told. */
+  /**
+   * The LSN at which a recreated log may begin, computed as in safekeeper/wal-cursor.ts. Undefined if it cannot be
+   * determined.
+   */
   get resumePoint(): number | undefined {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return undefined;
@@ -114,7 +120,7 @@ export class SimulatedAcceptor {
     return this.#acceptor !== undefined;
   }
 
-  /** Names this life of the process. */
+  /** Identifies this run of the process. It changes with every restart. */
   get incarnation(): string {
     return `${this.index}.${this.#life}`;
   }
@@ -152,7 +158,10 @@ export class SimulatedAcceptor {
     invariants.committedOn(this.index, this.disk.visible, this.disk.startLsn, state.commitLsn);
   }
 
-  /** Brings what is committed to the object store and removes it here, as safekeeper/kept-wal.ts does: below the commit LSN as it is written down. */
+  /**
+   * Offloads committed WAL to the object store and removes it from the disk. Like safekeeper/kept-wal.ts, it removes
+   * only WAL below the persisted commit LSN.
+   */
   removeOld(random: Random): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
@@ -166,15 +175,15 @@ export class SimulatedAcceptor {
     disk.removeBefore(lsn);
   }
 
-  /** Forgets who wrote what is committed. */
+  /** Prunes the term history of committed WAL. */
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
-    // With the bug, as if the entry that begins at the commit LSN had a committed byte.
+    // The planted bug treats the history entry that begins at the commit LSN as if it had a committed byte.
     acceptor.prune(acceptor.commitLsn + (this.#world.bug === 'prune-at-commit' ? 1 : 0));
   }
 
-  /** What is committed below there is in the object store afterwards. */
+  /** Copies the committed WAL below `lsn` to the object store. */
   offload(lsn: number): void {
     const { startLsn, visible } = this.disk;
     this.#world.invariants.committedOn(this.index, visible, startLsn, lsn);
@@ -190,7 +199,7 @@ export class SimulatedAcceptor {
     else this.disk.kill();
   }
 
-  /** The disk is lost. The acceptor must be down. */
+  /** Simulates the loss of the disk. The acceptor must be down. */
   wipe(): void {
     this.#world.trace(this.#name, () => 'loses its disk');
     this.#wasWiped = true;
@@ -198,7 +207,10 @@ export class SimulatedAcceptor {
     this.#world.invariants.wiped(this.index);
   }
 
-  /** From who changes the membership: an empty log, if there is none and if this is still the life that was asked. */
+  /**
+   * Creates an empty log for a membership change. Does nothing if the acceptor has a log, or has restarted since it
+   * reported `incarnation`.
+   */
   give(incarnation: string, state: AcceptorState): void {
     if (this.#isUp && this.#acceptor === undefined && incarnation === this.incarnation) this.#create(undefined, state);
   }
@@ -220,7 +232,8 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      this.offload(Math.min(lsn, acceptor.commitLsn)); // The pageserver and the object store have it, or nobody needs it.
+      // Earlier WAL is in the pageserver and the object store, or is not needed.
+      this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {
       if (acceptor.leaderTerm !== message.term || message.fromLsn >= acceptor.flushLsn) return;
@@ -294,7 +307,7 @@ export class SimulatedAcceptor {
           this.#world.trace(this.#name, () => `writes its control file: ${describeState(action.state)}`);
           this.disk.startPersist(action.state);
           this.#io(() => {
-            // Without an fsync of the folder the old file may be back after a power cut.
+            // The planted bug omits the fsync of the directory, so a power cut may bring back the old file.
             if (this.#world.bug !== 'lost-control-file-rename') this.disk.finishPersist(action.state);
           });
           break;

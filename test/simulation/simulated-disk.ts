@@ -1,9 +1,12 @@
 /**
- * One acceptor's disk: what a process sees, what would survive a power cut, and what is on its way from the one to the other.
+ * A simulated disk of one acceptor. It tracks the bytes that a process sees, the bytes that would survive a power cut,
+ * and the writes that are not yet synced.
  *
- * A power cut loses unsynced writes, or parts of them, sector by sector. Killing the process only loses what it had not written yet.
+ * A power cut loses unsynced writes, or parts of them, sector by sector. Killing the process loses only what it had not
+ * yet written.
  *
- * The log begins at `startLsn`: what is before was removed, or never was here. Other bytes stand in its place, so that who reads them is found.
+ * The log begins at `startLsn`. Earlier bytes were removed or never stored, and are replaced with filler so that a read
+ * of them is detected.
  */
 import type { AcceptorState } from '../../src/consensus/acceptor.ts';
 import { LOG_START } from './log-records.ts';
@@ -25,7 +28,7 @@ export class SimulatedDisk {
   #startLsn = LOG_START;
   #highest = 0;
   #pending: PendingWrite[] = [];
-  /** Undefined: there is no log here. */
+  /** The acceptor state that a process sees. Undefined if the disk has no log. */
   #visibleState: AcceptorState | undefined;
   #durableState: AcceptorState | undefined;
   #pendingState: AcceptorState | undefined;
@@ -38,17 +41,17 @@ export class SimulatedDisk {
     return this.#visibleState;
   }
 
-  /** As a power cut would leave it. */
+  /** The acceptor state that would survive a power cut. */
   get durableState(): AcceptorState | undefined {
     return this.#durableState;
   }
 
-  /** The first byte that is here. */
+  /** The LSN of the first byte on this disk. */
   get startLsn(): number {
     return this.#startLsn;
   }
 
-  /** From now on the log begins there, durably. */
+  /** Durably removes the log before `lsn`. */
   removeBefore(lsn: number): void {
     this.#startLsn = lsn;
     for (const bytes of [this.visible, this.#durable]) bytes.fill(REMOVED, 0, lsn - LOG_START);
@@ -63,7 +66,7 @@ export class SimulatedDisk {
     return this.#put(at, Buffer.alloc(Math.max(0, this.#highest - at)));
   }
 
-  /** The write is durable. Unknown after a crash, which has decided about it already. */
+  /** Makes a write durable. Does nothing if a crash has already decided the write's fate. */
   sync(write: PendingWrite): void {
     if (!this.#pending.includes(write)) return;
     this.#pending = this.#pending.filter((other) => other !== write);
@@ -81,7 +84,10 @@ export class SimulatedDisk {
     this.#pendingState = undefined;
   }
 
-  /** The process dies; what it wrote is in the system's cache, the last write perhaps in part. */
+  /**
+   * Simulates the death of the process. Its writes stay in the operating system's cache, but the last ones may be
+   * partial.
+   */
   kill(): void {
     for (const { at, bytes } of this.#pending) {
       if (this.#random.chance(0.7)) continue;
@@ -108,7 +114,7 @@ export class SimulatedDisk {
     this.#visibleState = this.#durableState;
   }
 
-  /** All is lost. */
+  /** Erases the whole disk. */
   wipe(): void {
     this.visible.fill(0);
     this.#durable.fill(0);
@@ -120,7 +126,10 @@ export class SimulatedDisk {
     this.#durableState = undefined;
   }
 
-  /** What a restarted process does before it serves: all that it sees becomes durable, and nothing follows the end. */
+  /**
+   * Does what a restarted process does before it serves: zeroes everything after `endLsn`, and makes all visible data
+   * durable.
+   */
   settle(endLsn: number): void {
     this.visible.fill(0, endLsn - LOG_START);
     this.visible.copy(this.#durable);

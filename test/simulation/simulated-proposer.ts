@@ -1,4 +1,7 @@
-/** One proposer of the simulation: the real state machine with a memory for its log, and a Postgres that never stops writing records. */
+/**
+ * A simulated proposer: the real state machine with an in-memory log, and a fake Postgres that writes records
+ * continuously.
+ */
 import { type Configuration, quorumLsn } from '../../src/consensus/configuration.ts';
 import type { AcceptorMessage, Elected, Renew, TermHistory, VoteRequest } from '../../src/consensus/messages.ts';
 import { type ProposerAction, ProposerState } from '../../src/consensus/proposer.ts';
@@ -30,14 +33,14 @@ export interface ProposerWorld {
   readonly invariants: Invariants;
   readonly bug: Bug | undefined;
   readonly trace: Trace;
-  /** Acceptors remove what is old. */
+  /** If true, acceptors remove old WAL. */
   readonly removesWal: boolean;
-  /** Opens a connection to an acceptor, in place of an earlier one. */
+  /** Opens a connection to an acceptor, replacing any earlier connection. */
   connect(proposer: SimulatedProposer, acceptor: number): string;
   send(connection: string, acceptor: number, message: ToAcceptor): void;
-  /** The leader has settled a configuration. */
+  /** Called when the leader has settled a configuration. */
   settled(proposer: SimulatedProposer, version: number): void;
-  /** It leads now, or what it began with is committed. */
+  /** Called when the proposer becomes leader, and when its start position is committed. */
   advanced(proposer: SimulatedProposer): void;
 }
 
@@ -45,17 +48,20 @@ export class SimulatedProposer {
   readonly name: string;
   readonly #world: ProposerWorld;
   readonly #state: ProposerState;
-  // By peer:
+  // This array and the following ones are indexed by peer.
   readonly #connections: string[] = [];
   readonly #heardAt: number[] = [];
   readonly #reading: boolean[] = [];
-  /** How often in a row it had not confirmed the newest configuration when it was looked at. */
+  /** For each peer, the number of consecutive checks at which it had not confirmed the newest configuration. */
   readonly #unconfirmedCounts: number[] = [];
-  /** The logs that the last votes came with. */
+  /** The log that came with each peer's last vote. */
   readonly #images: Buffer[] = [];
-  /** What waits for the answer from where on it can be given. */
+  /** For each peer, the create action that waits for the LSN at which the new log can begin. */
   readonly #creating: (CreateAction | undefined)[] = [];
-  /** The whole log; what is below #memoryStart would not be in a real proposer's memory and has to be read from another acceptor. */
+  /**
+   * The whole log. A real proposer would not have the part below `#memoryStart` in memory, so that part must be read
+   * from another acceptor.
+   */
   readonly #log = Buffer.alloc(LOG_CAPACITY);
   #memoryStart = LOG_START;
   #endLsn = LOG_START;
@@ -64,7 +70,7 @@ export class SimulatedProposer {
   #retryCount = 0;
   #stopped = false;
   #writing = true;
-  /** This term's first commit is to come. */
+  /** True until the first commit of this term. */
   #isStart = true;
 
   constructor(name: string, configuration: Configuration, mayCreate: boolean, world: ProposerWorld) {
@@ -81,7 +87,7 @@ export class SimulatedProposer {
     return this.#state.phase === 'fenced';
   }
 
-  /** It may yet make a log where there is none. */
+  /** True while this proposer may still create the log on acceptors that have none. */
   get mayStillCreate(): boolean {
     return this.#mayCreate && !this.#stopped && this.#state.phase === 'electing';
   }
@@ -110,7 +116,7 @@ export class SimulatedProposer {
     return this.#state.history;
   }
 
-  /** `[0]` is at LOG_START. */
+  /** The log up to its current end. `[0]` is at LOG_START. */
   get log(): Buffer {
     return this.#log.subarray(0, this.#endLsn - LOG_START);
   }
@@ -119,20 +125,20 @@ export class SimulatedProposer {
     return this.#lastRecordStart;
   }
 
-  /** Adds WAL that others wrote; for one that writes none. */
+  /** Appends WAL that was written elsewhere. For a proposer that generates no records itself. */
   append(bytes: Buffer): void {
     bytes.copy(this.#log, this.#endLsn - LOG_START);
     this.#endLsn += bytes.length;
     for (const peer of this.#peers()) this.#pump(peer);
   }
 
-  /** Who assigns versions tells of a newer configuration. */
+  /** Tells the proposer about a newer configuration. */
   configure(configuration: Configuration): void {
     if (this.#stopped) return;
     this.#perform(this.#state.configure(this.#doctored(configuration)));
   }
 
-  /** Writes no more records; goes on committing those there are. */
+  /** Stops writing records, but continues to commit the existing ones. */
   quiesce(): void {
     this.#writing = false;
   }
@@ -151,7 +157,8 @@ export class SimulatedProposer {
     if (this.#stopped || peer < 0) return;
     this.#heardAt[peer] = this.#world.scheduler.now;
     this.#world.trace(this.name, () => `hears a${this.#nodeOf(peer)}: ${describe(message)}`);
-    if (message.kind === 'read-reply' || message.kind === 'resume-reply') return; // deliverRead, deliverResumePoint
+    // `deliverRead` and `deliverResumePoint` handle these messages.
+    if (message.kind === 'read-reply' || message.kind === 'resume-reply') return;
     if (message.kind === 'greeting-reply') {
       this.#perform(this.#state.greeted(peer, message));
     } else if (message.kind === 'absent') {
@@ -165,7 +172,10 @@ export class SimulatedProposer {
     }
   }
 
-  /** WAL read from another acceptor for the peer. What was asked for in an earlier term of this proposer is of another log. */
+  /**
+   * Forwards WAL that was read from another acceptor to the peer. Drops a reply from an earlier term of this proposer,
+   * because it may belong to a different log.
+   */
   deliverRead(peer: number, { term, lsn, bytes }: Extract<FromAcceptor, { kind: 'read-reply' }>): void {
     this.#reading[peer] = false;
     const view = this.#state.peer(peer);
@@ -174,7 +184,7 @@ export class SimulatedProposer {
     this.#pump(peer);
   }
 
-  /** Where the log may begin that the peer gets anew, as proposer/proposer-peer.ts decides. */
+  /** Receives the LSN at which the peer's recreated log may begin, and decides as proposer/proposer-peer.ts does. */
   deliverResumePoint(peer: number, lsn: number): void {
     const create = this.#creating[peer];
     this.#creating[peer] = undefined;
@@ -185,7 +195,7 @@ export class SimulatedProposer {
     this.#send(peer, isLater ? { ...create, state: { ...state, commitLsn: lsn, history } } : create);
   }
 
-  /** The acceptor that was read from has lost its log. */
+  /** Called when the acceptor that was being read from has lost its log. */
   readRefused(acceptor: number): void {
     const peer = this.#peers().find((each) => this.#nodeOf(each) === acceptor);
     if (peer === undefined || this.#stopped) return;
@@ -240,7 +250,10 @@ export class SimulatedProposer {
     }
   }
 
-  /** The bug that the commit rule is there to avoid: what an older term left is called committed as soon as a quorum has it. */
+  /**
+   * The planted bug that the commit rule prevents: WAL from an older term counts as committed as soon as a quorum has
+   * it.
+   */
   #countOldTermAcks(): void {
     if (this.#state.phase !== 'leading') return;
     const peers = this.#peers();
@@ -291,7 +304,9 @@ export class SimulatedProposer {
     }
   }
 
-  /** One that has lost its log gets it from where the disk of another begins. */
+  /**
+   * Creates the log on a peer. If the peer has lost its log, the new log begins where another acceptor's disk begins.
+   */
   #give(peer: number, create: CreateAction): void {
     const source = create.state.votesFrom === undefined ? undefined : this.#state.recoverySource(peer);
     if (source === undefined || !this.#world.removesWal) {
@@ -342,7 +357,7 @@ export class SimulatedProposer {
     return this.#state.peer(peer).nodeId;
   }
 
-  /** Those that are not gone. */
+  /** Returns the peers that are still members. */
   #peers(): number[] {
     return this.#connections.map((_, peer) => peer).filter((peer) => !this.#state.peer(peer).isGone);
   }
@@ -370,7 +385,7 @@ export class SimulatedProposer {
     this.#connect(peer);
   }
 
-  /** Connects anew where an answer is overdue, and keeps recoveries going. */
+  /** Periodically reconnects to peers whose reply is overdue, and keeps recoveries going. */
   #watch(): void {
     if (this.#stopped) return;
     const { scheduler, random } = this.#world;

@@ -1,8 +1,8 @@
-/** What happened in a run, as lines that a person reads: time, who, what. */
+/** Formats the events of a simulation run as readable lines: time, node and event. */
 import type { TermHistory } from '../../src/consensus/messages.ts';
 import type { FromAcceptor, ToAcceptor } from './acceptor-messages.ts';
 
-/** Called with a function, so that a run that nobody follows makes no text. */
+/** Records an event. The text is passed as a function, so that an untraced run does not format it. */
 export type Trace = (who: string, what: () => string) => void;
 
 export const NO_TRACE: Trace = () => {};
