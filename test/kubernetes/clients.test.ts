@@ -13,7 +13,7 @@ test('helm test passes', async () => {
 
 testClients(release);
 
-test('a connection that names its endpoint has TLS up to Postgres', async () => {
+test("a connection to an endpoint's host name uses TLS all the way to Postgres", async () => {
   const { uri, endpointId } = await release.createProject('spliced');
   assert.equal(new URL(uri).hostname, `${endpointId}.db.test`);
   assert.equal(await sql(uri, 'SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()'), 'true');

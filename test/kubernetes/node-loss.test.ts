@@ -91,21 +91,21 @@ function isNewerThan({ metadata }: Pod, startMs: number): boolean {
   return Date.parse(metadata.creationTimestamp) > performance.timeOrigin + startMs;
 }
 
-describe('no acknowledged commit is lost', () => {
+describe('node loss under load', () => {
   before(async () => (load = await CheckedLoad.start(release, 'node-loss')));
   after(() => load.stop());
 
-  test('with the node of the compute', async () => {
+  test("no commit is lost when the compute's node dies", async () => {
     await arrange('node1', 'elsewhere');
     report('node with a compute lost, to the next commit', await lose('node1'), 's', 10);
   });
 
-  test('with a node that has the active pod of every role', async () => {
+  test("no commit is lost when the node with every role's active pod dies", async () => {
     await arrange('node2', 'here');
     report('node with one pod of every role lost, to the next commit', await lose('node2'), 's', 15);
   });
 
-  test('with a node that stays down until Kubernetes notices', async () => {
+  test('no commit is lost when a node stays down until Kubernetes notices', async () => {
     await lose('node3', async () => {
       await release.kubectl('wait', '--for', 'condition=Ready=Unknown', '--timeout', '90s', 'node/node3');
       await load.check('while node3 is not ready');

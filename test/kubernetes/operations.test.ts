@@ -18,11 +18,11 @@ async function assertAllPodsRun(image: string): Promise<void> {
   await release.settle();
 }
 
-describe('no acknowledged commit is lost', () => {
+describe('planned operations under load', () => {
   before(async () => (load = await CheckedLoad.start(release, 'operations')));
   after(() => load.stop());
 
-  test('when each node is drained', async () => {
+  test('no commit is lost when each node is drained', async () => {
     for (const node of NODES) {
       try {
         await release.kubectl('drain', node, '--delete-emptydir-data', '--timeout', '3m');
@@ -35,7 +35,7 @@ describe('no acknowledged commit is lost', () => {
     }
   });
 
-  test('when pageservers are scaled up and down, and sessions continue', async () => {
+  test('sessions continue and no commit is lost when pageservers are scaled', async () => {
     const session = await connect(load.database.uri);
     const pageservers = async () => (await release.nodes()).filter(({ role }) => role === 'pageserver');
     const known = (await pageservers()).map(({ name }) => name);
@@ -55,7 +55,7 @@ describe('no acknowledged commit is lost', () => {
     await session.end();
   });
 
-  test('during helm upgrade to another image, and helm rollback', async () => {
+  test('no commit is lost during helm upgrade to another image and helm rollback', async () => {
     await release.upgrade('image.tag=next');
     await assertAllPodsRun('localhost/strata:next');
     await load.check('after the upgrade');
@@ -64,7 +64,7 @@ describe('no acknowledged commit is lost', () => {
     await load.check('after the rollback');
   });
 
-  test('while the Kubernetes API is down, and spares still serve wakes', async () => {
+  test('spare pods serve wakes and no commit is lost while the Kubernetes API is down', async () => {
     const sleeper = await release.createProject('sleeper');
     await sql(sleeper.uri, 'CREATE TABLE items AS SELECT 1 AS id');
     const pod = await release.podOf(sleeper);
@@ -86,7 +86,7 @@ describe('no acknowledged commit is lost', () => {
     await release.suspend(sleeper);
   });
 
-  test('when a group of safekeepers is added, which gets the next project', async (context) => {
+  test('an added safekeeper group gets the next project, and no commit is lost', async (context) => {
     const group = (await release.safekeepers()).length / 3 + 1;
     await release.upgrade(`safekeeper.groups=${group}`);
     await release.settle();

@@ -50,7 +50,7 @@ test('a wake claims a spare pod, and the pool is refilled', async () => {
   assert.equal((await release.spares()).length, spares.length);
 });
 
-test('a pod serves one project in its life', async () => {
+test('a compute pod never serves more than one project', async () => {
   const [first, second] = [await createWithRow('first'), await createWithRow('second')];
   const used = [nameOf(await release.podOf(first)), nameOf(await release.podOf(second))];
   assert.notEqual(used[0], used[1]);
@@ -60,7 +60,7 @@ test('a pod serves one project in its life', async () => {
   assert.notEqual(nameOf(await release.podOf(second)), used[0]);
 });
 
-test('an idle endpoint is suspended, its pod is deleted, and the next connection gets another', async () => {
+test('an idle endpoint is suspended, its pod is deleted, and a wake uses a new pod', async () => {
   const database = await createWithRow('idle');
   const pod = await release.podOf(database);
   await sleep(STATISTICS_AGE_MS);
@@ -104,7 +104,7 @@ test('cold wakes and new branches return their rows', async () => {
   report('plain Postgres, pg_ctl start to first row, p50', median(plain), 'ms');
 });
 
-test('a read replica is another pod', async () => {
+test('a read replica runs in its own pod', async () => {
   const main = await createWithRow('replica');
   const body = { endpoint: { branch_id: main.branchId, type: 'read_only' } };
   const { endpoint } = await release.api<EndpointChanged>('POST', `/projects/${main.projectId}/endpoints`, body);
@@ -142,7 +142,7 @@ test('the autoscaler resizes a busy pod in place', async () => {
   await client.end();
 });
 
-test('with an empty pool, a client waits for the next spare, or fails with a clear error', async () => {
+test('with no spare pod, a client waits for the next one or fails with a clear error', async () => {
   const database = await createWithRow('empty');
   await scaleToZero(database);
   const { waiting } = await whileCordoned(NODES, async () => {

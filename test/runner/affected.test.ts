@@ -15,7 +15,7 @@ test('a change to the docs selects the quick suite and nothing else', () => {
   assert.deepEqual(affectedBy([], files), expected);
 });
 
-test('a path without a row selects every test file', () => {
+test('a changed path that matches no table row selects every test file', () => {
   for (const path of ['src/base/errors.ts', 'src/new/file.ts', 'package-lock.json', 'test/harness/platform.ts']) {
     const { files: selected, unlisted } = affectedBy(['docs/concepts.md', path], files);
     assert.deepEqual([selected, unlisted], [files, [path]]);
@@ -42,7 +42,7 @@ test('a module selects the tests that import it, also through other test code', 
   assert(!importersOf('src/merge/commit-point.ts').includes(endToEnd('storage/scrub')));
 });
 
-test('a change to the shim selects the owner and pool tests on every major, even if it selects all files', () => {
+test('a change to the shim selects the owner and pool tests on every Postgres major version', () => {
   for (const others of [[], ['package.json']]) {
     const { onEveryMajor } = affectedBy(['src/compute/shim/shim.h', ...others], files);
     for (const name of ['compute/owner', 'pool/pool', 'pool/pool-sessions'])
@@ -51,7 +51,7 @@ test('a change to the shim selects the owner and pool tests on every major, even
   assert.deepEqual(affectedBy(['src/compute/compute.ts'], files).onEveryMajor, []);
 });
 
-test('a test file that no row selects is a violation, and so is an entry that matches nothing', () => {
+test('the table check reports unselected test files, and entries that match no file', () => {
   assert.deepEqual(tableViolations(files), []);
   assert.match(tableViolations([...files, endToEnd('new/area')]).join('\n'), /^\S+new\/area.test.ts: no row .*$/);
   assert.deepEqual(tableViolations(files, [...ROWS, { paths: ['src/moved/'], tests: ['test/gone/'] }]), [
@@ -60,7 +60,7 @@ test('a test file that no row selects is a violation, and so is an entry that ma
   ]);
 });
 
-test('a quick suite that lacks a file or exceeds its time is a violation', () => {
+test('the quick suite check reports a missing file and an exceeded time budget', () => {
   const tour = endToEnd('platform/tour');
   assert.match(quickSuiteViolations(files.filter((file) => file !== tour)).join(), /no file matches \S+tour.test.ts/);
   const durations = new Map([

@@ -38,7 +38,7 @@ describe('changed paths', { skip: noGit }, () => {
   });
   after(() => rmSync(directory, { recursive: true, force: true }));
 
-  test('include both names of a moved file, deleted files and uncommitted work', () => {
+  test('changed paths include both names of a moved file, deletions and uncommitted work', () => {
     assert.deepEqual(changedPaths('HEAD', repository), []);
     for (const name of ['edited', 'staged', 'untracked', 'ignored']) write(name, 'new');
     git('add', 'staged');
@@ -46,7 +46,7 @@ describe('changed paths', { skip: noGit }, () => {
     assert.deepEqual(changedPaths(base, repository), expected);
   });
 
-  test('are unknown, and not empty, if the commit or the repository is missing', () => {
+  test('changed paths are undefined, not empty, if the commit or repository is missing', () => {
     git('clone', '--quiet', '--depth', '1', `file://${repository}`, '../shallow');
     assert.equal(changedPaths(base, join(directory, 'shallow')), undefined);
     assert.equal(changedPaths(base, directory), undefined);

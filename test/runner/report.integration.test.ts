@@ -20,7 +20,7 @@ async function reportOn(t: TestContext, code: string): Promise<string> {
   return (await promisify(execFile)(process.execPath, ['runner.mjs'], { cwd, env: {} })).stdout;
 }
 
-test('a file that passes gets one line, and skipped tests are counted by reason', async (t) => {
+test('the report prints one line for a passing file, and counts skipped tests by reason', async (t) => {
   const code = `describe('s', () => { test('a', () => console.log('noise')); test('b', { skip: 'no psql' }) })`;
   const expected = /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s\)\s+Skipped:\s+1 {2}no psql\s+1 passed, 0 failed, 1 skipped/;
   assert.match(await reportOn(t, code), expected);

@@ -25,7 +25,7 @@ const FIRST_SEED: Partial<Record<Bug, number>> = {
   'prune-at-commit': 480,
 };
 
-test('nothing committed is lost or changed, whatever crashes, and commits go on afterwards', (context) => {
+test('committed WAL is never lost or changed under faults, and commits resume afterwards', (context) => {
   let committedBytes = 0;
   let crashCount = 0;
   let proposerCount = 0;
@@ -57,17 +57,17 @@ const KEPT_SEEDS = [
   90_043,
 ];
 
-test('a log that was given anew goes on voting when its leader has a pruned history', () => {
+test("an acceptor with a recreated log keeps voting when its leader's history is pruned", () => {
   for (const seed of [15_077, 72_582, 78_896]) simulate(seed);
 });
 
 for (const seed of KEPT_SEEDS) {
-  test(`seed ${seed}, which once showed a mistake, shows none`, () => {
+  test(`regression seed ${seed} violates no invariant`, () => {
     simulate(seed, { removesWal: false });
   });
 }
 
-test('a seed repeats a run exactly', () => {
+test('a seed reproduces a simulation run exactly', () => {
   const runs = [0, 1].map(() => {
     const events: string[] = [];
     simulate(7, { onEvent: (nowMs, who, what) => events.push(`${nowMs} ${who}: ${what}`) });
@@ -78,7 +78,7 @@ test('a seed repeats a run exactly', () => {
 });
 
 for (const bug of BUGS) {
-  test(`the simulation finds the bug "${bug}"`, (context) => {
+  test(`the simulation finds the planted bug "${bug}"`, (context) => {
     const first = FIRST_SEED[bug] ?? 1;
     for (let seed = first; seed < first + MAX_SEEDS_FOR_BUG; seed++) {
       try {

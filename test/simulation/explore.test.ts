@@ -5,7 +5,7 @@ import { explore, SMALL_BOUNDS } from './explore.ts';
 import type { Bounds, ExploredBug } from './explored-world.ts';
 import { Violation } from './invariants.ts';
 
-test('no state of two proposers and three acceptors breaks an invariant, within two terms and one entry', (context) => {
+test('invariants hold in all states of 2 proposers and 3 acceptors, with 2 terms and 1 entry', (context) => {
   const { states, steps, depth, isComplete } = explore(SMALL_BOUNDS);
   context.diagnostic(`${states} states by ${steps} steps, up to ${depth} deep`);
   assert(isComplete);
@@ -14,7 +14,7 @@ test('no state of two proposers and three acceptors breaks an invariant, within 
 
 const MOVING: Bounds = { ...SMALL_BOUNDS, acceptors: 2, memberSets: [[0], [1]] };
 
-test('no state of two proposers breaks one while the log moves from one acceptor to another', (context) => {
+test('invariants hold in all states of 2 proposers while the log moves to another acceptor', (context) => {
   const { states, steps, depth, isComplete } = explore(MOVING);
   context.diagnostic(`${states} states by ${steps} steps, up to ${depth} deep`);
   assert(isComplete);
@@ -31,7 +31,7 @@ const BUGS: readonly (readonly [ExploredBug, Partial<Bounds>])[] = [
 ];
 
 for (const [bug, bounds] of BUGS) {
-  test(`exploration finds the bug "${bug}"`, (context) => {
+  test(`exhaustive exploration finds the planted bug "${bug}"`, (context) => {
     assert.throws(
       () => explore({ ...SMALL_BOUNDS, ...bounds }, bug),
       (error) => {

@@ -10,7 +10,7 @@ import { OWN_COPY_BUGS, simulateOwnCopy } from './own-copy-host.ts';
 const SEED_COUNT = 50;
 const MAX_SEEDS_FOR_BUG = 400;
 
-test('nothing that was acknowledged by the own copy alone is lost, whatever crashes, and commits go on afterwards', (context) => {
+test("WAL acknowledged only by the leader's local copy survives every crash", (context) => {
   const results = Array.from({ length: SEED_COUNT }, (_, index) => simulateOwnCopy(index + 1));
   const sum = (count: (result: (typeof results)[number]) => number): number =>
     results.reduce((total, result) => total + count(result), 0);
@@ -22,7 +22,7 @@ test('nothing that was acknowledged by the own copy alone is lost, whatever cras
 });
 
 for (const bug of OWN_COPY_BUGS) {
-  test(`the simulation finds the bug "${bug}"`, (context) => {
+  test(`the simulation finds the planted bug "${bug}"`, (context) => {
     for (let seed = 1; seed <= MAX_SEEDS_FOR_BUG; seed++) {
       try {
         simulateOwnCopy(seed, { bug });

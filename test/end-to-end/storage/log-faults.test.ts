@@ -15,7 +15,7 @@ async function runSome(
   context.diagnostic(JSON.stringify(report));
 }
 
-test('no acknowledged commit is lost when processes are killed, stopped or partitioned', { timeout: 300_000 }, (context) =>
+test('no acknowledged commit is lost in crashes, stalls and network partitions', { timeout: 300_000 }, (context) =>
   runSome(context, runFaults),
 );
 

@@ -62,7 +62,7 @@ describe('a platform with the object store in S3', { skip: noMinio }, () => {
     assert.deepEqual(await sums(), before);
   });
 
-  test('commits and reads continue during an S3 outage, and uploads catch up afterwards', { timeout: 240_000 }, async () => {
+  test('commits and reads continue in an S3 outage, and uploads then catch up', { timeout: 240_000 }, async () => {
     await platform.psql('SELECT 1');
     proxy.chooseFault = () => ({ kind: 'refuse' });
     await platform.psql("INSERT INTO orders SELECT i, 'while it was away' FROM generate_series(1, 2000) AS i");
