@@ -1,4 +1,7 @@
-/** Makes `src/console/build/`: the console as the platform serves it (src/control/http/console-files.ts). Names tell the content, so browsers keep them; each is there compressed too. */
+/**
+ * Builds `src/console/build/`, the console's files as the platform serves them (see src/control/http/console-files.ts).
+ * File names contain a content hash, so browsers can cache them. Each asset also has a gzipped copy.
+ */
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join, resolve } from 'node:path';
 import { gzipSync } from 'node:zlib';

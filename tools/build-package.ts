@@ -1,7 +1,12 @@
 /**
- * Makes `dist/`, which npm's package has in place of `src/`: JavaScript, since Node strips no types below node_modules, and in few files, since finding and loading a thousand modules is most of what
- * a start costs. Libraries are in them. What the sources find beside themselves lies in the same folders there: what is no TypeScript, and scripts for threads and processes of their own.
- * With NODE_OPTIONS=--enable-source-maps a stack trace has the lines of the sources.
+ * Builds `dist/`, which replaces `src/` in the npm package. It is JavaScript, because Node does not strip types below
+ * node_modules. It is bundled into few files, with the libraries, because resolving and loading a thousand modules is
+ * most of the startup time.
+ *
+ * Files that the sources locate relative to themselves keep their directories in `dist/`: files that are not
+ * TypeScript, and the scripts of threads and child processes.
+ *
+ * With NODE_OPTIONS=--enable-source-maps, stack traces show the lines of the sources.
  */
 import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
@@ -15,19 +20,22 @@ import { NATIVE_LIBRARIES } from './native-libraries.ts';
 
 const SOURCE = resolve(import.meta.dirname, '../src');
 const TARGET = resolve(import.meta.dirname, '../dist');
-/** Scripts that a module names by where it lies itself. */
+/** Matches the name of a script that a module locates relative to its own path. */
 const SCRIPT_NAME = /(?<=\(import\.meta\.dirname, '|new URL\(')([\w-]+)\.ts(?=')/g;
-/** Libraries that are no ES modules want it. */
+/** Defines `require`, which bundled CommonJS libraries need. */
 const REQUIRE =
   "import { createRequire as createRequireHere } from 'node:module'; const require = createRequireHere(import.meta.url);";
 
-/** Where that of a folder of sources goes. */
+/** Returns the output directory for a source directory. */
 const targetOf = (folder: string): string => join(TARGET, relative(SOURCE, folder));
 
 const folders = new Set<string>();
 const scripts = new Set<string>();
 
-/** All modules of an output lie in one folder: each says where it would lie itself. */
+/**
+ * Rewrites `import.meta` in each module to the directory that the module would have unbundled, because all modules of a
+ * bundle share one directory.
+ */
 const places: Plugin = {
   name: 'places',
   setup(builder) {
@@ -59,7 +67,7 @@ async function bundle(script: string): Promise<Metafile> {
     sourcemap: 'linked',
     sourcesContent: false,
     plugins: [places],
-    external: ['libpg-query'], // It reads a file of its own.
+    external: ['libpg-query'], // Not bundled, because it reads a file from its own package.
     metafile: true,
     logLevel: 'warning',
   });

@@ -1,7 +1,7 @@
 /**
- * Checks the layout of the repository: the direction of imports between folders (layout.ts), import cycles, folder
- * sizes, meaningless names, default exports, links between Markdown pages, and the tables that select tests.
- * Prints each violation and exits with code 1 if there is one. Tests may import anything.
+ * Checks the layout of the repository: the direction of imports between directories (see layout.ts), import cycles,
+ * directory sizes, meaningless names, default exports, links between Markdown pages, and the tables that select tests.
+ * Prints each violation, and exits with code 1 if there is any. Tests may import anything.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
@@ -13,12 +13,12 @@ import { brokenLinks } from './links.ts';
 
 interface Import {
   readonly line: number;
-  /** Relative to src/, like all paths here. */
+  /** The imported file. Like all paths in this file, it is relative to src/. */
   readonly target: string;
 }
 
 const EMPTY_NAMES = new Set(['utils', 'util', 'helpers', 'common', 'types', 'misc', 'index.ts']);
-/** Static and dynamic relative imports, type-only ones included. */
+/** Matches static and dynamic relative imports, including type-only imports. */
 const IMPORT = /(?:^(?:import|export|\})[^'"\n]*(?:from )?|\bimport\()'(\.[^']+\.tsx?)'/g;
 
 const root = resolve(import.meta.dirname, '..');
@@ -28,7 +28,7 @@ const modules = paths.filter((path) => /\.tsx?$/.test(path) && !/\.test\.tsx?$/.
 const linesOf = new Map(modules.map((path) => [path, readFileSync(join(source, path), 'utf8').split('\n')]));
 const importsOf = new Map(modules.map((path) => [path, readImports(path)]));
 
-process.chdir(root); // The test runner's paths are relative to it.
+process.chdir(root); // The test runner's paths are relative to the repository root.
 const testFiles = allFiles();
 const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
@@ -68,7 +68,7 @@ function forbiddenImports(path: string): string[] {
 }
 
 function whyForbidden(path: string, target: string): string | undefined {
-  if (!path.includes('/')) return undefined; // The entry points compose all folders.
+  if (!path.includes('/')) return undefined; // The entry points may import from all directories.
   const [folder, targetFolder] = [path, target].map((file) => file.split('/')[0]) as [string, string];
   if (folder !== targetFolder) {
     return ALLOWED[folder]?.includes(targetFolder) ? undefined : `${folder}/ does not depend on ${targetFolder}/`;
@@ -80,7 +80,7 @@ function whyForbidden(path: string, target: string): string | undefined {
   return order.indexOf(to) < order.indexOf(from) ? `${folder}/${to} is above ${folder}/${from}` : undefined;
 }
 
-/** The entry of `order` that a file belongs to: its subfolder, its own name if that is listed, or `.`. */
+/** Returns the entry of `order` that a file belongs to: its subdirectory, its own name if that is listed, or `.`. */
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');
   return below !== undefined || order.includes(name!) ? name! : '.';
@@ -96,7 +96,7 @@ function crowdedFolders(): string[] {
     .map(([folder, files]) => `${folder}: ${files.length} source files, at most ${MAX_FILES_PER_FOLDER} allowed`);
 }
 
-/** One line for each import that closes a cycle in a depth-first search. */
+/** Returns one message for each import that closes a cycle in a depth-first search. */
 function cycles(): string[] {
   const found: string[] = [];
   const visited = new Set<string>();

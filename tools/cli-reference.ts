@@ -9,10 +9,13 @@ import { commandTree } from '../src/cli/program.ts';
 export const CLI_REFERENCE_PATH = join(import.meta.dirname, '../docs/reference/cli.md');
 
 const LINE_WIDTH = 120;
-/** Described once, at the top of the page. */
+/** The options that commands share. They are described once, at the top of the page. */
 const COMMON_OPTIONS = projectCommand('', '', '').options;
 
-/** The first group is a command in quotes; the second is an option, a URL or an environment variable. */
+/**
+ * Matches text to format as code. The first group is a command in quotes; the second is an option, a URL or an
+ * environment variable.
+ */
 const CODE =
   /"((?:strata|snapshots) [^"]+|--)"|(--output json|--from -(?=\))|--[a-z-]+|\w+:\/\/[^\s;]+|STRATA_\w+|PGPASSWORD)/g;
 
@@ -107,7 +110,7 @@ function commandSection(command: Command, headingMark: string): string[] {
   ];
 }
 
-/** Without hidden commands and commander's own `help`. */
+/** Returns the subcommands, without hidden commands and commander's own `help`. */
 function subcommands(command: Command): Command[] {
   const visible = command.createHelp().visibleCommands(command);
   return command.commands.filter((child) => visible.includes(child));
@@ -152,7 +155,10 @@ function markdown(text: string): string {
   return text.replaceAll(CODE, (_match, quoted: string | undefined, word: string) => `\`${quoted ?? word}\``);
 }
 
-/** Code spans stay on one line, and no continuation line begins with a character that would start a list. */
+/**
+ * Wraps Markdown text. Code spans stay on one line, and no continuation line begins with a character that would start a
+ * list.
+ */
 function wrap(text: string, indent = ''): string {
   const [first = '', ...words] = text.match(/(?:`[^`]*`| [-+](?= )|\S)+/g) ?? [];
   const lines = [first];

@@ -1,6 +1,7 @@
 /**
- * Makes what the first start would have to, where every start finds it: links in Postgres' package, which a service's user may not write, and compiled
- * (bin/node) the native libraries and the modules. Run by npm in a clone. A machine without a C compiler is told what to do by the first start.
+ * Does ahead of time what the first start would otherwise do. It creates the links in the Postgres package, which a
+ * service's user may not be allowed to write, and compiles the native libraries and the modules into the cache of
+ * bin/node. npm runs this script in a clone. On a machine without a C compiler, the first start reports what to do.
  */
 import { buildNativeLibrary } from '../src/base/native-library.ts';
 import { findInstallation } from '../src/compute/process/installation.ts';
@@ -16,7 +17,7 @@ const directory = process.env['NODE_COMPILE_CACHE'];
 if (directory !== undefined) {
   await Promise.allSettled(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, directory)));
 }
-// Node keeps what it has compiled of them when this process ends.
+// Load the modules. Node writes them to its compile cache when this process exits.
 await Promise.all([
   import('../src/command-line.ts'),
   import('../src/platform/platform.ts'),

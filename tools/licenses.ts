@@ -1,4 +1,7 @@
-/** The licences of the libraries that a bundle has in it, which ask to go along with every copy: name, version and licence of each, and the texts that it brings. */
+/**
+ * Collects the licences of the libraries in a bundle, which must accompany every copy: each library's name, version,
+ * licence and licence texts.
+ */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Metafile } from 'esbuild';

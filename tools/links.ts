@@ -1,10 +1,13 @@
-/** Links between the project's Markdown pages: each leads to a file that is there, and to a heading in it. */
+/**
+ * Checks the links between the project's Markdown pages. Each must lead to an existing file, and to an existing heading
+ * if it has an anchor.
+ */
 import { existsSync, globSync, readFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 
 const LINK = /\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]*))?\)/g;
 
-/** One line each, with file and line. */
+/** Returns one message per broken link, with its file and line. */
 export function brokenLinks(root: string): string[] {
   const pages = globSync(['*.md', 'docs/**/*.md'], { cwd: root }).map((page) => join(root, page));
   return pages.flatMap((page) =>
@@ -21,7 +24,7 @@ function leadsSomewhere(target: string, anchor: string | undefined): boolean {
   return anchor === undefined || proseLines(target).some((line) => headingAnchor(line) === anchor);
 }
 
-/** As GitHub makes it; the second of two equal headings is not told apart. */
+/** Returns a heading's anchor as GitHub computes it, but without the suffix that distinguishes equal headings. */
 function headingAnchor(line: string): string | undefined {
   const heading = /^#+ (.*)/.exec(line)?.[1];
   return heading
@@ -30,7 +33,7 @@ function headingAnchor(line: string): string | undefined {
     .replaceAll(' ', '-');
 }
 
-/** The page's lines, those of code blocks empty. */
+/** Returns the page's lines, with the lines of code blocks blanked. */
 function proseLines(page: string): string[] {
   let inCode = false;
   return readFileSync(page, 'utf8')

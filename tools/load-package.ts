@@ -1,10 +1,10 @@
 /**
- * Loads every module of the built package, so that Node stores them in its compile cache. Node keeps one cache for each user and set of V8 flags, so
- * deploy/Dockerfile runs this file through bin/strata, once for each set of flags.
+ * Loads every module of the built package, so that Node stores them in its compile cache. Node keeps one cache for each
+ * user and set of V8 flags, so deploy/Dockerfile runs this file through bin/strata, once for each set of flags.
  */
 import { globSync } from 'node:fs';
 import { resolve } from 'node:path';
 
 for (const file of globSync(resolve(import.meta.dirname, '../dist/*.js'))) {
-  if (!file.endsWith('/main.js')) await import(file); // main.js would run the command
+  if (!file.endsWith('/main.js')) await import(file); // Importing main.js would run the command.
 }

@@ -26,7 +26,7 @@ interface Recipe {
 }
 
 const PLATFORMS = { x64: 'linux-64', arm64: 'linux-aarch64' };
-/** The oldest that Node supports. */
+/** The oldest glibc version that Node supports. */
 const GLIBC_VERSION = '2.28';
 /** Programs and data that a server does not load. An old `sqlite` would also overwrite the library of `libsqlite`. */
 const UNUSED_BY_POSTGIS = /^(postgresql|sqlite|tzcode|tzdata|poppler-data|fonts?-.*|.*-(devel|tools))$/;

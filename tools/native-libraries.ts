@@ -1,4 +1,7 @@
-/** All native libraries. As a program, `native-libraries.ts DIRECTORY` compiles them into DIRECTORY, for a machine without a C compiler. */
+/**
+ * All native libraries. As a program, `native-libraries.ts DIRECTORY` compiles them into DIRECTORY, for a machine
+ * without a C compiler.
+ */
 import { globSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { TRIM_SOURCES } from '../src/base/heap/trim.ts';
@@ -9,7 +12,7 @@ import { SOCKETS_SOURCES } from '../src/proxy/native/native.ts';
 export const NATIVE_LIBRARIES = [SHIM_SOURCES, SOCKETS_SOURCES, TRIM_SOURCES];
 
 if (import.meta.main) {
-  // The package has the sources of exactly those libraries that Strata can load.
+  // Check that every C source in the package belongs to a listed library.
   const known = NATIVE_LIBRARIES.flatMap((each) => sourceFilesOf(each).map((file) => join(each.directory, file)));
   for (const file of globSync('**/*.c', { cwd: resolve(import.meta.dirname, '../dist') })) {
     if (known.includes(resolve(import.meta.dirname, '../src', file))) continue;

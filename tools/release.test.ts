@@ -1,4 +1,7 @@
-/** The places that name the release agree with package.json. CONTRIBUTING.md says how to raise the version. */
+/**
+ * Checks that every place that names the release agrees with package.json. CONTRIBUTING.md says how to raise the
+ * version.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
