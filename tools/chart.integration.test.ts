@@ -40,7 +40,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     full = renderChart(ALL_OPTIONS);
   });
 
-  test('passes helm lint', () => {
+  test('the chart passes helm lint', () => {
     for (const values of [TRIAL, ALL_OPTIONS]) lintChart(values);
   });
 
@@ -64,7 +64,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     }
   });
 
-  test('only control can use the Kubernetes API, in its namespace, and it reads one Secret', () => {
+  test('only the control plane can use the Kubernetes API, for its namespace and one Secret', () => {
     assert.deepEqual(
       pods(trial).flatMap(({ spec }) =>
         spec['automountServiceAccountToken'] === false ? [] : spec['serviceAccountName'],
@@ -142,7 +142,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.deepEqual(byAddress(full), [PRIVATE_SERVER]);
   });
 
-  test("the computes' revision follows their image and settings, but not the size of the pool", () => {
+  test("the computes' revision changes with their image and settings, but not the pool size", () => {
     const revision = (objects: Manifest[]) => pod(objects, 'compute').metadata.annotations!['strata/revision'];
     const revisionWith = (values: Values) => revision(renderChart({ ...TRIAL, ...values }));
     assert.equal(revisionWith({ compute: { spares: 0, resources: { limits: { cpu: 2 } } } }), revision(trial));
@@ -150,7 +150,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.notEqual(revisionWith({ compute: { walLimit: '1GB' } }), revision(trial));
   });
 
-  test('control gets the address for connection strings, and numbers as integers', () => {
+  test('the control plane gets the address for connection strings, and numbers as integers', () => {
     const variable = (objects: Manifest[], name: string) =>
       pod(objects, 'control').spec.containers[0]!.env!.find((each) => each.name === name)?.value;
     assert.equal(variable(trial, 'STRATA_PROXY_ADDRESS'), 'strata-proxy.db.svc:5432');
@@ -163,7 +163,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.ok(!names(renderChart(TRIAL, 'shop')).some((name) => taken.has(name)));
   });
 
-  test('missing, unknown and conflicting values are rejected', () => {
+  test('the chart rejects missing, unknown and conflicting values', () => {
     const cases: [Values, RegExp][] = [
       [{}, /objectStore.url is not set: .* trial.enabled=true/],
       [{ objectStore: PRODUCTION.objectStore }, /metadata.existingSecret is not set: run/],
@@ -186,7 +186,7 @@ test("the chart's appVersion is the version of the package", () => {
   assert.equal(readChartFile('Chart.yaml')['appVersion'], (JSON.parse(read('package.json')) as Values)['version']);
 });
 
-test('the reference lists exactly the values of the chart', () => {
+test('the reference page lists exactly the values of the chart', () => {
   const paths = (values: Values): string[] =>
     Object.entries(values).flatMap(([key, value]) => {
       const isGroup = key !== 'resources' && value?.constructor === Object && Object.keys(value).length > 0;

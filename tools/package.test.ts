@@ -6,7 +6,7 @@ import { test } from 'node:test';
 type LockedPackage = Partial<Record<'bin' | 'dependencies' | 'optionalDependencies' | 'peerDependencies', object>>;
 
 // npm and Yarn 1 link the programs of indirect dependencies too.
-test('no package that is installed with Strata has a program', () => {
+test('no dependency of Strata installs an executable', () => {
   const { packages } = JSON.parse(readFileSync(join(import.meta.dirname, '../package-lock.json'), 'utf8')) as {
     packages: Record<string, LockedPackage>;
   };
