@@ -379,7 +379,7 @@ export class Acceptor<Sender> {
     const commonLsn = highestCommonPoint(history, { history: this.#history, flushLsn, commitLsn });
     if (commonLsn !== startLsn) {
       // The log has changed since the vote, through an older connection of the same leader. The refusal makes the
-      // leader reconnect and ask again.
+      // leader reconnect and request the log's position again.
       const logs = `${formatLsn(commonLsn)}, not ${formatLsn(startLsn)}`;
       this.#refuse(sender, `the logs match up to ${logs}`, actions);
       return;
@@ -456,7 +456,7 @@ export class Acceptor<Sender> {
       try {
         this.#tracker.push(beginLsn, bytes);
       } catch (error) {
-        // The tracker is now unusable, so the leader must restart from the last complete record.
+        // The boundary tracker is unusable after an error, so the leader must restart from the last complete record.
         this.#following = false;
         this.#refuse(
           sender,
@@ -501,8 +501,8 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * Call only while following a leader: the reply carries the last term of the history, which identifies the leader
-   * whose log is acknowledged.
+   * Builds an append reply. Call only while following a leader: the reply carries the last term of the history, which
+   * identifies the leader whose log is acknowledged.
    */
   #appendReply(): AcceptorMessage {
     const { term } = this.#history[this.#history.length - 1]!;

@@ -36,9 +36,10 @@
  * - Acknowledgements below the term's start LSN do not count. WAL of older terms is committed only together with that
  *   LSN.
  * - A vote counts only under the configuration under which it was requested.
- * - An acknowledgement counts only under the configuration that the acceptor reported with it or confirmed later. (An
- *   earlier one may come from an acceptor that now follows a higher term, which has settled a newer configuration in
- *   which that acceptor alone is a quorum.)
+ * - An acknowledgement counts only once its acceptor has reported the current configuration, in the same reply or a
+ *   later one. Without that report, the acceptor may since have followed a higher term, whose leader has settled a
+ *   configuration in which this acceptor alone is a quorum. Counting the stale acknowledgement would then let a deposed
+ *   leader commit.
  * - An acceptor that lacks the log, or whose log cannot vote yet, counts in no election.
  * - commitLsn never decreases, and a quorum has acknowledged it.
  */
@@ -63,7 +64,7 @@ export type ProposerAction =
     }
   /** The shell may now send WAL to the peer, starting at its `sendLsn`. */
   | { readonly kind: 'stream'; readonly peer: number }
-  /** Close the connection to the peer and open a new one. */
+  /** Close the connection to the peer and reconnect. */
   | { readonly kind: 'reconnect'; readonly peer: number; readonly reason: string }
   /** The election is won. The WAL of the new term begins at `startLsn`. */
   | { readonly kind: 'leading'; readonly term: number; readonly startLsn: Lsn }
@@ -93,7 +94,7 @@ export interface AcceptorGreeting {
   readonly term: number;
   readonly generation: number;
   readonly configuration: Configuration;
-  /** See Acceptor.isBlank. */
+  /** True if the acceptor's log is unused (`Acceptor.isBlank`). */
   readonly isBlank: boolean;
 }
 
@@ -110,7 +111,7 @@ interface Peer {
   generation: number;
   configurationVersion: number;
   isBlank: boolean;
-  /** The incarnation that the peer sent when it reported the log missing. */
+  /** The ID of the acceptor instance that reported the log missing. */
   incarnation: string;
   /** The generation that a majority of the other peers must confirm before this peer gets a new log. */
   admittedBy: number;
@@ -147,7 +148,10 @@ export class ProposerState {
   #donor = -1;
   #commitLsn: Lsn = 0;
   #retrying = false;
-  /** Cleared when an election is won, because the log is then in use. */
+  /**
+   * Whether this proposer may create the log as unused. Cleared when an election is won, because the log is then in
+   * use.
+   */
   #mayCreate: boolean;
   #generation = 0;
   /** The generation and configuration version under which the votes of this election were requested. */
@@ -279,7 +283,7 @@ export class ProposerState {
     return actions;
   }
 
-  /** The peer is connected, has the log and has answered the greeting. */
+  /** Handles the greeting reply of a peer that has the log. */
   greeted(index: number, greeting: AcceptorGreeting): ProposerAction[] {
     const { term, generation, configuration, isBlank } = greeting;
     const actions: ProposerAction[] = [];
@@ -300,7 +304,7 @@ export class ProposerState {
     return actions;
   }
 
-  /** The peer is connected and does not have the log. */
+  /** Handles a peer's report that it does not have the log. */
   absent(index: number, incarnation: string): ProposerAction[] {
     const actions: ProposerAction[] = [];
     const peer = this.#peers[index]!;
@@ -549,7 +553,8 @@ export class ProposerState {
 
   #voted(index: number, peer: Peer, reply: VoteReply, actions: ProposerAction[]): void {
     if (peer.state !== 'voting' || reply.term !== this.#candidateTerm) return;
-    if (this.#isOutrun()) return; // A win would only end in being fenced. `elect` requests votes again.
+    // An acceptor knows a higher term, so winning would only get this proposer fenced. `elect` requests votes again.
+    if (this.#isOutrun()) return;
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
     // Votes requested under an older generation or configuration may be void, or form no quorum.

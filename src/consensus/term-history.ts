@@ -8,9 +8,10 @@
  * first and the last are retained. The first entry, term 0, then stands for all omitted terms. No WAL is ever written
  * in term 0, so bytes that appear to be of term 0 belong to omitted terms and are committed.
  *
- * Every log in the quorum for the byte at the retained entry's start has that entry. A log with a different history at
- * that point has none of the WAL committed after it. Such a log may be truncated to the position that it knows to be
- * committed, because no quorum depends on it for more.
+ * The last retained entry starts at a committed byte, so a quorum has that byte and all WAL before it. A log that
+ * shares only term 0 with the leader's pruned history lacks that byte and all WAL committed after it, so it is not part
+ * of that quorum. It may therefore be truncated to the position that it knows to be committed: its commit LSN, or the
+ * end of its own pruned part if that is later.
  */
 import assert from 'node:assert/strict';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
