@@ -8,15 +8,15 @@ const history = [
   { term: 5, startLsn: 300 },
 ];
 
-test("the leader of the mark's term brings over the copy; a later leader claims it first", () => {
+test("own WAL is recovered only after its mark has been updated to the leader's term", () => {
   assert.equal(nextStep(5, { term: 5, startLsn: 300, history }), 'bring');
   assert.equal(nextStep(3, { term: 5, startLsn: 300, history }), 'claim');
 });
 
-test("the leader's own WAL copy is discarded if the log has WAL of a later term", () => {
+test("own WAL is discarded if the log has WAL of a later term than the own WAL's mark", () => {
   assert.equal(nextStep(3, { term: 6, startLsn: 400, history: [...history, { term: 6, startLsn: 400 }] }), 'forget');
 });
 
-test("a leader with a term below the mark's leaves the own WAL copy untouched", () => {
+test('a leader leaves own WAL untouched if that WAL is marked with a later term', () => {
   assert.equal(nextStep(6, { term: 5, startLsn: 300, history }), 'leave');
 });

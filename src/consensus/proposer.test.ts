@@ -101,7 +101,7 @@ test('a vote that may have gone to another proposer is not counted', () => {
   assert.equal(proposer.phase, 'electing');
 });
 
-test('a leader calls a new election if it loses its donor before a quorum has caught up', () => {
+test('a leader calls a new election if its most advanced voter is lost before catch-up', () => {
   const proposer = leader();
   proposer.receive(1, ack(1, 150));
   assert.deepEqual(kinds(proposer.lost(0)), ['retry']);
