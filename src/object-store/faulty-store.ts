@@ -24,7 +24,7 @@ export type StoreOperation = Exclude<keyof ObjectStore, 'description' | 'support
 
 export interface StoreCall {
   readonly operation: StoreOperation;
-  /** The object name, the prefix of a `list`, or the comma-separated names of a `deleteMany`. */
+  /** The call's target: the object name, the prefix of a `list`, or the comma-separated names of a `deleteMany`. */
   readonly name: string;
   /** The zero-based sequence number of the call. */
   readonly index: number;
@@ -57,7 +57,7 @@ export class StoreCrash extends Error {
 }
 
 export class FaultyStore implements ObjectStore {
-  /** Tests may replace the plan at any time. */
+  /** The fault plan, which tests may replace at any time. */
   plan: FaultPlan;
   readonly calls: StoreCall[] = [];
   readonly #inner: ObjectStore;
@@ -101,7 +101,8 @@ export class FaultyStore implements ObjectStore {
 
   putFile(name: string, path: string, options: PutOptions & FileOptions = {}): Promise<void> {
     const putLate = async (delayMs: number): Promise<void> => {
-      const bytes = await readFile(path).catch(() => undefined); // read first: the upload is already in flight
+      // Read the file before the delay, as an in-flight upload would have.
+      const bytes = await readFile(path).catch(() => undefined);
       await sleep(delayMs);
       if (bytes !== undefined) await this.#inner.put(name, bytes).catch(() => {});
     };
@@ -121,7 +122,8 @@ export class FaultyStore implements ObjectStore {
   getToFile(name: string, path: string, options: FileOptions = {}): Promise<Downloaded> {
     const cut = async (received: Downloaded, keep: number): Promise<Downloaded> => {
       const sizeBytes = Math.floor(received.sizeBytes * keep);
-      await copyFile(path, `${path}.copy`); // the file may be a hard link to the stored object
+      // Truncate a copy, because the file may be a hard link to the stored object.
+      await copyFile(path, `${path}.copy`);
       await rename(`${path}.copy`, path);
       await truncate(path, sizeBytes);
       return { sizeBytes, crc32: received.crc32 ^ 1 };

@@ -44,7 +44,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       if (info.crc32 !== undefined) assert.equal(info.crc32, crc32(Buffer.from('the second one')));
       await store.delete(name);
       await rejectsWith(store.get(name), 'not-found');
-      await store.delete(name); // repeated, as after a lost response
+      await store.delete(name); // Repeat the deletion, as a caller would after a lost response.
     });
 
     test('an empty object can be written and read', async () => {
@@ -113,7 +113,8 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       rmSync(from, { force: true });
       writeFileSync(from, bytes);
       await store.putFile('shared/object', from, { share: true });
-      await store.putFile('shared/object', from, { share: true }); // repeated, as after a lost response
+      // Repeat the call, as a caller would after a lost response.
+      await store.putFile('shared/object', from, { share: true });
       rmSync(from);
       writeFileSync(to, 'something else that is replaced');
       const { sizeBytes, crc32: checksum } = await store.getToFile('shared/object', to, { share: true });

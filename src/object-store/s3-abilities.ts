@@ -30,7 +30,7 @@ export async function findAbilities(options: S3StoreOptions): Promise<S3Abilitie
     const store = checksums === 'crc32' ? able : new S3Store({ ...options, checksums, supportsIfAbsent: true });
     const supportsIfAbsent = options.supportsIfAbsent ?? (await canDo(() => refusesSecond(store)));
     if (store !== able) store.close();
-    // Without delete permission the object remains, and the next detection overwrites it.
+    // Without delete permission the trial object remains, and the next feature detection overwrites it.
     await plain.delete(NAME).catch(() => {});
     return { checksums, supportsIfAbsent };
   } finally {
@@ -58,7 +58,7 @@ async function keepsChecksums(store: S3Store): Promise<boolean> {
 async function refusesSecond(store: S3Store): Promise<boolean> {
   try {
     await store.put(NAME, BYTES, { ifAbsent: true });
-    return false; // The server ignores the condition.
+    return false; // The put succeeded, so the server ignores If-None-Match.
   } catch (error) {
     if (isObjectError(error, 'exists')) return true;
     throw error;

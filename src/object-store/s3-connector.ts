@@ -58,7 +58,7 @@ export class S3Connector {
   async run<T>(signal: AbortSignal, request: () => Promise<T>): Promise<T> {
     for (let count = 1; ; count++) {
       const client = this.#client;
-      // If there are no credentials, the request itself reports that.
+      // Ignore missing credentials here, because the request will fail with the same error.
       const credentials = await client.config.credentials().catch(() => undefined);
       try {
         return await request();
@@ -122,7 +122,7 @@ function connect(config: S3ClientConfig): S3Client {
 }
 
 function regionOf(client: S3Client): Promise<string | undefined> {
-  return client.config.region().catch(() => undefined); // No region is configured.
+  return client.config.region().catch(() => undefined); // The SDK rejects if no region is configured.
 }
 
 /** Reloads the client's credentials and returns whether they changed. */

@@ -9,7 +9,7 @@ import type { ObjectErrorKind } from './object-store.ts';
 /** Error codes that cannot be classified by their HTTP status alone. */
 const KIND_OF_CODE: Readonly<Record<string, ObjectErrorKind>> = {
   NoSuchKey: 'not-found',
-  NotFound: 'not-found', // a HEAD response has no body with a more specific code
+  NotFound: 'not-found', // The SDK's code for a 404 on HEAD, whose response has no error body.
   NoSuchBucket: 'no-store',
   NoSuchUpload: 'rejected',
   PreconditionFailed: 'exists',
@@ -65,7 +65,7 @@ export function toObjectError(error: unknown, what: string): unknown {
   if (error.name === 'CredentialsProviderError')
     return new ObjectStoreError('denied', `${what}: ${error.message}`, cause);
   const code = (error as NodeJS.ErrnoException).code;
-  // Errors on the local file in `getToFile` and `putFile`.
+  // A file system error comes from the local file of `getToFile` or `putFile`, and is not retried.
   if (code !== undefined && FILE_ERRORS.has(code)) {
     return new ObjectStoreError('rejected', `${what}: ${error.message}`, cause);
   }

@@ -69,8 +69,8 @@ export async function abortStaleUploads(
 ): Promise<number> {
   const { prefix } = connection;
   let uploads = await listUploads(connection, prefix, signal);
-  // MinIO treats the prefix as an exact name, so list again without a prefix. On other servers the credentials may not
-  // permit that, and the empty result was correct.
+  // MinIO treats the prefix as an exact name, so repeat an empty listing without the prefix. Other servers may deny
+  // that request, in which case the empty listing was correct.
   if (uploads.length === 0) {
     uploads = await listUploads(connection, undefined, signal).catch((error: unknown) => {
       if (isObjectError(error, 'denied')) return [];

@@ -16,7 +16,7 @@ import type { RetriedFailure, RetryPolicy } from './retry.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
-const PART_BYTES = 5 * 1024 * 1024; // S3's minimum part size
+const PART_BYTES = 5 * 1024 * 1024; // The minimum size of a multipart upload's part on S3.
 const RETRY: RetryPolicy = {
   attempts: 4,
   firstDelayMs: 5,
