@@ -250,7 +250,7 @@ function putTwoPhase(dataDir: string, nextXid: number, sink: ImportSink): void {
 
 function putOrigins(dataDir: string, sink: ImportSink): void {
   const path = join(dataDir, ORIGINS_FILE_PATH);
-  // The file is absent if the cluster never ran a checkpoint with max_replication_slots above 0.
+  // The replication origins file is absent if the cluster never ran a checkpoint with max_replication_slots above 0.
   if (!existsSync(path)) return;
   const progress = decodeOriginsFile(readFileSync(path));
   if (progress === undefined) throw new ImportError(`${path} is corrupt: checksum mismatch`);

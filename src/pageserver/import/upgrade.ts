@@ -27,7 +27,7 @@ export interface UpgradeDirectories {
 }
 
 export interface ReplacedState {
-  /** The keys are in ascending order. */
+  /** The ancestor's keys that an upgrade replaces, in ascending order. */
   readonly keys: readonly Key[];
   readonly clock: ClockState;
 }

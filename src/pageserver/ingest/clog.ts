@@ -28,8 +28,8 @@ export function clogChanges(record: WalRecord, version: PgVersion): readonly Cha
     case ZERO_PAGE:
       return [{ kind: 'zero-slru-page', slru: SLRU.clog, page }];
     case TRUNCATE:
-      // Postgres' redo only records the oldest xid whose status can be looked up. The next checkpoint carries the same
-      // xid as oldestXid, so it is advanced here.
+      // Advance oldestXid now. Postgres' redo of a clog truncation only records the oldest xid whose status can be
+      // looked up, but the next checkpoint carries that xid as oldestXid.
       return [
         { kind: 'oldest-xid', xid: main.readUInt32LE(size), db: main.readUInt32LE(size + 4) },
         { kind: 'truncate-slru', slru: SLRU.clog, cutoffPage: page },

@@ -22,7 +22,7 @@ const TOMBSTONE = encodeTombstone();
 export class FreeSpaceMaps {
   readonly #writer: TimelineWriter;
   readonly #sizes: ForkSizes;
-  /** The leaf that was last propagated to the upper pages, and its free space. */
+  /** The free space map leaf that was last propagated to the upper pages, and its free space. */
   #known: RelationKey & { readonly leaf: number; readonly freeBytes: number } = {
     spc: 0,
     db: 0,
@@ -51,7 +51,7 @@ export class FreeSpaceMaps {
     if (above.length > 0) this.#known = { spc, db, rel, leaf: leaf.page, freeBytes };
   }
 
-  /** Resets the cached leaf. Call when a map has been changed by other means. */
+  /** Resets the cached leaf page. Call when other code has changed a free space map. */
   forget(): void {
     this.#known = { spc: 0, db: 0, rel: 0, leaf: 0, freeBytes: 0 };
   }

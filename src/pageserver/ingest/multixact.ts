@@ -77,7 +77,8 @@ function truncate(main: Buffer, version: PgVersion): readonly Change[] {
   const db = main.readUInt32LE(0);
   const isWide = versionFacts(version).multixactOffsetBytes === 8;
   const oldestMulti = main.readUInt32LE(isWide ? 4 : 8);
-  // Step back one multixact, so that the cutoff page exists even if no multixact was created since.
+  // Truncate at the multixact before the oldest, so that the cutoff page exists even if the oldest has not been created
+  // yet.
   const cutoff = oldestMulti === FIRST_MULTIXACT ? MAX_MULTIXACT : oldestMulti - 1;
   const cutoffPage = Math.floor(cutoff / multixactOffsetsPerPage(version));
   return [

@@ -179,7 +179,10 @@ export class WalReceiver {
     this.#receptions.delete(timelineId);
   }
 
-  /** Keeps only the commit LSNs: the safekeepers do not repeat them when the timeline is attached again. */
+  /**
+   * Drops a detached timeline's receive state, except its commit LSNs. The safekeepers do not repeat those when the
+   * timeline is attached again.
+   */
   timelineDetached(timelineId: string): void {
     const commitLsns = this.#receptions.get(timelineId)?.commitLsns;
     this.timelineRemoved(timelineId);
@@ -276,7 +279,8 @@ export class WalReceiver {
         isLogged = true;
         log[level]({ timelineId, reason: toStrataError(error).message }, 'WAL stream was lost');
         reception.rotation++;
-        reception.silentAt = undefined; // The safekeeper that was silent may be back, and the others may be down.
+        // Consider the silent safekeeper again: it may have recovered, and the others may be down.
+        reception.silentAt = undefined;
         if (timeline.lastRecordLsn > before) delayMs = RETRY_DELAY_MIN_MS;
         await pause(delayMs, signal);
         delayMs = Math.min(delayMs * 2, RETRY_DELAY_MAX_MS);
@@ -356,7 +360,7 @@ export class WalReceiver {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
         reception.ingest ??= new Ingest(timeline);
-        // Preparing may take minutes, and the stream may be dropped meanwhile. The WAL after this record is then
+        // Preparing a record may take minutes. If the stream is dropped meanwhile, the WAL after the record is
         // requested again.
         const preparing = reception.ingest.prepare(record, { signal: this.#stopped.signal, repair });
         if (preparing !== undefined) await prepared(preparing, timeline);

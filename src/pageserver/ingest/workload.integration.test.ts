@@ -175,8 +175,9 @@ function maskLastValue(page: Buffer): void {
 }
 
 /**
- * CREATE DATABASE with WAL_LOG logs visibility map pages with a hole that covers their bits, so even a Postgres standby
- * loses them. This masks the lost bits. Any bit that is set here must still be set on the primary.
+ * Clears the visibility bits on the primary's page that the ingested page lacks. CREATE DATABASE with WAL_LOG logs map
+ * pages with a hole that covers their bits, so even a Postgres standby loses them. Bits that only the ingested page has
+ * still cause a mismatch.
  */
 function clearLostBits(real: Buffer, ours: Buffer): void {
   for (let i = 24; i < BLOCK_SIZE; i++) real[i]! &= ours[i]!;

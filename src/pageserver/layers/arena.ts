@@ -10,7 +10,7 @@ import { viewOf } from './copy-bytes.ts';
 
 export const ARENA_BYTES_MAX = 4 * 1024 * 1024;
 const ARENA_BYTES_MIN = 16 * 1024;
-/** The pool size, enough for one large layer. Arenas released beyond it are freed. */
+/** The most arenas to pool, which is enough for one large layer. Any further released arenas are freed. */
 const FREE_COUNT_MAX = 16;
 /** Pooled arenas are freed after this long without demand. */
 const FREE_MS = 5_000;
@@ -18,14 +18,14 @@ const FREE_MS = 5_000;
 export interface Arena {
   readonly bytes: Buffer;
   readonly view: DataView;
-  /** The same memory as 32-bit words, in native byte order. */
+  /** The arena's memory as 32-bit words, in native byte order. */
   readonly words: Int32Array;
 }
 
 const free: Arena[] = [];
 let timer: NodeJS.Timeout | undefined;
 
-/** Returns an uninitialised arena of at least `bytesMin` bytes, and otherwise of about `bytesWanted`. */
+/** Returns an uninitialised arena of about `bytesWanted` bytes, but at least `bytesMin`. */
 export function takeArena(bytesMin: number, bytesWanted: number): Arena {
   const wanted = Math.min(ARENA_BYTES_MAX, Math.max(ARENA_BYTES_MIN, bytesWanted));
   const size = Math.max(wanted, (bytesMin + 3) & ~3);

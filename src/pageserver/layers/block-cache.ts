@@ -32,7 +32,7 @@ export class BlockCache {
   readonly #maxBytes: number;
   readonly #blocks: GenerationCache<Buffer>;
   readonly #scanned: GenerationCache<Buffer>;
-  /** Reusable memory, by size. */
+  /** Reusable block memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
   /** The memory of blocks that were evicted since the last `recycle`. */
   #left: ArrayBufferLike[] = [];
@@ -87,7 +87,10 @@ export class BlockCache {
     this.#left = [];
   }
 
-  /** Drops all memory. Previously returned blocks stay valid, because their memory is never reused. */
+  /**
+   * Empties the cache and its pool of free memory. Previously returned blocks stay valid, because their memory is never
+   * reused.
+   */
   clear(): void {
     this.#blocks.clear();
     this.#scanned.clear();
@@ -105,7 +108,7 @@ export class BlockCache {
     return Buffer.allocUnsafeSlow(roundBytes).subarray(0, sizeBytes);
   }
 
-  /** Drops free memory of other sizes while the total exceeds the limit. */
+  /** Releases pooled memory until the cache's total size is within its limit. */
   #giveUpFree(): void {
     for (const [sizeBytes, alike] of this.#free) {
       for (; this.#bytes > this.#maxBytes && alike.length > 0; alike.pop()) this.#bytes -= sizeBytes;

@@ -17,7 +17,7 @@ export function copyBytes(from: DataView, fromAt: number, to: DataView, toAt: nu
     const last = fromAt + length - WORD_BYTES;
     const further = toAt - fromAt;
     let at = fromAt;
-    // Four words per round, loads before stores: a third faster than one word per round.
+    // Copy four words per iteration, with loads before stores. This is a third faster than one word per iteration.
     for (; at + 3 * WORD_BYTES < last; at += 4 * WORD_BYTES) {
       const first = from.getBigInt64(at, true);
       const second = from.getBigInt64(at + 8, true);

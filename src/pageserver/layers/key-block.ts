@@ -6,17 +6,17 @@ import type { Key } from '../key.ts';
 
 const TWO_32 = 2 ** 32;
 const HEADER_BYTES = 12;
-/** The offset of the block number in an encoded key. */
+/** The offset of the block number within an encoded key. */
 const BLK_AT = 14;
 const MAX_ENTRY_BYTES = 1 + KEY_SIZE_BYTES + 8 + 5 + 5 + 1;
 
 /** Sorted keys stored in typed-array columns, which are compact and fast to compare. */
 export class KeyColumns {
   readonly count: number;
-  /** kind * 2^32 + spc */
+  /** Each key's `kind * 2^32 + spc`. */
   readonly #space: Float64Array;
   readonly #db: Uint32Array;
-  /** rel * 2^8 + fork */
+  /** Each key's `rel * 2^8 + fork`. */
   readonly #fork: Float64Array;
   readonly #blk: Uint32Array;
 
@@ -136,7 +136,7 @@ export class KeyBlock {
       if (shared > KEY_SIZE_BYTES || (i === 0 && shared !== 0))
         throw new RangeError(`entry ${i} has an invalid shared prefix of ${shared} bytes`);
       if (shared < KEY_SIZE_BYTES) {
-        // Usually only one byte differs, so a loop is cheaper than a call of `copy`.
+        // A key usually differs from the previous key in only one byte, so a loop is cheaper than calling `copy`.
         for (let byte = shared; byte < KEY_SIZE_BYTES; byte++) key[byte] = bytes[at++]!;
         if (shared < BLK_AT) keys.decode(keyCount, key, 0);
         else keys.setBlock(keyCount, keyView.getUint32(BLK_AT));

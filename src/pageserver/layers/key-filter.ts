@@ -7,7 +7,7 @@ const HASHES = 5;
 
 export class KeyFilter {
   readonly #bits: Uint32Array;
-  /** The number of bits, which is a power of two, minus one. */
+  /** The mask for bit positions: the filter's size in bits, which is a power of two, minus one. */
   readonly #mask: number;
 
   constructor(keyCountMax: number) {

@@ -106,7 +106,7 @@ export class KeyRows {
     this.#rows[at + ENTRIES]!--;
   }
 
-  /** Counts a change of the key, and returns the number of changes since `restart`. */
+  /** Counts a change of the key, and returns the number of its changes since the last call of `restart`. */
   countChange(row: number, bytes: number): number {
     const at = row * ROW_WORDS;
     this.#rows[at + CHANGED_BYTES]! += bytes;

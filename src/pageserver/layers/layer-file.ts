@@ -212,7 +212,7 @@ export class LayerFile implements ValueSource {
         lsnStart: this.description.lsnStart,
         blocks: this.#cache.blocks,
         keyBlocks: this.#cache.keyBlocks,
-        // Go through `#opened`, because the file may have been closed meanwhile.
+        // Get the descriptor from `#opened` on each read, because the file may have been closed since.
         read: (at, bytes) => this.#read(this.#opened().file, at, bytes),
       };
       const firstBlock = this.#number * BLOCKS_PER_LAYER_MAX;

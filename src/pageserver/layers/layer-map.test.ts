@@ -139,7 +139,7 @@ describe('the layer map', () => {
             }
           }
           assert.deepEqual(chain.values, expected);
-          // If no base value exists, the search may end with either `floor` or no reason.
+          // If the key has no self-contained value, `chain.end` may be either `floor` or undefined.
           if (end !== undefined || (chain.end !== 'floor' && chain.end !== undefined)) assert.equal(chain.end, end);
         }
         const layers = [...map.all()];

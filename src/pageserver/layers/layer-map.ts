@@ -28,7 +28,7 @@ interface Run {
 }
 
 export class LayerMap {
-  /** The runs are sorted by descending end LSN, and then by descending start LSN. */
+  /** The layer runs, sorted by descending end LSN and then by descending start LSN. */
   readonly #deltas: Run[] = [];
   readonly #images: Run[] = [];
   #minStarts: Float64Array | undefined;

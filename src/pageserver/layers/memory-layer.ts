@@ -196,7 +196,10 @@ export class MemoryLayer implements ValueSource {
     return this.#keysWithin(this.#arenas, range, floor, lsn);
   }
 
-  /** Holds its own reference to the arenas, so that iteration can continue after the layer is flushed and released. */
+  /**
+   * Implements `keysWithin`. It holds its own reference to the arenas, so that iteration can continue after the layer
+   * is flushed and released.
+   */
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     const isWithin = (row: number): boolean => {
       let entry = this.#keys.newestOf(row);

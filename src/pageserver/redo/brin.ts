@@ -79,7 +79,7 @@ export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _vers
       insert(page, record, block, main);
       return true;
     case UPDATE:
-      // Main data: u16 offset number of the old summary, 2 unused bytes, then the same fields as INSERT.
+      // Main data of UPDATE: u16 offset number of the old summary, 2 unused bytes, then the same fields as INSERT.
       if (blockId === 2) pageIndexTupleDeleteNoCompact(page, bytes.readUInt16LE(main));
       else insert(page, record, block, main + 4);
       return true;
@@ -97,7 +97,7 @@ export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _vers
       else throw strayBlock(record, blockId);
       return true;
     case DESUMMARIZE:
-      // Main data: u32 blocks per range, u32 first block of the range, u16 offset number of its summary.
+      // Main data of DESUMMARIZE: u32 blocks per range, u32 first block of the range, u16 offset number of its summary.
       if (blockId === 0) {
         setSummary(page, record, bytes.readUInt32LE(main), bytes.readUInt32LE(main + 4), INVALID_BLOCK, 0);
       } else if (blockId === 1) pageIndexTupleDeleteNoCompact(page, bytes.readUInt16LE(main + 8));

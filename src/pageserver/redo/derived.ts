@@ -50,7 +50,7 @@ export const DERIVED = {
 /** A change to one page. `page` is the block number in the map fork, or the page number in the SLRU. */
 export interface DerivedChange {
   readonly page: number;
-  /** A value of `DERIVED`. */
+  /** The kind of derived change, one of the `DERIVED` constants. */
   readonly subtype: number;
   readonly payload: Buffer;
 }
@@ -84,7 +84,7 @@ export function visibilityMapShift(heapBlock: number): number {
 
 export interface VisibilityClear {
   readonly heapBlock: number;
-  /** VISIBILITYMAP_VALID_BITS or VISIBILITYMAP_ALL_FROZEN. */
+  /** The bits to clear: VISIBILITYMAP_VALID_BITS or VISIBILITYMAP_ALL_FROZEN. */
   readonly flags: number;
 }
 
@@ -194,7 +194,7 @@ export function transactionStatusChanges(status: number, xids: readonly number[]
 
 export interface MultixactMember {
   readonly xid: number;
-  /** A MultiXactStatus, from 0 (FOR KEY SHARE) to 5 (update). */
+  /** The member's MultiXactStatus, from 0 (FOR KEY SHARE) to 5 (update). */
   readonly status: number;
 }
 
@@ -204,7 +204,7 @@ export function multixactOffsetsPerPage(version: PgVersion): number {
   return PAGE_SIZE / versionFacts(version).multixactOffsetBytes;
 }
 
-/** The offset that is `count` members further. Before Postgres 19, offsets wrap at 2^32. */
+/** Advances a multixact offset by `count` members. Before Postgres 19, offsets wrap at 2^32. */
 export function advanceMultixactOffset(offset: number, count: number, version: PgVersion): number {
   return (offset + count) % 2 ** (8 * versionFacts(version).multixactOffsetBytes);
 }

@@ -106,7 +106,7 @@ export function redoSpgist(page: Buffer, record: WalRecord, blockId: number, ver
       return true;
     case VACUUM_ROOT:
       if (blockId !== 0) throw strayBlock(record, blockId);
-      // Main data: u16 number of tuples, 2 unused bytes, 8 bytes of state, u16[] offset numbers.
+      // Main data of VACUUM_ROOT: u16 number of tuples, 2 unused bytes, 8 bytes of spgxlogState, u16[] offset numbers.
       deleteItems(page, record.bytes, record.mainOffset + 12, record.bytes.readUInt16LE(record.mainOffset));
       return true;
     case VACUUM_REDIRECT:

@@ -51,7 +51,7 @@ import { maskPage } from './redo.ts';
 const BIN_DIRS = [undefined, ...(process.env['STRATA_TEST_PG_BIN_DIRS'] ?? '').split(':').filter((dir) => dir !== '')];
 const TIMELINE_ID = '1'.repeat(32);
 const CATCH_UP_TIMEOUT_MS = 60_000;
-/** Small enough for several layers to be written and merged. */
+/** A flush threshold that is small enough for several layers to be written and merged. */
 const FLUSH_BYTES = 16 * 1024 * 1024;
 const METHODS = ['Heap', 'Btree', 'Hash', 'Gin', 'Gist', 'SPGist', 'BRIN', 'Generic', 'Sequence'];
 const READ_PAGES = 128;
@@ -215,7 +215,7 @@ class Comparison {
     }
     for (const [path, file] of files) {
       const { fork } = parseRelationPath(path)!;
-      // A standby creates a map page in order to clear a bit, but Strata creates it only when a bit is set.
+      // A standby creates a visibility map page in order to clear a bit, but Strata creates it only when a bit is set.
       const isEmptyMap = fork === FORK_VM && file.every((byte, at) => byte === 0 || at % BLOCK_SIZE < 24);
       if (!seen.has(path) && fork !== FORK_FSM && !isEmptyMap) this.differences.push(`${path} is the standby's only`);
     }

@@ -47,7 +47,10 @@ const OF_EMPTY_DISKS: readonly Step[] = ['other layers removed', 'index taken', 
 
 describe(`crash safety of the object store, with and without the local disk (seed ${seed})`, () => {
   const model = newModel();
-  /** The acknowledged state. `flushedLsn` is durable on the current disk, and the rest is durable in the store. */
+  /**
+   * The state that writers have acknowledged. `flushedLsn` is durable on the current disk. The confirmed LSN and the
+   * created and deleted timelines are durable in the object store.
+   */
   let flushedLsn = START_LSN;
   let confirmedLsn = START_LSN;
   const made = new Set<string>();

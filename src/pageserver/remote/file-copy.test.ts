@@ -71,7 +71,7 @@ describe('a FILE_COPY database with an object store', () => {
       target.put(relationSizeKey(FROM.spc, FROM.db, FROM.rel, FROM.fork), u32(BLOCKS));
       await target.drain();
     });
-    // Put the pages in other layers than the sizes, as in a large database.
+    // Put the pages and the fork sizes in separate layers, as in a large database.
     const keyOf = (blk: number): Key => relationBlockKey(FROM.spc, FROM.db, FROM.rel, FROM.fork, blk);
     await timeline.putBulk(
       (async function* () {

@@ -46,7 +46,7 @@ export async function fetchWanted(
     return false;
   }
   const isFilled = await partial.fill(range, bytes);
-  if (layer.isLocal) partial.remove(); // The whole layer was downloaded concurrently.
+  if (layer.isLocal) partial.remove(); // Discard the partial file, because the whole layer was downloaded concurrently.
   else if (isFilled) layer.partial = partial;
   return true;
 }

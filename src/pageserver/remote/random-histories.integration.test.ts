@@ -38,7 +38,7 @@ const TENANT = 'a'.repeat(32);
 const START = 0x100000;
 const RECORD = 8;
 const BLOCKS = 12;
-/** The test's relations. All blocks of the middle one are occasionally written in bulk. */
+/** The test's relations. All blocks of `COPIED_REL` are occasionally written in bulk. */
 const RELS = [7, 8, 9] as const;
 const COPIED_REL = 8;
 const HISTORY = 150 * RECORD;
@@ -305,7 +305,7 @@ class World {
       await node.timelines.delete(id(branch.n));
       this.forget(branch);
     } catch {
-      // A later step retries the deletion.
+      // A later step of the test retries the failed deletion.
     }
   }
 
@@ -317,7 +317,7 @@ class World {
       const name = newestIndex((await listIndexes(this.plain)).get(timelineId) ?? []);
       if (name === undefined) continue;
       const newest = await readIndex(this.plain, name).catch(() => undefined);
-      if (newest === undefined) continue; // The index was replaced after the listing.
+      if (newest === undefined) continue; // Skip the timeline if its index was replaced after the listing.
       const orphans = orphansOf(objects, newest, { generation, since }, Date.now());
       await this.plain.deleteMany(orphans.map((orphan) => orphan.name));
     }

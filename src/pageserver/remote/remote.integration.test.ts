@@ -180,7 +180,8 @@ describe('a pageserver with an object store', () => {
     await other.abandon();
     for (const name of await names('indexes/')) if (/-00000002-/.test(name)) await plain.delete(name);
     generations.isReachable = true;
-    generations.latest = 1; // Pretend that the second pageserver never started, so that the first is confirmed.
+    // Pretend that the second pageserver never started, so that the first one's generation is confirmed.
+    generations.latest = 1;
     assert(await nodes[0]!.remote.settled());
     assert.equal(nodes[0]!.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
     await assertNoOrphans();

@@ -70,7 +70,7 @@ export async function removeUnfinished({ store, log }: Pick<StartLook, 'store' |
 
 export interface StartLook extends RestoreOptions {
   readonly store: ObjectStore;
-  /** Limits the check to one project, which has just been attached. */
+  /** Limits the check for lost objects to this project, which has just been attached. */
   readonly tenantId?: string;
   readonly timelines: () => Iterable<UploadedTimeline>;
 }

@@ -332,7 +332,8 @@ export class TimelineUpload {
     for (const [fileName, layer] of this.#layers) {
       const objectName = objectNameOf(index.timeline, layer);
       if (namedObjects.has(objectName)) continue;
-      // The layer was uploaded by a failed pass, or was referenced only by the previous index.
+      // Delete a layer that the new index does not reference. It comes from a failed upload pass or from the previous
+      // index.
       this.#layers.delete(fileName);
       deleted.push(objectName);
     }

@@ -60,7 +60,7 @@ export class FilesReplay {
   readonly #forks = new Map<string, BasebackupRelation>();
   readonly #tracksCommitTs: boolean;
   #isCommitTsKnown = true;
-  /** The end of the last replayed record. */
+  /** The end LSN of the last replayed record. */
   lsn: Lsn;
 
   constructor(base: Basebackup, version: PgVersion) {
@@ -224,7 +224,7 @@ export class FilesReplay {
       case 'drop-origin':
         this.#origins.delete(change.origin);
         return;
-      default: // The other changes affect only relation pages, or no file at all.
+      default: // All other kinds of change affect only relation pages, or no file at all.
     }
   }
 

@@ -65,7 +65,7 @@ interface Sampled {
   /** A copy of the page after one randomly chosen record (reservoir sampling). */
   picked: { readonly lsn: Lsn; readonly page: Buffer } | undefined;
   lastLsn: Lsn;
-  /** The reason why the page's contents are unknown, if they are. */
+  /** The reason why the page could not be replayed, if any. */
   refused: string | undefined;
   isGone: boolean;
 }
@@ -105,8 +105,8 @@ class PageReplay {
   #limit = Infinity;
   readonly #random: () => number;
   /**
-   * For each truncated or dropped relation, the first block whose initial contents are gone. An entry for a database
-   * covers all its pages.
+   * For each truncated or dropped relation, the first block whose contents from before the window are gone. An entry
+   * for a database covers all its pages.
    */
   readonly #cut = new Map<string, number>();
   /** The databases created by FILE_COPY, whose pages are not in the WAL. */

@@ -180,7 +180,7 @@ class Scrub {
       }
       const now = await this.#localIndex(timelineId);
       const named = now?.layers.find((each) => layerFileName(each) === name);
-      if (named === undefined) continue; // The layer was compacted away, or the timeline was deleted.
+      if (named === undefined) continue; // Skip the layer if it was compacted away or its timeline was deleted.
       if (damages === undefined) this.#addAbsent(timelineId, name, layer);
       else for (const { offset, reason } of damages) this.#find(timelineId, 'local', path, offset, reason);
     }

@@ -16,7 +16,7 @@ import { chooseBase } from './base-choice.ts';
 import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
-/** A distance beyond the look-back limit for placing a new base. */
+/** A WAL distance that exceeds how far back a new base may be placed. */
 const FAR = 0x1000000;
 const BLOCKS = 20_000;
 const FORK = [1663, 5, 100, 0] as const;

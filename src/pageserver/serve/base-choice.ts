@@ -30,7 +30,10 @@ const CHANGED_SHARE_MAX = 0.1;
 const CHANGED_BLOCKS_MIN = 1024;
 /** The most changed blocks (256 MB) to list, which bounds the time that a wake spends on the list. */
 const CHANGED_BLOCKS_MAX = 32_768;
-/** A new base is placed at a branch point up to this far back, where the branches around the compute can use it too. */
+/**
+ * A new base may be placed at a branch point up to this many WAL bytes before the compute's start, so that neighbouring
+ * branches can share it.
+ */
 const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 
 /** Chooses the base for a compute that starts at `request.lsn`, which must already be visible. */
@@ -58,7 +61,8 @@ export async function chooseBase(
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-    // A base has room only for the forks of its first compute. Other branches need those that this one has dropped.
+    // A base has room only for the forks of its first compute. Do not place it earlier if this branch has since dropped
+    // much data, which other branches would need.
     if (
       changed !== undefined &&
       (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax

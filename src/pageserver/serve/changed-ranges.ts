@@ -16,9 +16,12 @@ import { ChangeScan, ownerOf, pathOf, type ScanBudget, TooManyChanges } from './
 /** The scan budget in key blocks. Each has a few thousand entries. */
 const KEY_BLOCKS_MAX = 128;
 const CACHE_BYTES_MAX = 16 * 1024 * 1024;
-/** The memory overhead of a cached part, excluding its ranges. */
+/** The memory overhead of one cached change list, excluding its block ranges. */
 const PART_BYTES = 256;
-/** The limit on cached parts with the same start, because children can branch from many points of a timeline. */
+/**
+ * The most cached change lists with the same timeline and start LSN. Several are useful, because children can branch
+ * from many points of a timeline.
+ */
 const PARTS_PER_TIMELINE = 8;
 const START = 4;
 const END = 5;
@@ -30,7 +33,9 @@ interface Part {
 }
 
 export class ChangedRanges {
-  /** The cached parts by timeline and first LSN, least recently used first. Each entry's parts are oldest first. */
+  /**
+   * The cached change lists by timeline and start LSN, least recently used first. Each entry's lists are oldest first.
+   */
   readonly #parts = new Map<string, readonly Part[]>();
   #bytes = 0;
 
@@ -101,7 +106,8 @@ async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBu
     const { spc, db, rel, fork } = piece.fork;
     for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
   }
-  // Garbage collection may have passed either end during the scan, and dropped changes that only that end could see.
+  // Check that both LSNs are still readable. Garbage collection may have passed either during the scan, and dropped
+  // changes.
   for (const lsn of [fromLsn, toLsn]) ownerOf(timeline, lsn).assertReadable(lsn);
   return new Uint32Array(words);
 }

@@ -45,7 +45,7 @@ export interface ForkChanges {
    * the size was not set in the window.
    */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
-  /** More ranges of this fork follow in the next piece. */
+  /** True if more block ranges of this fork follow in the scan's next piece. */
   readonly isContinued: boolean;
 }
 
@@ -55,7 +55,7 @@ export interface ChangesOptions {
   readonly toLsn: Lsn;
   /** Resumes the scan after this block, which is the end of an earlier piece. */
   readonly after?: BlockPosition;
-  /** The most ranges in one piece. */
+  /** The most block ranges in one piece of the scan's result. */
   readonly rangesMax?: number;
   /** How long the scan runs before it yields to the event loop. Tests use 0 to yield as often as possible. */
   readonly sliceMs?: number;
@@ -103,7 +103,7 @@ export class ChangeScan {
   readonly #clock: SliceClock;
   readonly #sizes: ChangedKeys;
   readonly #blocks: ChangedKeys;
-  /** The fork of the last piece and its size change, if more of its ranges follow. */
+  /** The fork that the scan's next piece continues, if any, and its size change. */
   #open: { readonly fork: RelationFork; readonly size: ForkChanges['size'] } | undefined;
 
   constructor(timeline: Timeline, options: ChangesOptions) {
@@ -324,7 +324,7 @@ class ChangedKeys {
   readonly #range: KeyRange;
   readonly #clock: SliceClock;
   readonly #budget: ScanBudget;
-  /** The last consumed key. */
+  /** The last key that was consumed from the iterator. */
   #taken: Key | undefined;
   /** A min-heap of the sources, ordered by their current key. */
   #heap: Source[] = [];

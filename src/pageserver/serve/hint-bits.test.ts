@@ -44,7 +44,7 @@ function source(checkPoint: Partial<CheckPoint> = {}, statuses = STATUSES): Hint
     },
   });
   return {
-    number: --sourceCount, // Real timelines in this process have positive numbers.
+    number: --sourceCount, // A negative number cannot collide with a real timeline of this process.
     ancestor: {},
     index: { startLsn: START_LSN },
     getImage: (key) => {

@@ -89,7 +89,7 @@ export function setHintBits(timeline: HintSource, range: PageRange, response: Bu
       if (!mayHaveDeadTuples || pageLsn <= inheritedLsn) view.setInt32(page + PD_PRUNE_XID, 0, true);
     }
   } catch (error) {
-    // Hints are optional. The response does not wait for a layer with clog to be downloaded or repaired.
+    // Hint bits are optional, so the response does not wait for a layer with clog pages to be downloaded or repaired.
     if (!(error instanceof LayerDamagedError)) throw error;
   }
 }

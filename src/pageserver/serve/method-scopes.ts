@@ -4,7 +4,10 @@ import { type Scopes, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 
 const CONTROL = ['control'] as const;
 
-/** A method that takes TIMELINE_READERS must touch only `params.timelineId` and what that timeline inherits. */
+/**
+ * The scopes of each RPC method. A method that allows TIMELINE_READERS must access only `params.timelineId` and the
+ * history that this timeline inherits.
+ */
 const SCOPES = {
   timelineIdentity: TIMELINE_READERS,
   timelineStatus: TIMELINE_READERS,

@@ -12,7 +12,8 @@ import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
 /**
- * The precision of the binary search. The rounding of nextXid (checkpoint-state.ts) can make the result earlier still.
+ * The precision, in WAL bytes, of the binary search for the start of the open transactions. The rounding of nextXid
+ * (checkpoint-state.ts) can make the result earlier still.
  */
 const PRECISION_BYTES = 64 * 1024;
 

@@ -41,9 +41,12 @@ interface Thread {
   readonly waiting: ((result: PageJobResult | undefined) => void)[];
 }
 
-/** The main thread cannot plan and send pages fast enough to keep more threads busy. */
+/** The most worker threads. The main thread cannot plan and send pages fast enough to keep more of them busy. */
 const THREADS_MAX = 4;
-/** Threads cost a third more CPU time per page. With fewer cores, Postgres needs that time, and scans become slower. */
+/**
+ * The fewest CPU cores for which worker threads are used. Threads cost a third more CPU time per page. With fewer
+ * cores, Postgres needs that time, and scans become slower.
+ */
 const CORES_MIN = 4;
 const PLAN_BYTES = 128 * 1024;
 const FREE_PLANS_MAX = 16;
@@ -82,7 +85,7 @@ export class PageThreads {
     try {
       timeline.collectPages(range, range.blk, range.count, range.lsn, new PlanWriter(written));
     } catch {
-      return undefined; // The caller's own read will hit the same error.
+      return undefined; // The caller falls back to reading on the main thread, and gets the error there.
     }
     const [plan, out] = [written.bytes.buffer as ArrayBuffer, response.buffer as ArrayBuffer];
     const { versions } = timeline;

@@ -25,7 +25,7 @@ import { layerPath } from '../layers/layer-format.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { Repairs } from './repair.ts';
 
-/** Well below the time for which a permanent failure of a repair is remembered. */
+/** The timeout for ingest to resume. It is well below the retry delay after a permanent repair failure. */
 const RESUME_TIMEOUT_MS = 20_000;
 
 type ReadOutcome = 'serve' | 'disconnect' | 'stall';

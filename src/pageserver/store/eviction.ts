@@ -27,7 +27,7 @@ export interface EvictionOptions {
 }
 
 const PERIOD_MS = 2_000;
-/** Evict down to this fraction of the limit, so that not every check has work to do. */
+/** Eviction reduces the cache to this fraction of its limit, so that not every check has to evict. */
 const LOW_WATER = 0.9;
 
 export class Eviction {

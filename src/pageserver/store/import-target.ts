@@ -34,7 +34,7 @@ export class ImportTarget {
     this.#add(key, encodeImage(image));
   }
 
-  /** Hides a key of the ancestor. */
+  /** Writes a tombstone, so that the key is not inherited from the ancestor. */
   remove(key: Key): void {
     this.#add(key, encodeTombstone());
   }

@@ -658,7 +658,8 @@ export class Timelines {
     const { directory, index, timelineId } = timeline;
     await mkdir(directory, { recursive: true, mode: 0o700 });
     this.#options.onStep?.('timeline folder made');
-    // These can run concurrently: after a power cut, the timeline exists only if both its directory and its index do.
+    // The directory fsync and the index write can run concurrently: after a power cut, the timeline exists only if both
+    // survived.
     await allDone([
       syncDirectory(this.#directory),
       replaceFile(join(directory, TIMELINE_INDEX_NAME), encodeTimelineIndex(index)),

@@ -25,7 +25,8 @@ export async function prepareHandover(
   remote: Remote,
   tenantId: string,
 ): Promise<Handover> {
-  // The next pageserver accepts the leases, so their LSNs must stay readable even if they are released meanwhile.
+  // Pause garbage collection. The next pageserver takes over the leases, so their LSNs must stay readable even if they
+  // are released here meanwhile.
   timelines.garbage.pause(tenantId);
   const own = timelines.ofTenant(tenantId);
   const indexes = await listIndexes(store, tenantId);
@@ -33,8 +34,7 @@ export async function prepareHandover(
     // Ignore flush errors, so that a full disk cannot block the move. The next pageserver ingests the missing WAL
     // again.
     await timeline.flush().catch(() => {});
-    // Check the store first, because the move deletes the local files, which are the last copy of anything that it has
-    // lost.
+    // Check the object store for lost objects first. The move deletes the local files, which may be their last copies.
     const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
     if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
     if (!timeline.isStopped) await timelines.stored(timeline).catch(unlessDeleted);

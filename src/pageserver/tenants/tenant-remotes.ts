@@ -14,7 +14,7 @@ export class TenantRemotes implements Remotes {
   /** `generation` belongs to this process, and is used for the templates that it imports. */
   constructor(options: Options) {
     this.#options = options;
-    // A template never changes, so the index of any pageserver is valid, and no writer needs to be fenced.
+    // A template never changes, so an index from any pageserver is valid, and no generation check is needed.
     this.#add(TEMPLATE_TENANT_ID, { ...options, since: 0, generations: { isLatest: async () => true } });
   }
 

@@ -95,7 +95,7 @@ export class Tenants implements TenantService {
     return this.#lanes.run(tenantId, async () => {
       if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
       if (this.#attached.has(tenantId)) {
-        // Check the store first, so that the old attachment keeps serving if it is down.
+        // Contact the object store before unloading, so that the old attachment keeps serving if the store is down.
         await this.#newestIndexes(tenantId);
         await this.#unload(tenantId);
       }

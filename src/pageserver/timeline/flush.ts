@@ -22,7 +22,7 @@ const VALUE_BLOCK_BYTES = 64 * 1024;
 export interface FlushOptions {
   readonly directory: string;
   readonly timelineId: string;
-  /** End of the layers' LSN range. */
+  /** The end of the LSN range of the layers to write. */
   readonly lsnEnd: Lsn;
   /**
    * Bulk layers with the same LSN range. They cover a contiguous key range, which the flushed layers must not overlap.

@@ -18,7 +18,7 @@ import { ALL_KEYS } from '../key.ts';
 import { KeyFilter } from '../layers/key-filter.ts';
 import type { History, LineageStep } from './read.ts';
 
-/** From this many ancestors on, filters are worth their memory. */
+/** The fewest ancestors for which Bloom filters are worth their memory. */
 const FILTERED_FROM = 8;
 const GROUP_SIZES = [256, 64, 16, 4];
 /** An ancestor or group with more keys than this gets no filter, and is always searched. */
@@ -48,8 +48,8 @@ export function makeLineage(own: History, ancestors: readonly Ancestor[]): Linea
 }
 
 /**
- * Adds the steps for `ancestors`, of which the nearest is at `depth`, counting the root as 1. Groups them by the first
- * size, and recursively by the smaller sizes.
+ * Adds the lineage steps for `ancestors`. The nearest ancestor is at `depth`, counting the root as 1. Ancestors are
+ * grouped by `size`, and each group recursively by the `smaller` sizes.
  */
 function addSteps(
   steps: LineageStep[],

@@ -196,8 +196,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * The oldest WAL that the last confirmed index needs. Until the first confirmation, it is that of the loaded index,
-   * which releases nothing: `remoteConsistentLsn` is still the timeline's start.
+   * The LSN of the oldest WAL that the last confirmed index needs. Until the first confirmation, the value comes from
+   * the loaded index. No WAL is released by that, because `remoteConsistentLsn` is still the timeline's start.
    */
   get remoteOldestLsn(): Lsn {
     return this.#remoteOldestLsn;
@@ -359,7 +359,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // A repair's shadow begins where a flush ended, and that flush stored the complete chunk.
+    // A repair's shadow timeline inherits no WAL index chunk: it begins where a flush ended, and that flush stored the
+    // complete chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }

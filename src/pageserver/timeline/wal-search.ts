@@ -193,7 +193,8 @@ function firstLater(
     endLsn = at.startLsn;
     if (fromLsn >= at.startLsn || at.ancestor === undefined || clockAt(at.ancestor, endLsn).latestUs <= timeUs) break;
   }
-  // Binary search. Buckets up to `low` have no later commit, and buckets up to `high` include one.
+  // Binary search for the first commit later than `timeUs`. Buckets up to `low` have none, and buckets up to `high`
+  // include one.
   let low = walIndexBucket(Math.max(owner.startLsn, owner.horizonLsn ?? 0, fromLsn)) - 1;
   let high = Math.max(low + 1, walIndexBucket(ownEndLsn));
   while (high - low > 1) {
@@ -206,7 +207,7 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // A chunk can start with a later time only at the beginning of the index: after an import, or at the horizon.
+  // The time before a chunk can exceed `timeUs` only at the beginning of the index: after an import, or at the horizon.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;

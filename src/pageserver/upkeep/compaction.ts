@@ -62,8 +62,8 @@ export class Compaction {
     () => this.#waiting.size > 0,
   );
   /**
-   * The timeline with a running large merge. `#small` is the small merges that started alongside it, which the next
-   * exclusive task waits for.
+   * The timeline with a running large merge. `#small` tracks the small merges that started alongside it. The next
+   * exclusive task waits for them.
    */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;

@@ -150,10 +150,12 @@ export class GarbageCollection {
       const slotLsns = await readWhole(() => slotLsnsOf(timeline), repair);
       const before = timeline.horizon;
       const { lsn, timeMs } = isMoving() ? wanted : before!;
-      // WAL is removed in whole segments. A slot that needs an earlier one is already lost.
+      // WAL is removed in whole segments. A replication slot that needs WAL before the oldest retained segment is
+      // already lost.
       const keptLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
-      // A slot that was invalidated at a compute's start still looks valid here until that compute stops cleanly.
-      // The factor leaves Postgres time to enforce its own limit first, at a checkpoint.
+      // Ignore replication slots that lag by more than twice the limit. A slot that was invalidated at a compute's
+      // start still looks valid here until that compute stops cleanly. The factor of two lets Postgres enforce the
+      // limit first, at a checkpoint.
       const oldestLsn = Math.max(keptLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
       const needed = slotLsns.filter((each) => each > 0 && each >= oldestLsn && each < lsn);
       const next = { lsn, timeMs, ...(needed.length === 0 ? {} : { slotLsn: Math.min(...needed) }) };

@@ -207,7 +207,7 @@ class Merge {
     const sizes = key.kind === KEY_KIND.relationBlock ? this.#sizesAt(key, retention) : undefined;
     const isVisibleAt = (point: number): boolean => sizes === undefined || key.blk < sizes[point]!;
     const kept: LayerEntry[] = [];
-    /** The kept entries that only the horizon needs. */
+    /** The retained entries that are needed only for a read at the garbage collection horizon. */
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
     let lastOfHorizon: LayerEntry | undefined;

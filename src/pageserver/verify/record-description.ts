@@ -31,7 +31,7 @@ export function describeRecord(record: WalRecord, version: PgVersion): string {
       ''
     );
   } catch (error) {
-    // The record is too short for its type.
+    // A record that is too short for its type gets no description.
     if (error instanceof RangeError || error instanceof WalError) return '';
     throw error;
   }

@@ -114,7 +114,7 @@ export async function openWalDirectoryAtCheckpoint(directory: string): Promise<W
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
-      break; // The caller hits the same error when it reads from the first record.
+      break; // Stop searching. The caller hits the same error when it reads from the first record.
     }
   }
   return openWalDirectory(directory);

@@ -61,11 +61,11 @@ const DIFFERENCE_BYTES = 16;
 const PAGE_HEADER_SIZE = 24;
 
 export interface VerifyOptions {
-  /** Stop at the first record that ends after this. */
+  /** Verification stops at the first record that ends after this LSN. */
   readonly endLsn?: Lsn;
   /** The most pages (8 KiB each) to keep in memory. */
   readonly memoryPages?: number;
-  /** Called periodically, and at the end. */
+  /** Called with the progress periodically, and at the end. */
   readonly onProgress?: (progress: VerifyProgress) => void;
   /** Called at the end with the replayed pages. */
   readonly onPages?: (pages: VerifyPages) => void;
@@ -207,7 +207,7 @@ class Verifier {
       applyRecord(page, record, block.id, this.#version);
     } catch (error) {
       if (!(error instanceof RedoError)) throw error;
-      // An unsupported record has already been counted as refused.
+      // An unsupported record is not a mismatch, and has already been counted.
       if (!isRefused(record)) this.#mismatch(type, { ...placeOf(record, block), reason: error.message });
       this.#takeExpected(record, block, fork, page);
       return;

@@ -28,7 +28,7 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         const bytes = timeline.getImage(CHECKPOINT_STATE_KEY, newestLsn);
         if (bytes === undefined) return null;
         const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
-        if (checkpointLsn < startLsn) return null; // The checkpoint record is in an ancestor's WAL.
+        if (checkpointLsn < startLsn) return null; // A standby cannot start from a checkpoint in an ancestor's WAL.
         // A shutdown checkpoint changes nothing, so the state at its end can be used. An online checkpoint began at its
         // redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;

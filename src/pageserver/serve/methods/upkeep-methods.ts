@@ -64,7 +64,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
         try {
           result.push(await repairing(() => sizes.of(timeline, timelines.childCount(timelineId))));
         } catch (error) {
-          if (!timeline.isStopped) throw error; // The timeline was deleted concurrently.
+          if (!timeline.isStopped) throw error; // Ignore the error if the timeline was deleted concurrently.
         }
       }
       return { result };
@@ -82,7 +82,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
     }: TimelineParams & { file: string; offset: number }): Promise<RpcReply> {
       const layers = [...timelines.get(timelineId).layerMap.all()];
       const layer = layers.find(({ path }) => basename(path) === basename(file));
-      if (layer === undefined) return { result: {} }; // The layer has already been replaced.
+      if (layer === undefined) return { result: {} }; // A layer that has already been replaced needs no repair.
       await timelines.repair(new LayerDamagedError(layer.path, offset, 'detected by scrub'));
       return { result: {} };
     },
