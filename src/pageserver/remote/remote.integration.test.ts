@@ -161,7 +161,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(node);
   });
 
-  test('without confirmation, uploads continue but deletions and remoteConsistentLsn wait', async () => {
+  test('uploads continue but deletions wait while the generation cannot be confirmed', async () => {
     await node.remote.settled();
     generations.isReachable = false;
     for (let i = 0; i < 12; i++) {
@@ -546,7 +546,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(node);
   });
 
-  test('work that is queued just as a confirmation finishes is also confirmed', async () => {
+  test('work queued just as a generation check finishes gets a generation check of its own', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {

@@ -75,7 +75,7 @@ describe('the choice of a base', () => {
     return { ...choice, changed: [...choice.changed] };
   }
 
-  test('a branch without its own records has the base point of the ancestor that wrote last', async () => {
+  test('a branch without its own WAL shares the base of its nearest ancestor with WAL', async () => {
     const { point } = await choose(main);
     assert.deepEqual([point.timelineId, point.lsn], [main.timelineId, main.lastRecordLsn]);
     const grandchild = await branch(3, await branch(2, main));
@@ -147,7 +147,7 @@ describe('the choice of a base', () => {
     assert.deepEqual([choice.point.lsn, choice.changed, choice.obsolete], [lsn, [], []]);
   });
 
-  test('a new base is placed where older branches can use it too', async () => {
+  test('a new base is placed at an earlier branch point, so that siblings can share it', async () => {
     const older = await branch(2, main);
     write(main, 7, 8);
     const { point, changed } = await choose(await branch(3, main));
@@ -155,7 +155,7 @@ describe('the choice of a base', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
-  test("a branch that truncated a large table does not set the size of its siblings' base", async () => {
+  test('a branch that truncated a large table does not start a base for its siblings', async () => {
     const child = await branch(2, main);
     child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
     const lsn = write(child, 0, 1);

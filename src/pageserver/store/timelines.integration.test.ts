@@ -211,7 +211,7 @@ describe('timelines', () => {
     assert.deepEqual(large.getImage(relationBlockKey(1663, 5, 1259, 0, 7), LSN + 16), Buffer.alloc(8192, 7));
   });
 
-  test('a frequently changed page gets images during ingest, which bound its replay', async () => {
+  test('ingest stores images of a frequently changed page, so that reads replay few records', async () => {
     const root = await importRoot();
     const key = relationBlockKey(1, 1, 1, 0, 3);
     const count = 2 * HOT_CHANGES_MAX + 50;

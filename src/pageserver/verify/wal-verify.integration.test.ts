@@ -115,7 +115,7 @@ test('a missing segment is not taken for the end of WAL', async () => {
   assert.equal(report.resumesAtLsn, baseLsn + 2 ** 30);
 });
 
-test("an extension's record counts as refused, not as a mismatch", async () => {
+test("an extension's record is reported as unsupported, not as a mismatch", async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => {
     const inOnePage = (each.startLsn % WAL_PAGE_SIZE) + each.totalLength <= WAL_PAGE_SIZE;
