@@ -42,9 +42,12 @@ export interface CheckPoint {
   readonly timelineId: number;
   readonly prevTimelineId: number;
   readonly fullPageWrites: boolean;
-  /** A WAL_LEVEL_* constant. Always 0 in Postgres 15 and 16, whose struct lacks this field. */
+  /** The wal_level, as a WAL_LEVEL_* constant. Always 0 in Postgres 15 and 16, whose struct lacks this field. */
   readonly walLevel: number;
-  /** Present from Postgres 19, where a logical slot enables decoding even with wal_level = replica. */
+  /**
+   * Whether logical decoding is enabled. Present from Postgres 19, where a logical slot enables it even with wal_level
+   * = replica.
+   */
   readonly logicalDecodingEnabled?: boolean;
   /** Full transaction id: epoch * 2^32 + xid. */
   readonly nextXid: number;
@@ -55,7 +58,7 @@ export interface CheckPoint {
   readonly oldestXidDb: number;
   readonly oldestMulti: number;
   readonly oldestMultiDb: number;
-  /** Seconds since 1970. */
+  /** The checkpoint's time, in seconds since 1970. */
   readonly time: number;
   readonly oldestCommitTsXid: number;
   readonly newestCommitTsXid: number;

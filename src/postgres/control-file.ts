@@ -54,7 +54,7 @@ export const DB_IN_PRODUCTION = 6;
 
 /** Settings that are recorded in the control file, so that a standby can check that its own values are high enough. */
 export interface ControlFileParameters {
-  /** A WAL_LEVEL_* constant. */
+  /** The wal_level, as a WAL_LEVEL_* constant. */
   readonly walLevel: number;
   readonly walLogHints: boolean;
   readonly maxConnections: number;
@@ -83,7 +83,7 @@ export interface ControlFile extends ControlFileParameters {
   readonly dataChecksumVersion: number;
   /** The data checksum version that initdb chose. Present from Postgres 19, and informational only. */
   readonly initialChecksumVersion?: number;
-  /** Stored from Postgres 18. Decoded as true for earlier versions. */
+  /** Whether `char` is signed by default. Stored from Postgres 18, and decoded as true for earlier versions. */
   readonly defaultCharSignedness: boolean;
   /** A nonce of 32 bytes. */
   readonly mockAuthenticationNonce: Buffer;

@@ -54,8 +54,8 @@ export async function commitTogether(
   try {
     await first.query('COMMIT');
   } catch (error) {
-    // A user's deferred trigger may have rejected the commit, or the session was lost and the outcome is unknown. Look
-    // it up.
+    // Look up the deciding transaction's outcome. A user's deferred trigger may have rejected the commit, or the
+    // session may have been lost.
     const client = await open();
     try {
       await endJointCommits(client, open, false);

@@ -285,7 +285,7 @@ export function pageRepairFragmentation(page: Buffer): void {
   let unused = 0;
   let total = 0;
   let lastUsed = 0;
-  // This is a hot path: every prune calls it, and it reads all line pointers.
+  // Read the line pointers through a DataView, because every prune reads all of them.
   const view = new DataView(page.buffer, page.byteOffset, page.length);
   for (let i = 1, at = PAGE_HEADER_SIZE; i <= lineCount; i++, at += ITEM_ID_SIZE) {
     const id = view.getUint32(at, true);

@@ -61,7 +61,7 @@ export class QueryBuffer {
     if (isStart && before !== '') this.#text += '\n';
     const begun = this.#text;
     const scanned = this.#scan(source);
-    // A line that has only a backslash command adds nothing.
+    // A line that has only a backslash command adds no newline to the statement.
     if (scanned.stop === 'command' && this.#text === begun) this.#text = before;
     return scanned;
   }

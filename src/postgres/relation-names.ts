@@ -28,7 +28,7 @@ export interface NamedRelation {
 
 export interface CatalogNames<File extends RelationFile = RelationFile> {
   find(file: File): NamedRelation | undefined;
-  /** Returns undefined if the database is unknown. */
+  /** Returns the database's name, or undefined if the database is unknown. */
   databaseName(oid: number): string | undefined;
   /** True if all databases are known, so an unknown database does not exist. */
   readonly isComplete: boolean;

@@ -23,7 +23,8 @@ export class SerialClient extends ExplicitClient {
     super(config);
     this.#timeoutMs = config.query_timeout;
     this.#statementTimeoutMs = config.statement_timeout;
-    // Only `drain` shows that the server is ready: a failed or timed-out query rejects earlier.
+    // Only the `drain` event shows that the server is ready for the next query. A failed or timed-out query rejects
+    // earlier.
     this.on('drain', () => this.#sendNext());
     for (const event of [errorMonitor, 'end'] as const) this.once(event as 'end', () => this.#failWaiting());
   }

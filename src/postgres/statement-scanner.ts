@@ -30,9 +30,9 @@ type Quoted =
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y;
 const OPENING = /[eE]?'|"|\/\*/;
 const WORD = /[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*/;
-/** Also matches a tag without its closing dollar sign, which may be in the next chunk of text. */
+/** A dollar-quote tag. Also matches a tag without its closing dollar sign, which may be in the next chunk of text. */
 const DOLLAR_TAG = /\$(?:[A-Za-z_\u0080-\uffff][\w\u0080-\uffff]*)?\$?/;
-/** Numbers, operators and the spaces between them. Letters that follow a digit belong to the number. */
+/** Matches numbers, operators and the spaces between them. Letters that follow a digit belong to the number. */
 const OTHER = /[^'"$\-/();:\\A-Za-z_\u0080-\uffff]+(?:(?<=\d)\w+)?|[^]/;
 const TOKEN = new RegExp([BLANK, OPENING, WORD, DOLLAR_TAG, OTHER].map(({ source }) => source).join('|'), 'y');
 
@@ -50,7 +50,7 @@ export class StatementScanner {
   #quoted: Quoted | undefined;
   #parenthesisDepth = 0;
   #bodyDepth = 0;
-  /** The initials of the first words; a space for a word that is not in ROUTINE_WORD. */
+  /** The initials of the statement's first words, with a space for a word that is not in ROUTINE_WORD. */
   #initials = '';
   #isRoutine = false;
   /**
@@ -123,7 +123,10 @@ export class StatementScanner {
     else if (this.#needsWords && startsWord(first)) this.#readWord(text.slice(at, end).toLowerCase());
   }
 
-  /** `last` is the last character of the mark that `endOfQuoted` found. */
+  /**
+   * Updates the quoting state after a quote or comment mark. `last` is the last character of the mark that
+   * `endOfQuoted` found.
+   */
   #readMark(quoted: Quoted, last: string): void {
     const depth = quoted.kind === 'comment' ? quoted.depth + (last === '*' ? 1 : -1) : 0;
     this.#quoted = depth > 0 ? { kind: 'comment', depth } : undefined;

@@ -55,15 +55,15 @@ test('encryption and cancel requests are encoded and recognized', () => {
 
 test('malformed startup packets are rejected', () => {
   const refused = [
-    '00000007', // too short
-    '7fffffff', // too long
-    '00000008000300ff'.replace('ff', ''), // shorter than its length field
-    '0000000800030000', // no terminator after the parameters
-    '0000000a00030000' + '7500', // a name without a value
-    '0000000a00030000' + '0000', // bytes after the terminator
-    '000000090002000000', // protocol 2
-    '0000000c04d2162f00000000', // an encryption request with extra bytes
-    '0000000c04d2162e00000001', // a cancel request without a key
+    '00000007', // The packet is too short.
+    '7fffffff', // The packet is too long.
+    '00000008000300ff'.replace('ff', ''), // The packet is shorter than its length field.
+    '0000000800030000', // The parameters have no terminator.
+    '0000000a00030000' + '7500', // A parameter has a name but no value.
+    '0000000a00030000' + '0000', // Extra bytes follow the terminator.
+    '000000090002000000', // The protocol version is 2.
+    '0000000c04d2162f00000000', // An encryption request has extra bytes.
+    '0000000c04d2162e00000001', // A cancel request has no key.
   ];
   for (const hex of refused) assert.throws(() => decodeStartupPacket(Buffer.from(hex, 'hex')), ProtocolError, hex);
   assert.equal(startupPacketLength(Buffer.alloc(3)), undefined);

@@ -178,7 +178,7 @@ export function encodeNegotiation(protocol: number, parameters: ReadonlyMap<stri
 /** The fields of an ErrorResponse or NoticeResponse that programs use. */
 export interface WireError {
   readonly severity: string;
-  /** SQLSTATE. */
+  /** The error's SQLSTATE code. */
   readonly code: string;
   readonly message: string;
   readonly detail?: string | undefined;

@@ -29,7 +29,7 @@ export function saslprep(password: Password): Buffer {
   return Buffer.from(text.normalize('NFKC'));
 }
 
-/** `ranges`: hexadecimal code points and inclusive ranges of them, separated by white space. */
+/** `ranges` lists hexadecimal code points and inclusive ranges of code points, separated by white space. */
 function anyOf(ranges: string): RegExp {
   return new RegExp(`[${ranges.replace(/\w+/g, '\\u{$&}').replace(/\s/g, '')}]`, 'u');
 }

@@ -1,7 +1,7 @@
 /** Reads system catalogs from their files, without a server. */
 import { BLOCK_SIZE, itemFlags, LP_NORMAL, pageItem, pageMaxOffset } from '../page.ts';
 
-/** t_hoff of HeapTupleHeaderData (src/include/access/htup_details.h). */
+/** The offset of t_hoff in HeapTupleHeaderData (src/include/access/htup_details.h). */
 const ROW_START_OFFSET = 22;
 
 /**

@@ -73,16 +73,16 @@ export interface WalBlock {
   readonly blk: number;
   /** BKPBLOCK_* flags and, in the low 4 bits, the fork. */
   readonly flags: number;
-  /** Redo reinitializes the page and does not need its previous contents. */
+  /** True if redo reinitializes the page and does not need its previous contents. */
   readonly willInit: boolean;
   readonly hasImage: boolean;
-  /** Redo must restore the image. An image without this flag is only for wal_consistency_checking. */
+  /** True if redo must restore the image. Otherwise the image is only for wal_consistency_checking. */
   readonly applyImage: boolean;
   readonly imageOffset: number;
   readonly imageLength: number;
   readonly holeOffset: number;
   readonly holeLength: number;
-  /** BKPIMAGE_* flags. */
+  /** The image's BKPIMAGE_* flags. */
   readonly imageInfo: number;
   readonly dataOffset: number;
   readonly dataLength: number;
