@@ -84,7 +84,7 @@ test('records are reassembled across pages and segments for any chunking of the 
   );
 });
 
-test('a new tracker that starts at the last record boundary continues like the old one', () => {
+test('a boundary tracker restarted at its last record end finds the same later boundaries', () => {
   fc.assert(
     fc.property(starts, lengths, chunkLengths, fc.nat(), (start, sizes, cuts, pick) => {
       const wal = makeWal(start, sizes);
