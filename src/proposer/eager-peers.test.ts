@@ -16,7 +16,7 @@ test('the eager peers form exactly a quorum, and differ between timelines', () =
 test('an eager peer that is late for several pauses in a row permanently loses its place', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
-  peers.choose(() => true); // Peer 0 responds again, which resets its count of late pauses.
+  peers.choose(() => true); // Peer 0 responds in time again, which resets its lateness count.
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   assert.deepEqual(eagerOf(peers, 3), [0, 1]);
   peers.choose((index) => index !== 0);

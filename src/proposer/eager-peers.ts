@@ -12,7 +12,8 @@
  */
 
 /**
- * Consecutive late pauses after which an eager peer is replaced. An occasional slow flush must not cause a replacement.
+ * An eager peer is replaced after it has been late at this many consecutive checks. An occasional slow flush must not
+ * cause a replacement.
  */
 const LATE_PAUSES_MAX = 4;
 
@@ -20,7 +21,7 @@ export class EagerPeers {
   /** Peers in the order of preference. */
   #order: readonly number[];
   readonly #quorum: number;
-  /** For each peer, the number of consecutive pauses at which it had a response outstanding. */
+  /** For each peer, the number of consecutive calls of `choose` at which it had a response outstanding. */
   readonly #latePauses: number[];
 
   /**
@@ -37,7 +38,8 @@ export class EagerPeers {
   }
 
   /**
-   * Call at the end of each pause. `isPrompt` reports whether a peer has acknowledged everything sent before the pause.
+   * Replaces eager peers that are repeatedly late. Call each time the proposer's pause timer fires. `isPrompt` reports
+   * whether a peer has acknowledged everything sent before the timer started.
    */
   choose(isPrompt: (index: number) => boolean): void {
     const late = this.#order.filter((index) => {

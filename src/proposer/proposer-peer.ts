@@ -65,7 +65,8 @@ const NO_BYTES = Buffer.alloc(0);
 export interface ProposerPeerOptions {
   readonly index: number;
   /**
-   * Returns undefined if the member is known only from other safekeepers, and is not in the safekeeper directory yet.
+   * Returns the safekeeper's address. Returns undefined if the member is known only from other safekeepers, and is not
+   * in the safekeeper directory yet.
    */
   readonly findAddress: () => SafekeeperAddress | undefined;
   readonly token: Token;
@@ -106,7 +107,7 @@ export class ProposerPeer {
   #unacknowledged: Lsn[] = [];
   #roomWaiter: (() => void) | undefined;
   #heardAtMs = 0;
-  /** The LSN up to which WAL had been sent when the last pause ended. */
+  /** The LSN up to which WAL had been sent to this peer when the proposer's pause timer last fired. */
   #sentLsn: Lsn = 0;
   #wasUnconfirmed = false;
   #lastError: StrataError | undefined;
@@ -143,7 +144,8 @@ export class ProposerPeer {
   }
 
   send(message: VoteRequest | Elected | Renew): void {
-    // A safekeeper with a higher term never acknowledges the appends of an earlier election. They would block new ones.
+    // Forget the unacknowledged appends of an earlier election. The safekeeper will never acknowledge them, and they
+    // would block new appends.
     if (message.kind === 'elected') this.#unacknowledged = [];
     this.#connection?.write(encodeProposerMessage(message));
   }
@@ -166,9 +168,9 @@ export class ProposerPeer {
   }
 
   /**
-   * Returns `state`, changed so that the new log starts where another safekeeper's disk starts. Earlier WAL and its
-   * layers are in the object store, or are no longer retained. That WAL is committed and part of the leader's log, so
-   * the leader's term history applies to it.
+   * Returns `state`, changed so that the new log starts at the oldest record on another safekeeper's disk. Earlier WAL
+   * and its layers are in the object store, or are no longer retained. That WAL is committed and part of the leader's
+   * log, so the leader's term history applies to it.
    */
   async #resumed(state: AcceptorState): Promise<AcceptorState> {
     const { state: proposer, index, addressOf, token, timeline } = this.#options;
@@ -197,8 +199,8 @@ export class ProposerPeer {
   }
 
   /**
-   * Sends the WAL that may be sent now. `what` selects the WAL of a starting round, the WAL that was held back, or,
-   * when closing, all remaining WAL.
+   * Sends as much buffered WAL to the peer as is allowed now. `what` gives the occasion: a new round of appends, the
+   * release of held-back WAL, or closing, which sends all remaining WAL.
    */
   pump(what: 'round' | 'held-back' | 'rest' = 'round'): void {
     const { state, index, mayBegin } = this.#options;
@@ -218,15 +220,15 @@ export class ProposerPeer {
     }
   }
 
-  /** True if the peer has acknowledged all WAL that had been sent when the last pause ended. */
+  /** True if the peer has acknowledged all WAL that had been sent when the proposer's pause timer last fired. */
   get isPrompt(): boolean {
     const peer = this.#options.state.peer(this.index);
     return peer.state === 'streaming' && this.#recovery === undefined && peer.writtenLsn >= this.#sentLsn;
   }
 
   /**
-   * Called when a pause ends. Sends held-back WAL if `maySend`, and the commit LSN if no new WAL has arrived. Returns
-   * true if the peer is still behind, so that another pause is needed.
+   * Called when the proposer's pause timer fires. Sends held-back WAL if `maySend`, and the commit LSN if no new WAL
+   * has arrived. Returns true if the peer is still behind, so that the timer must run again.
    */
   catchUp(maySend: boolean, isQuiet: boolean): boolean {
     this.pump(maySend ? 'held-back' : 'round');
@@ -350,7 +352,8 @@ export class ProposerPeer {
       perform(state.absent(index, greeting.incarnation));
       const { timelineId } = this.#options.timeline;
       if (state.peer(index).state !== 'absent') return;
-      const isNewcomer = state.isNewcomer(index); // The membership change will create a newcomer's log.
+      // A safekeeper that is joining the configuration gets its log from the membership change.
+      const isNewcomer = state.isNewcomer(index);
       if (isNewcomer || state.phase !== 'electing') {
         const connection = this.#connection;
         setTimeout(
@@ -461,7 +464,7 @@ export class ProposerPeer {
         lsn += bytes.length;
         if (needed.length === 0) continue;
         while (!this.#hasRoom() && !signal.aborted) {
-          // The source is not being read during this wait, so it does not count as silent.
+          // The recovery source is not being read during this wait, so its timeout is suspended.
           this.#sourceSilentSinceMs = Infinity;
           await new Promise<void>((resolve) => {
             this.#roomWaiter = resolve;

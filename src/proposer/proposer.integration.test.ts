@@ -404,7 +404,7 @@ test('recovery switches to another safekeeper if its source hangs', async (conte
   for (let record = 11; record < 300; record++) await append(wal.ends[record]!);
   // Of two sources that have the WAL, recovery normally picks the lower index.
   for (const index of [1, 2]) await cluster.reaches(index, wal.ends[299]!);
-  hanging.arm(); // Arm only now, because safekeepers 1 and 2 may have recovered from each other.
+  hanging.arm(); // Make the relay hang only now: safekeepers 1 and 2 may have recovered from each other.
   await cluster.startOne(0);
   await Promise.race([hanging.hangs, cluster.flushes(0, wal.ends[299]!)]);
   await append(wal.endLsn);
@@ -445,7 +445,7 @@ test("invalid WAL emits 'unfit' and is not sent, and earlier WAL is committed", 
   const proposer = await cluster.elect();
   const { bytes, ends } = makeWal(MID_SEGMENT_LSN, [100, 200]);
   const [firstEnd] = ends as [number];
-  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN); // Longer than any record that Postgres can read.
+  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN); // This record length exceeds what Postgres can read.
   proposer.append(MID_SEGMENT_LSN, bytes.subarray(0, firstEnd - MID_SEGMENT_LSN));
   const unfit = once(proposer, 'unfit');
   proposer.append(firstEnd, bytes.subarray(firstEnd - MID_SEGMENT_LSN));
