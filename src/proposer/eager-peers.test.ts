@@ -6,14 +6,14 @@ function eagerOf(peers: EagerPeers, count: number): number[] {
   return Array.from({ length: count }, (_, index) => index).filter((index) => peers.has(index));
 }
 
-test('the eager peers form exactly a quorum, and differ between timelines', () => {
+test('the safekeepers that get WAL first form exactly a quorum, and differ between timelines', () => {
   assert.deepEqual(eagerOf(new EagerPeers(1, 7), 1), [0]);
   assert.deepEqual(eagerOf(new EagerPeers(3, 0), 3), [0, 1]);
   assert.deepEqual(eagerOf(new EagerPeers(3, 2), 3), [0, 2]);
   assert.equal(eagerOf(new EagerPeers(5, 3), 5).length, 3);
 });
 
-test('an eager peer that is late for several pauses in a row permanently loses its place', () => {
+test('a preferred safekeeper that is late at several checks in a row is replaced permanently', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   peers.choose(() => true); // Peer 0 responds in time again, which resets its lateness count.

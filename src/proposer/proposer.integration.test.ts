@@ -257,7 +257,7 @@ test('appended WAL is committed, and all safekeepers get the WAL and the commit 
   }
 });
 
-test('closing a proposer sends all WAL to every safekeeper, including non-eager ones', async (context) => {
+test('closing a proposer sends all WAL to every safekeeper, including held-back WAL', async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(
     MID_SEGMENT_LSN,
