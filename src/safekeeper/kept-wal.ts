@@ -56,7 +56,7 @@ export class KeptWal {
   #saving: Promise<void> = Promise.resolve();
   #removing: Promise<unknown> = Promise.resolve();
   /**
-   * True once no segment below the extent is known to remain on disk. A crash or a disk error may leave such segments
+   * True once all segments before `localStartLsn` are known to be unlinked. A crash or a disk error may leave some
    * behind.
    */
   #isTidy = false;

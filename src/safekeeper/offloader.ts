@@ -51,14 +51,18 @@ const RETRY_MS = 10_000;
 /** The offload state of a timeline that has WAL to upload. */
 interface Pending {
   commitLsn: Lsn;
-  /** When the commit LSN was last seen to advance. `dueAtMs` is when the upload up to `dueLsn` became due. */
+  /**
+   * The time at which the commit LSN was last seen to advance. `dueAtMs` is when the upload up to `dueLsn` became due.
+   */
   movedAtMs: number;
   dueLsn: Lsn;
   dueAtMs: number;
   partialAtMs: number;
   notBeforeMs: number;
   isFailing: boolean;
-  /** True if this safekeeper uploaded the last object for an earlier peer, which is presumably down. */
+  /**
+   * True if this safekeeper uploaded the last object in place of a peer with an earlier turn, which is presumably down.
+   */
   isStandIn: boolean;
   readonly check: SegmentCheck;
 }

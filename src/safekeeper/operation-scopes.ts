@@ -16,7 +16,7 @@ export const STREAM_SCOPES = {
   watch: ['control', 'pageserver'],
   /** Feedback allows the safekeeper to delete WAL, so only a pageserver may send it. */
   feedback: ['pageserver'],
-  /** Postgres' streaming replication protocol. */
+  /** The scopes that may use Postgres' streaming replication protocol. */
   replication: TIMELINE_READERS,
 } as const satisfies Record<string, Scopes>;
 
@@ -47,7 +47,7 @@ export function authorizeStream(claims: Claims, stream: SafekeeperStream, target
   authorize(claims, STREAM_SCOPES[stream], stream, target);
 }
 
-/** Only appends and feedback need large frames. */
+/** Returns true if the client may send large frames, which only appends and feedback need. */
 export function maySendLargeFrames({ scope }: Claims): boolean {
   return [...STREAM_SCOPES.propose, ...STREAM_SCOPES.feedback].some((each) => each === scope);
 }

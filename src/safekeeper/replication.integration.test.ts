@@ -81,7 +81,8 @@ test(
     receiver.stderr!.on('data', (chunk: Buffer) => (said += chunk.toString()));
     const closed = once(receiver, 'close');
     await sleep(200);
-    append(wal.bytes, half, wal.endLsn, last); // The rest arrives during streaming, and is only partly committed.
+    // The remaining WAL arrives during streaming, and is only partly committed.
+    append(wal.bytes, half, wal.endLsn, last);
     const [code] = (await closed) as [number];
     assert.equal(code, 0, said);
 

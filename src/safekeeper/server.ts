@@ -211,7 +211,7 @@ class Connection implements ProposerLink {
   }
 
   #take(timeline: Timeline, message: ProposerMessage): void {
-    if (this.#socket.writableEnded) return; // The connection has failed.
+    if (this.#socket.writableEnded) return; // Ignore the message if the connection has failed.
     if (timeline.receive(this, message)) return;
     this.#isTimelineFull = true;
     this.#socket.pause();
@@ -222,7 +222,7 @@ class Connection implements ProposerLink {
   }
 
   #handle(frame: Frame): void {
-    if (this.#socket.writableEnded) return; // The connection has failed.
+    if (this.#socket.writableEnded) return; // Ignore the frame if the connection has failed.
     const pending = this.#dispatch(frame);
     if (pending === undefined) return;
     this.#busy = true;
@@ -354,7 +354,8 @@ class Connection implements ProposerLink {
     const flush = (): void => {
       timer = undefined;
       flushedAtMs = performance.now();
-      if (this.#socket.destroyed || this.#socket.writableNeedDrain) return; // 'drain' schedules the next flush.
+      // The socket's 'drain' event schedules the next flush.
+      if (this.#socket.destroyed || this.#socket.writableNeedDrain) return;
       const batch = Array.from(moved, progressOf);
       moved.clear();
       if (batch.length > 0) this.#socket.write(encodeProgress(batch));

@@ -34,11 +34,11 @@ export interface WalDamage {
 
 export interface SoundWalOptions {
   readonly timeline: TimelineIdentity;
-  /** Where to start. Must be a record boundary. */
+  /** The LSN at which to start. Must be a record boundary. */
   readonly fromLsn: Lsn;
   /** The start of the preceding record, if known. The first record must link back to it. */
   readonly prevLsn?: Lsn | undefined;
-  /** Where to stop. Must be a record boundary; a record that crosses it counts as corrupt. */
+  /** The LSN at which to stop. Must be a record boundary; a record that crosses it counts as corrupt. */
   readonly endLsn: Lsn;
   /** The sources, in order of preference. */
   readonly origins: readonly WalOrigin[];

@@ -160,7 +160,7 @@ export class Timeline {
     return this.#isDamaged;
   }
 
-  /** See Acceptor.leaderTerm. */
+  /** The term of the leader whose log this log matches (`Acceptor.leaderTerm`). */
   get leaderTerm(): number | undefined {
     return this.#acceptor?.leaderTerm;
   }
@@ -306,7 +306,7 @@ export class Timeline {
   }
 
   async #releaseMark(): Promise<void> {
-    await this.#mark.release().catch(() => {}); // A failed write only leaves the mark too low, which is safe.
+    await this.#mark.release().catch(() => {}); // A failed write only leaves the flush mark too low, which is safe.
   }
 
   async #recover(): Promise<void> {

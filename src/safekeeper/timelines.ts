@@ -356,10 +356,10 @@ export class Timelines {
   }
 
   /**
-   * Rebuilds a log that a quorum has lost. Without `copy`, it downloads the last segment from the object store, and
-   * stores a state with which an election can succeed. With `copy`, it copies the WAL that survives on other
-   * safekeepers or in the existing local log. A copy vouches only for its own WAL, all of which may have been
-   * acknowledged.
+   * Rebuilds a log that a quorum has lost, with `state` as its acceptor state. Without `copy`, the log ends at the
+   * state's commit LSN, and only its last segment is downloaded from the object store. With `copy`, the WAL that
+   * survives on other safekeepers or in the existing local log is copied up to `copy.endLsn`. That may lie beyond the
+   * commit LSN, because any WAL that a survivor has flushed may have been acknowledged.
    *
    * An existing log of the timeline is moved to a sibling directory. `token` authenticates to the source safekeepers.
    */

@@ -153,7 +153,7 @@ async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promis
 
 /** The LSN from which a cursor finds all WAL, on this disk or in the object store. */
 export async function oldestWalLsn({ identity, kept, offloadedWal }: Timeline): Promise<Lsn> {
-  // Read before the listing: WAL leaves the disk only after the object store has it.
+  // Read the local start LSN before listing the object store, because WAL leaves the disk only after the store has it.
   let oldestLsn = kept.localStartLsn;
   for (const { fromLsn, endLsn } of (await offloadedWal?.list(identity))?.toReversed() ?? []) {
     if (fromLsn < oldestLsn && endLsn >= oldestLsn) oldestLsn = fromLsn;
