@@ -5,7 +5,7 @@ import { startLedTimeline } from './led-timeline.test-data.ts';
 import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
 import { GATHER_MS, Hurry } from './wal-stream.ts';
 
-test('a reader gets new WAL in delayed batches, or at once if it asks to hurry', async (context) => {
+test('a reader gets new WAL in delayed batches, or at once up to an LSN that it requests', async (context) => {
   const { timeline, endpoint, append } = await startLedTimeline(context, { pgVersion: 17 });
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -42,7 +42,7 @@ test('a reader gets new WAL in delayed batches, or at once if it asks to hurry',
   await chunks.return();
 });
 
-test('Hurry keeps the highest requested LSN, and notifies only when it rises', () => {
+test("a reader's urgent LSN keeps the highest requested value, and notifies only when it rises", () => {
   const hurry = new Hurry();
   let raised = 0;
   hurry.onRaised = () => void raised++;
