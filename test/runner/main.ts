@@ -42,7 +42,9 @@ const OPTIONS = {
   'save-durations': { type: 'boolean' },
   'save-names': { type: 'string' },
 } as const;
-/** Most files wait for part of their time, so more of them run than there are CPUs. */
+/**
+ * Number of files that run at once. It exceeds the number of CPUs, because most files spend part of their time waiting.
+ */
 const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
 const TEST_TIMEOUT_MS = 600_000;
 /** Files that need an idle machine. They run last, one at a time. */
@@ -73,7 +75,7 @@ function parseOrExit() {
   }
 }
 
-/** True if all of them pass. */
+/** Runs the jobs, and returns true if all of them pass. */
 async function runTests(jobs: readonly Job[]): Promise<boolean> {
   const scratch = await prepare(new Set(jobs.map(({ file }) => tierOf(file))));
   const {
@@ -101,22 +103,23 @@ async function runTests(jobs: readonly Job[]): Promise<boolean> {
   return true;
 }
 
-/** Sets up what the processes of the tests inherit, and returns their temporary directory. */
+/** Sets up the environment that the test processes inherit, and returns their temporary directory. */
 async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
-  // `strata scrub` lowers its own priority, and would get almost no CPU beside other tests with a higher one.
+  // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
   setPriority(constants.priority.PRIORITY_LOW);
   const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
   chmodSync(scratch, 0o1777); // Like /tmp: Postgres may run as another user.
   process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
-  process.once('SIGINT', () => process.exit(130)); // The default action would skip the line above.
+  // The default SIGINT action would skip the exit handler that removes the directory.
+  process.once('SIGINT', () => process.exit(130));
   process.env['STRATA_TEST_SCRATCH'] = scratch;
   process.env['STRATA_TEST_SEED'] ??= '1';
   if (tiers.has('integration') || tiers.has('end-to-end')) {
-    // On a new machine, each of the first files would download them.
+    // Download Postgres once. On a new machine, each of the first test files would otherwise download it.
     await Promise.all(PG_VERSIONS.map((pgVersion) => provideInstallation({ pgVersion }, console.error)));
   }
   if (tiers.has('end-to-end')) {
-    // After a change to the shim, several platforms would compile it at once, and miss their deadline for starting.
+    // Compile the shim once. Otherwise several platforms would compile it at once, and miss their start deadline.
     await buildShim(scratch);
     // The package starts faster than the sources.
     execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
@@ -125,7 +128,10 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   return scratch;
 }
 
-/** Each job is a run of its own, because one run holds back the events of a file until all earlier files have ended. */
+/**
+ * Runs one job in its own node:test run, because a shared run withholds a file's events until all earlier files have
+ * ended.
+ */
 async function runJob(job: Job, report: Report): Promise<void> {
   const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
   const env = { ...process.env, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };

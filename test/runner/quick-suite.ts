@@ -65,7 +65,7 @@ const SLOW: readonly string[] = [
   'test/simulation/explore',
 ];
 
-/** The quick suite may take this part of the time of all tests. A ratio holds on any machine. */
+/** The maximum share of the total test time that the quick suite may take. A ratio holds on any machine. */
 const TIME_SHARE_MAX = 0.2;
 
 const HEADLINE_FILES = Object.values(HEADLINES).map((name) => `test/end-to-end/${name}.test.ts`);
@@ -76,7 +76,7 @@ export function isQuick(file: string): boolean {
   return tier === 'unit' || !SLOW.some((prefix) => file.startsWith(prefix));
 }
 
-/** One line for each entry that matches no file, and one if the suite exceeds its time. */
+/** Returns one message for each entry that matches no file, and one if the quick suite exceeds its time budget. */
 export function quickSuiteViolations(files: readonly string[], durations = readDurations()): string[] {
   const stale = [...HEADLINE_FILES, ...SLOW].filter((prefix) => !files.some((file) => file.startsWith(prefix)));
   const problems = stale.map((prefix) => `no file matches ${prefix}`);

@@ -1,14 +1,19 @@
 /**
- * Who changes the membership: reads the configuration, gives newcomers an empty log, and moves on by compare-and-set, step by step. It may die between any
- * two steps, and others may be at it at the same time; whoever comes next goes on from the configuration that it finds.
+ * The simulated coordinator of a membership change. It reads the configuration, gives new members an empty log, and
+ * advances step by step with compare-and-set. It may die between any two steps, and several coordinators may run at
+ * once. Each continues from the configuration that it finds.
  *
- * The order is what src/platform/quorum/safekeepers.ts keeps to:
- *   1. ask those who are new whether they have the log, and in which life
- *   2. set the joint configuration, or a renewed one when another changer left one behind
- *   3. give an empty log to those that had none, for that life only; it begins where the disks of the old members do
- *   4. wait until a leader has settled it; when a newcomer has lost its log meanwhile, begin again
- *   5. set the final configuration; or go back to the old members, when it takes too long
- * Because 2 comes between 1 and 3, what a newcomer confirmed before it lost its log counts for no configuration that may become final.
+ * It follows the order of src/platform/quorum/safekeepers.ts:
+ * - Step 1: Ask the new members whether they have the log, and for their incarnation.
+ * - Step 2: Set the joint configuration, or renew a joint configuration that another coordinator left behind.
+ * - Step 3: Give an empty log to the members that had none, valid only for that incarnation. The log begins where the
+ *   WAL on the old members' disks begins.
+ * - Step 4: Wait until a leader has settled the joint configuration. If a new member has lost its log meanwhile, start
+ *   over.
+ * - Step 5: Set the final configuration, or return to the old members after a timeout.
+ *
+ * Step 2 comes between steps 1 and 3. Therefore, what a new member acknowledged before it lost its log counts for no
+ * configuration that can become final.
  */
 import { type AcceptorState, blankState } from '../../src/consensus/acceptor.ts';
 import {
@@ -35,9 +40,9 @@ export interface ChangerWorld {
   readonly bug: Bug | undefined;
   readonly trace: Trace;
   readonly isHealing: boolean;
-  /** Acceptors remove what is old, and logs are given from where others still have them. */
+  /** If true, acceptors remove old WAL, and a new log begins where the other members' WAL begins. */
   readonly removesWal: boolean;
-  /** As it is written down by who assigns versions. */
+  /** The current configuration, as the authority that assigns versions has stored it. */
   readonly configuration: Configuration;
   compareAndSet(expectedVersion: number, next: Configuration): boolean;
   isSettled(version: number): boolean;
@@ -51,7 +56,10 @@ interface Report {
   readonly hasLog: boolean;
 }
 
-/** Begins a change, or finishes one that was left behind. Dies at each step with the probability. */
+/**
+ * Starts a coordinator, which begins a membership change or finishes an abandoned one. It dies at each step with
+ * probability `deathRate`.
+ */
 export function startChanger(name: string, deathRate: number, world: ChangerWorld): void {
   const { scheduler, random, trace } = world;
   const steps = change(name, deathRate === 0, world);
@@ -85,12 +93,14 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     yield;
     const reports = newcomers.map((nodeId) => report(world.acceptor(nodeId))).filter((each) => each !== undefined);
     if (reports.length < newcomers.length && (isLast || random.chance(0.7))) {
-      yield; // One of them is down.
+      yield; // One of the new members is down.
       continue;
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      yield; // Who stays must be there before: a small set of new members could not give it its log anew.
+      // The remaining members must have the log first, because a small set of new members could not recreate it for
+      // them.
+      yield;
       continue;
     }
     yield;
@@ -129,14 +139,14 @@ function* give(
     if (hasLog) continue;
     yield;
     const state = newLog(world, configuration);
-    if (state === undefined) return; // Nobody who would know is there.
+    if (state === undefined) return; // No member that knows the start of the log is available.
     if (world.removesWal) yield;
     world.trace(`a${nodeId}`, () => `is given an empty log from ${state.commitLsn} on, in life ${incarnation}`);
     world.acceptor(nodeId).give(incarnation, state);
   }
 }
 
-/** As platform/quorum/membership-change.ts has it. */
+/** Returns the initial state of a new member's log, as platform/quorum/membership-change.ts computes it. */
 function newLog(world: ChangerWorld, configuration: Configuration): AcceptorState | undefined {
   const blank = blankState(LOG_START, configuration);
   if (!world.removesWal) return blank;
@@ -153,7 +163,10 @@ function newLog(world: ChangerWorld, configuration: Configuration): AcceptorStat
   return { ...blank, term: history.at(-1)!.term, history, commitLsn: resumeLsn };
 }
 
-/** Undefined: a newcomer has no log, which takes a new round. False: somebody else has gone on, or it takes too long. */
+/**
+ * Waits until the configuration is settled, and then returns true. Returns undefined if a new member has no log, which
+ * needs a new round. Returns false after a timeout, or if another coordinator has changed the configuration.
+ */
 function* settle(
   world: ChangerWorld,
   { version }: Configuration,
