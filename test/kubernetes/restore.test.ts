@@ -33,7 +33,7 @@ async function createCertificate(): Promise<string> {
   return ca;
 }
 
-test('a release starts from a backup, and shows the certificate of tls.existingSecret', async () => {
+test('a release starts from a backup, and serves the certificate of tls.existingSecret', async () => {
   const [backup, control] = [join(directory, 'backup'), join(directory, 'control')];
   const { uri } = await release.createProject('backup');
   await sql(uri, 'CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items SELECT generate_series(1, 10000)');
