@@ -557,7 +557,8 @@ test('roles and databases created with SQL are tracked on the branch and on new 
     const databases = control.catalog.databases(id).map((row) => [row.name, row.owner_name, row.login_role]);
     assert.deepEqual(databases, [
       ['shop', 'stratadb_owner', 'stratadb_owner'],
-      ['notes', 'ann', 'stratadb_owner'], // the role with a stored password
+      // Connections to `notes` use `stratadb_owner`, because Strata has no password for the owner, `ann`.
+      ['notes', 'ann', 'stratadb_owner'],
     ]);
     assert.throws(() => control.knownPassword(id, 'ann'), fails('conflict', '"ann"', 'reset-password'));
   }

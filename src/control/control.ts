@@ -418,10 +418,11 @@ export class Control implements WakeService {
           'the platform stopped during the merge, which was applied either completely or not at all: merge again',
         );
         break;
-      // No compute runs any more (see `reconcile`), and an endpoint deletion is resumed separately.
+      // An interrupted suspend is complete, because no compute runs any more (see `reconcile`). An endpoint deletion is
+      // resumed separately.
       case 'suspend_compute':
-      case 'apply_config': // The change is stored, and the compute's next start applies it.
-      case 'delete_timeline': // The deletion is resumed under a new operation.
+      case 'apply_config': // The new configuration is already stored, and the compute's next start applies it.
+      case 'delete_timeline': // An interrupted branch deletion is resumed under a new operation.
         operations.finish(operation.id);
         break;
       case 'create_timeline':

@@ -11,7 +11,10 @@ const TICK_MS = 1_000;
 /** The interval between cleanup passes when no metadata change triggers one. */
 const INTERVAL_MS = 60_000;
 const FULL_DISK_INTERVAL_MS = 3_000;
-/** A pass checks every endpoint's files, so the interval between passes grows with the number of endpoints. */
+/**
+ * The pause between cleanup passes, per endpoint. A pass checks every endpoint's files, so the pause grows with their
+ * number.
+ */
 const PAUSE_MS_PER_ENDPOINT = 20;
 
 export class SpaceReclaimer {

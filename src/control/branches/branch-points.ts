@@ -138,7 +138,7 @@ export class BranchPoints {
   async #atTime(branch: BranchRow, timestampUs: number): Promise<PointInHistory> {
     const { storage, now } = this.#context;
     const oldestUs = this.#beginningUs(branch);
-    const newestUs = (now() + 1) * 1000; // Includes the rest of the current millisecond.
+    const newestUs = (now() + 1) * 1000; // A time within the current millisecond does not count as future.
     if (timestampUs < oldestUs || timestampUs > newestUs) {
       const where = timestampUs > newestUs ? 'in the future' : 'before the beginning';
       const range = `oldest ${formatTimestampUs(oldestUs)}, newest ${formatTimestampUs(newestUs)}`;
@@ -155,7 +155,8 @@ export class BranchPoints {
       .lsnForTimestamp(keeper.timeline_id, timestampUs, includesPrepared)
       .catch(async (error: unknown) => {
         if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
-        const kept = keptText(await storage.status(keeper.timeline_id)); // Storage's error lacks the branch name.
+        // Replace the error from storage with one that names the branch.
+        const kept = keptText(await storage.status(keeper.timeline_id));
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
         throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
       });

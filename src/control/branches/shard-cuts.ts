@@ -66,11 +66,13 @@ export class ShardCuts {
     if (isHead && lastLayout(state, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);
     if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
-    // The branch may have been sharded meanwhile.
+    // Check for a layout again, because the branch may have been sharded during the `await`.
     return isHead && lastLayout(state, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
   }
 
-  /** The shards of a snapshot are never written. */
+  /**
+   * Returns the cut of a sharded snapshot. Its shards are never written, so the cut consists of their branch points.
+   */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { state } = this.#context;
     const layout = lastLayout(state, snapshot.timeline_id);

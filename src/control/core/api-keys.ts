@@ -88,7 +88,8 @@ export class ApiKeys {
       try {
         this.#state.update('api_keys', row.id, { last_used_at: now, last_used_from_addr: remoteAddress });
       } catch (error) {
-        if (!isOutOfSpace(error)) throw error; // Reads must work on a full disk.
+        // Ignore a full disk when recording the key's use, because read requests must still succeed.
+        if (!isOutOfSpace(error)) throw error;
       }
     }
     return row;

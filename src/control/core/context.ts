@@ -43,7 +43,7 @@ export interface ControlContext extends Agent {
   readonly operations: Operations;
   readonly secrets: SecretBox;
   readonly audit: AuditLog;
-  /** Undefined if no disk is monitored. */
+  /** The monitor of free disk space. Undefined if no disk is monitored. */
   readonly disk: DiskMonitor | undefined;
   readonly config: ControlConfig;
   /** Returns the time in milliseconds since 1970. */

@@ -62,7 +62,7 @@ export async function withComparedBranches<T>(
   return withPoints(parts, projectId, points, ([before, after]) => {
     parts.branches.points.rejectAcrossUpgrade(before, after, 'compare rows', 'compare the results of queries instead');
     const changedBlocks = changedPages(storage, before, after);
-    changedBlocks.catch(() => {}); // The `await` below reports the error.
+    changedBlocks.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `changedBlocks` is awaited.
     return withComputes(parts, [before, after], async ([baseId, id]) => {
       const pages = await changedBlocks;
       return use({

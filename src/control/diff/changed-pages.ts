@@ -93,7 +93,8 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
       after = page.next;
     }
   };
-  // List the two windows separately, because blocks added in the first may have been truncated in the second.
+  // List the changes before and after the common LSN separately, because blocks that were added before it may have been
+  // truncated after it.
   if (withOpen) await add(openLsn, commonLsn);
   await add(commonLsn, lsn);
   return [...files.values()];
@@ -164,7 +165,10 @@ class Changed implements ChangedPages {
   }
 }
 
-/** Merges the ranges down to `most` only once there are twice as many, to amortize the cost. */
+/**
+ * Joins block ranges until `most` remain. To amortize the cost, this happens only once there are more than twice as
+ * many.
+ */
 function limited(ranges: Range[], most: number): Range[] {
   return ranges.length > 2 * most ? joinRanges(ranges, most) : ranges;
 }

@@ -72,7 +72,7 @@ class PatchWriter implements ComparisonReader {
   #rows: string[] = [];
   /** Updates are written after the buffered inserts, because they may reference the new rows. */
   #updates: string[] = [];
-  /** The passes that have rows to write. */
+  /** The passes over the comparison (`Pass`) that have rows to write. */
   readonly passes = new Set<Pass>();
   /** The tables that the patch writes. */
   readonly tables = new Set<string>();

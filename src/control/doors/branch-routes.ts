@@ -14,7 +14,7 @@ export interface RoutedEndpoint {
   readonly branchId: string;
   /** The agent that runs the endpoint's compute. Undefined while the endpoint is suspended. */
   readonly agent: string | undefined;
-  /** Undefined for a point-in-time endpoint, which clients cannot address by name. */
+  /** The route that proxies use. Undefined for a point-in-time endpoint, which clients cannot address by name. */
   readonly route: Route | undefined;
   readonly gate: Gate;
 }

@@ -58,7 +58,7 @@ export class Doors implements RemoteDoors {
   readonly #routes: RouteChanges;
   readonly #agents = new Map<string, LinkedAgent>();
   readonly #proxies = new Map<string, LinkedProxy>();
-  /** Updates that have not been acknowledged yet. */
+  /** Updates that were sent to proxies or agents and have not been acknowledged yet. */
   readonly #pending = new Set<Promise<unknown>>();
   readonly #unwatch: () => void;
   readonly #renewal = setInterval(() => this.renew(), RENEWAL_MS).unref();
@@ -145,7 +145,9 @@ export class Doors implements RemoteDoors {
     if (!waitsForClients) this.#track(holding);
     const result = (await holding) as { isKeptAwake?: unknown } | undefined;
     const release = async (): Promise<void> => {
-      this.#publish(); // The admission rules may have changed meanwhile.
+      // Send the current admission rules before clients are admitted again, because the rules may have changed during
+      // the pause.
+      this.#publish();
       await this.#call(peer, 'releaseDoor', { endpointId });
     };
     return { isKeptAwake: result?.isKeptAwake === true, release };

@@ -19,7 +19,7 @@ export class RouteChanges {
   defaultEndpointId: string | null = null;
   readonly #state: State;
   readonly #agentOf: (endpointId: string) => string | undefined;
-  /** Undefined means that any row may have changed. */
+  /** The metadata changes that have not been applied to the routes yet. Undefined if any row may have changed. */
   #changes: StateChange[] | undefined;
 
   constructor(state: State, agentOf: (endpointId: string) => string | undefined) {

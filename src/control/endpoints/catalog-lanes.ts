@@ -8,7 +8,7 @@ import { Lanes } from '../../base/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
 export class CatalogLanes {
-  /** Keyed by branch ID. */
+  /** One mutex per branch ID. */
   readonly #lanes = new Lanes();
   readonly #restored = new Set<string>();
 

@@ -82,7 +82,8 @@ export class ComputeNodes {
     const { state, now } = this.#context;
     const recent = this.#recent.get(projectId);
     if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
-      // The start is not committed yet, so the metadata watcher has not invalidated the cache.
+      // Invalidate the cached node list explicitly. The compute's start is not committed to the metadata yet, so the
+      // watcher has not seen it.
       this.#known.delete(projectId);
       return this.#send([endpointId], this.#current(projectId).nodes);
     }

@@ -58,7 +58,8 @@ export function sizeColumns(
   current: number | null = null,
 ): SizeLimits & Pick<EndpointRow, 'size_cu' | 'size_reason'> {
   if (limits === undefined) {
-    // consumption.ts meters an endpoint without a size at these limits.
+    // An endpoint without a size still stores the smallest size as its limits, because consumption.ts meters it by
+    // them.
     const counted = { autoscaling_limit_min_cu: LEAST_CU, autoscaling_limit_max_cu: LEAST_CU };
     return { ...counted, size_cu: null, size_reason: null };
   }

@@ -15,7 +15,8 @@ export async function inheritHotPages(
   records: Pick<EndpointRecords, 'writerOf'>,
   { id, type, branch_id: branchId, suspended_at: suspendedAt }: EndpointRow,
 ): Promise<void> {
-  // The endpoint's last suspend saved a list of its own hot pages.
+  // A primary that has been suspended before needs no other compute's list, because the suspend saved its own hot
+  // pages.
   if (type === 'read_write' && suspendedAt !== null) return;
   try {
     const sourceBranchId = type === 'read_only' ? branchId : state.byId('branches', branchId)?.parent_id;

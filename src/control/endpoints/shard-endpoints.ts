@@ -55,8 +55,8 @@ export class ShardEndpoints {
   }
 
   /**
-   * A read replica that was unreachable during a layout change may lack the rows of its new buckets, or may not be a
-   * shard at all.
+   * Returns true if the shard layout has changed since the endpoint's compute started. A read replica that was
+   * unreachable during that change may lack the rows of its new buckets, or may not run as a shard at all.
    */
   hasChangedSinceStart({ branch_id: branchId, started_at: startedAtMs }: EndpointRow): boolean {
     const { state } = this.#context;
@@ -65,13 +65,18 @@ export class ShardEndpoints {
     return layout !== undefined && layout.sinceUs > (startedAtMs ?? 0) * 1000;
   }
 
-  /** The endpoint that routers use. */
+  /**
+   * Returns the shard's endpoint of this type that routers connect to, ignoring the extra replicas that scaling adds.
+   */
   find(branchId: string | null, type: EndpointType): EndpointRow | undefined {
     const endpoints = branchId === null ? [] : this.#records.ofBranch(branchId);
     return endpoints.find((row) => row.type === type && replicaOf(row) === undefined);
   }
 
-  /** By default, a shard's endpoints get the options of the shard that it was split or copied from. */
+  /**
+   * Creates the endpoints that the shards lack. By default, a shard's endpoints get the options of the shard that it
+   * was split or copied from.
+   */
   createMissing(
     home: BranchRow,
     shards: readonly BranchRow[] = servingShards(this.#context.state, home),

@@ -19,7 +19,7 @@ export interface SuspendInput {
   /** The `lastActiveMs` of the previous decision, or the compute's start time. */
   readonly lastActiveMs: number;
   readonly timeoutSeconds: number;
-  /** Undefined if the compute could not be sampled. */
+  /** The compute's current activity. Undefined if the compute could not be sampled. */
   readonly sample: ActivitySample | undefined;
 }
 

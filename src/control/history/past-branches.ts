@@ -23,9 +23,12 @@ export interface PointOfBranch extends PointOptions {
    * its retention period has passed.
    */
   readonly timelineId?: string;
-  /** Exclude all parts of the merge that commits at this point, including its prepared transactions. */
+  /**
+   * Set if the hidden branch must exclude all parts of the merge that commits at this point, including the merge's
+   * prepared transactions.
+   */
   readonly isBeforeMerge?: true;
-  /** The caller writes to the internal branch, and other callers must not see those writes. */
+  /** Set if the caller writes to the hidden branch. Other callers must not see those writes. */
   readonly isWritten?: true;
 }
 

@@ -37,13 +37,13 @@ export interface PastEndpointsParts {
 interface Opened {
   readonly projectId: string;
   readonly opening: Promise<string>;
-  /** Set once the endpoint has been created. */
+  /** The ID of the point-in-time endpoint, once it has been created. */
   endpointId: string | undefined;
 }
 
 export class PastEndpoints {
   readonly #parts: PastEndpointsParts;
-  /** Keyed by `#keyOf()`. */
+  /** The point-in-time endpoints that exist or are being created, keyed by `#keyOf()`. */
   readonly #opened = new Map<string, Opened>();
 
   constructor(parts: PastEndpointsParts) {

@@ -200,7 +200,7 @@ test('a restore that a crash interrupts at any step is finished at the next star
     (world: World, lost: Promise<never>) => (world.computes.suspend = () => lost),
     (world: World, lost: Promise<never>) => {
       const headLsn = world.storage.headLsn.bind(world.storage);
-      let calls = 0; // The first two calls resolve the restore point.
+      let calls = 0; // Let the first two `headLsn` calls succeed, because they only resolve the restore point.
       world.storage.headLsn = (timelineId) => (++calls > 2 ? lost : headLsn(timelineId));
     },
   ];

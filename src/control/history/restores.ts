@@ -38,10 +38,11 @@ export interface RestoredBranch {
 export interface ReplacementSteps {
   readonly backupName: string | undefined;
   /**
-   * Runs while the branch is stopped and storage has all of its commits. If this rejects, the branch is left unchanged.
+   * A check that runs while the branch is stopped and storage has all of its commits. If the check rejects, the branch
+   * is left unchanged.
    */
   readonly check: () => Promise<void>;
-  /** Runs in the transaction that swaps the timelines. */
+  /** Called in the metadata transaction that swaps the timelines of the branch and its backup. */
   readonly onReplaced: () => void;
 }
 
@@ -76,7 +77,8 @@ export class Restores {
     const operationId = state.transaction(() => {
       const current = this.#branches.refuseReplaced(branch);
       this.#branches.refuseReplaced(source);
-      this.#endpoints.catalogSync.lanes.refuseRestored(current); // A snapshot restore may be running.
+      // Reject the request while a snapshot restore of the branch is running.
+      this.#endpoints.catalogSync.lanes.refuseRestored(current);
       this.#branches.shardLanes.rejectBusy(current);
       this.#branches.refuseNameInUse(project.id, name);
       state.insert('branches', {
@@ -276,7 +278,8 @@ export class Restores {
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // Two sharded branches can differ although their home shards do not.
+    // Two sharded branches can differ even if their home shards are identical, so comparing the home shards' LSNs is
+    // not enough.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;

@@ -344,7 +344,7 @@ export class Snapshots {
       is_default: 0,
       protected: 0,
       backup_schedule: '[]',
-      // Otherwise, waking the replaced branch would consume changes from the publishers' slots.
+      // Disable the replaced branch's subscriptions, or waking it would consume changes from the publishers' slots.
       copies_subscriptions: 1,
       disabled_subscriptions: this.#endpoints.records.subscriptionsOf(replaced.id),
       ...changed,

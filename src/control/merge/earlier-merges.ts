@@ -27,8 +27,8 @@ export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair,
 }
 
 /**
- * Returns the renumberings that an undo needs, so that rows that the merge gave the source's IDs get their own IDs
- * back.
+ * Returns the rows that earlier merges into the source had renumbered before the merge `undone`. That merge gave the
+ * target's rows the source's IDs, so its undo needs this mapping to restore the target's own IDs.
  */
 export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPair, undone: MergeRow): EarlierTable[] {
   if (undone.is_partial === 1) return [];
@@ -37,8 +37,8 @@ export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPai
 }
 
 /**
- * Returns the cherry-picks from one branch's history into the other's. This includes history from before a restore or a
- * branch point.
+ * Returns the cherry-picks from one branch's history into the other's, except those that were undone. A branch's
+ * history includes its ancestor timelines, from before a restore or its branch point.
  */
 function picksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerge[] {
   const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
@@ -50,8 +50,9 @@ function picksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerg
 }
 
 /**
- * Returns the merges that renumbered rows, where one branch has the new IDs by any route and the other still has the
- * old IDs. Merges from the sequence number `until` on are ignored.
+ * Returns the merges that renumbered rows, where one branch has the new IDs, directly or through full merges, and the
+ * other branch has the rows under their old IDs. A merge of a later state than that other branch has counts only if
+ * both include `base`. Merges from the sequence number `until` on are ignored.
  */
 export function renumberingsOf(
   graph: MergeGraph,
@@ -83,9 +84,12 @@ function tablesOf(state: State, merges: readonly EarlierMerge[], part: 'picked' 
 }
 
 /**
- * Returns true if both branches contain more of some timeline than the base does. Causes are criss-cross merges, a
- * cherry-pick from a third branch, or a merge that cannot be a base because its state is no longer retained or it
- * included changes that were undone later. The merges in `known` are ignored.
+ * Returns true if both branches contain more of some timeline than the merge base does. The merges in `known` are
+ * ignored. Possible causes are:
+ *
+ * - criss-cross merges
+ * - a cherry-pick from a third branch
+ * - a merge that cannot be a base, because its state is no longer retained or includes changes that were undone later
  */
 function haveMoreInCommon(
   graph: MergeGraph,

@@ -35,7 +35,10 @@ export interface Inspection {
 
 export interface Obstacle {
   readonly reason: string;
-  /** Absent if the branch has changes, because the next step then depends on the command. */
+  /**
+   * Advice for the user. Absent if the obstacle is the branch's own changes, because the advice then depends on the
+   * command.
+   */
   readonly nextStep?: string;
 }
 

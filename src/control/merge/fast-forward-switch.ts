@@ -21,9 +21,12 @@ import type { MergeParts } from './merge-parts.ts';
 
 export interface Switch {
   readonly backupName: string | undefined;
-  /** True for an undo, where the new contents and their passwords were the branch's own. */
+  /**
+   * True if the passwords in the new contents may be retained. That is so for an undo, which brings back the branch's
+   * own contents.
+   */
   readonly trustsPasswords: boolean;
-  /** Runs in the transaction that swaps the timelines. */
+  /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
   record(prepared: PreparedTimeline): void;
 }
 
@@ -86,7 +89,8 @@ async function prepare(
   const { state, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = state.byId('branches', staged.parent_id)!;
-  // The first start of an internal branch revokes LOGIN from roles without a password.
+  // Note which roles can log in before the hidden branch first starts, because that start revokes LOGIN from roles
+  // without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
@@ -101,7 +105,8 @@ async function prepare(
       state.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
-    // The branch has no changes, so a merge from it copies only the sequence values that it used.
+    // Merge the branch into its new contents. The branch has no changes of its own, so this copies only the sequence
+    // values that it has used.
     const counterparts: [string, Counterparts | null][] = [];
     for (const { name: database } of catalog.databases(branch.id)) {
       if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {
@@ -133,7 +138,10 @@ async function prepare(
   });
 }
 
-/** The branch's roles keep their passwords and LOGIN. Other roles lose their passwords, except for a renamed role. */
+/**
+ * Returns the passwords and logins for the branch's new contents. The branch's own roles keep their passwords and
+ * LOGIN. Other roles lose their passwords, except for a renamed role.
+ */
 function ownPasswords(
   own: readonly RoleRow[],
   incoming: readonly ClusterRole[],
@@ -159,14 +167,20 @@ function ownPasswords(
   };
 }
 
-/** Resolves to the branch's head. */
+/**
+ * Throws if a writing transaction has ended in the branch since it was inspected. Otherwise resolves to the branch's
+ * head LSN.
+ */
 async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspected: BranchPoint): Promise<Lsn> {
   const lsn = await context.storage.headLsn(branch.timeline_id);
   if (await hasTransactionEnded(context.storage, inspected, lsn)) throw new WrittenMeanwhile(branch);
   return lsn;
 }
 
-/** In a branch that starts at `lsn`, only prepared transactions are still open. */
+/**
+ * Throws if the branch has a prepared transaction at `lsn`. It checks a new branch that starts at `lsn`, where only
+ * prepared transactions are still open.
+ */
 async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
   const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });
   try {

@@ -16,7 +16,10 @@ import { headOf, isIn, MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import { refuseUnseen } from './moved-on.ts';
 
-/** Autovacuum also commits transactions. The next inspection distinguishes those from clients' writes. */
+/**
+ * Maximum number of attempts at a fast-forward. A commit by autovacuum also fails an attempt, and the next inspection
+ * distinguishes it from a client's write.
+ */
 const ATTEMPTS = 3;
 
 /** The kinds of removed objects that get a warning. Other kinds hold no data. */
@@ -24,7 +27,10 @@ const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialize
 
 interface Plan extends Replacement {
   readonly isUndo: boolean;
-  /** The start of an error message, and the next step if the branch has changes. */
+  /**
+   * The start of the error message if the fast-forward is rejected, and the advice to add if the branch has changes of
+   * its own.
+   */
   readonly refusal: readonly [what: string, nextStep: string];
   record(inspection: Inspection, prepared: PreparedTimeline): void;
 }
@@ -110,7 +116,10 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
   };
 }
 
-/** The result if the source has committed nothing since the merge base. The branch's compute is then not restarted. */
+/**
+ * Returns an empty merge result if the source has committed nothing since the merge base, and otherwise undefined. The
+ * target's compute then needs no restart.
+ */
 async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): Promise<BranchMerge | undefined> {
   const { state, storage } = parts.context;
   const { contents } = plan;

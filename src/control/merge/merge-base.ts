@@ -32,7 +32,7 @@ export async function findBase(
   const graph = new MergeGraph(state, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // A candidate cannot be the base if its rows were renumbered on one side and no record translates the IDs.
+  // A point cannot be the merge base if a merge renumbered its rows on one side and no record translates the IDs.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);

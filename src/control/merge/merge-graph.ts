@@ -14,18 +14,21 @@ export interface Merge {
   readonly from: BranchPoint;
   /** The first point at which the target contains the merge. */
   readonly into: BranchPoint;
-  /** The point at which the merge was undone, if it was. */
+  /** The point in the target at which the merge was undone. Undefined if it was not undone. */
   readonly undone: BranchPoint | undefined;
   readonly isPick: boolean;
   readonly hasRenumbered: boolean;
-  /** True if the merge's row has a `remembered` value. */
+  /** True if the metadata records which rows the merge cherry-picked or renumbered (`remembered` is not null). */
   readonly isRemembered: boolean;
 }
 
 /** For each timeline, the LSN up to which a state contains that timeline's writes. */
 export type Contents = ReadonlyMap<string, number>;
 
-/** Selects the merges of a database, oldest first. `has_renumbered` is null if `remembered` is null. */
+/**
+ * Selects the merges of a database, oldest first, including the records that name no database. `has_renumbered` is null
+ * if `remembered` is null.
+ */
 function mergesOf(projectId: string, database: string) {
   return db
     .selectFrom('merges')
@@ -54,7 +57,7 @@ export function isIn(contents: Contents, { timelineId, lsn }: BranchPoint): bool
   return lsn <= (contents.get(timelineId) ?? 0);
 }
 
-/** Returns true if the state contains the merge but not its undo. */
+/** Returns true if a state with these contents includes the merge, but not the merge's undo. */
 export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
   return isIn(contents, into) && (undone === undefined || !isIn(contents, undone));
 }
@@ -66,8 +69,9 @@ export class MergeGraph {
   /** The merges by target timeline, newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
   /**
-   * Merges that carried changes which one of the two branches later undid. The undone changes count as unmerged again,
-   * so these merges cannot provide a base.
+   * The merges whose result includes an earlier merge but not that merge's undo. This applies only if the undone merge
+   * came from the history of one of the two branches, and the undo has reached either branch. The undone changes count
+   * as unmerged again, so these merges cannot provide a base.
    */
   readonly #withUndone = new Set<Merge>();
 
@@ -83,7 +87,8 @@ export class MergeGraph {
     for (const row of state.all(mergesOf(branch.project_id, database))) {
       const { sequence, into_timeline_id: timelineId, undone_lsn: undoneLsn } = row;
       const from = { timelineId: row.from_timeline_id, lsn: row.from_lsn };
-      // This row records the branch point of a removed branch (see `forgetMerges()`).
+      // A row with a `before_lsn` of 0 is not a merge. It records the branch point of a removed branch (see
+      // `forgetMerges()`).
       if (row.before_lsn === 0) this.#origins.set(timelineId, from);
       else {
         merges.push({
@@ -107,7 +112,10 @@ export class MergeGraph {
     }
   }
 
-  /** Returns a predicate that tells whether any changes from `first` have reached a given state. */
+  /**
+   * Returns a predicate that tells whether the point `first` has reached a given state, through ancestors or through
+   * any merge, even a cherry-pick or a merge that was undone.
+   */
   #spreadOf(first: BranchPoint): (state: BranchPoint) => boolean {
     const since = new Map([[first.timelineId, first.lsn]]);
     const has = ({ timelineId, lsn }: BranchPoint): boolean => {
@@ -134,7 +142,10 @@ export class MergeGraph {
     return origin === undefined || origin.timelineId === timelineId || lsn > origin.lsn;
   }
 
-  /** Returns what `start` contains through its ancestors and through the merges that `counts` accepts. */
+  /**
+   * Returns what the state `start` contains through its ancestors and through the merges that `counts` accepts. A merge
+   * is skipped if `start` also contains its undo.
+   */
   contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
     return this.#reach(start, this.#unlessUndone(start, counts));
   }
@@ -156,8 +167,8 @@ export class MergeGraph {
   }
 
   /**
-   * Returns the shortest chain of merges, in order, through which `start` contains `point`. Undefined if `start` does
-   * not contain it.
+   * Returns the shortest chain of full merges, oldest first, through which `start` contains `point`. The chain is empty
+   * if `point` is in the history of `start`. Returns undefined if `start` does not contain `point`.
    */
   routeTo(point: BranchPoint, start: BranchPoint): readonly Merge[] | undefined {
     for (const [{ timelineId, lsn }, route] of this.#walk(start, this.#unlessUndone(start, this.isWhole))) {
@@ -188,8 +199,9 @@ export class MergeGraph {
 }
 
 /**
- * Returns the first LSN that contains a merge. If the merge changed nothing or its commit was not found, that is just
- * after `before_lsn`. The first release recorded neither LSN.
+ * Returns the first LSN of the target that contains a merge. If the merge changed nothing or its commit was not found,
+ * that is just after `before_lsn`. The first release recorded neither LSN, so only the head (`Infinity`) counts as
+ * containing its merges.
  */
 function endOf({ before_lsn: before, after_lsn: after }: Pick<MergeRow, 'before_lsn' | 'after_lsn'>): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;

@@ -21,11 +21,11 @@ export interface BranchMerge {
   readonly sourceLsn: Lsn;
   /** The branch's head when the merge began. */
   readonly lsn: Lsn;
-  /** Absent for a preview, which is not an operation. */
+  /** The ID of the merge's operation. Absent for a preview, which is not an operation. */
   readonly operationId?: string;
   /** Whether a fast-forward is possible. Present only if there are conflicts. */
   readonly canFastForward?: boolean;
-  /** Present for a fast-forward and for its undo. A preview has no backup branch. */
+  /** The notes and the backup branch of a fast-forward or its undo. A preview has no backup branch. */
   readonly fastForward?: { readonly notes: readonly string[]; readonly backupId?: string };
 }
 

@@ -73,7 +73,8 @@ export class DeletedProjects {
     const { state, operations, now } = this.#context;
     const { row, removals } = state.transaction(() => {
       const row = this.#change(projectId, { deleted_at: now(), recoverable_until: null });
-      const branches = this.#branches.kept(projectId).toReversed(); // Newest first, so children precede their parents.
+      // Delete the newest branches first, so that children precede their parents.
+      const branches = this.#branches.kept(projectId).toReversed();
       return { row, removals: branches.map((branch) => ({ branch, operationId: this.#branches.hide(branch) })) };
     });
     for (const { branch, operationId } of removals) {

@@ -69,7 +69,7 @@ test('an imported cluster whose start lacks memory waits instead of being remove
 test('a restart abandons an import that is reading, and resumes one that is starting', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);
-  world.storage.importTimeline = () => new Promise(() => {}); // Never resolves, as if the process had died.
+  world.storage.importTimeline = () => new Promise(() => {}); // The import never finishes, as if the process had died.
   const reading = await world.control.imports.begin(DIRECTORY);
   world.storage.importTimeline = importTimeline;
   await world.restart();

@@ -246,7 +246,8 @@ export class Projects {
       pg_version: pgVersion,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
-      // The roles and databases cannot change before the compute's first start has created them.
+      // Mark the catalog as read, because the roles and databases cannot change before the compute's first start has
+      // created them.
       catalog_is_seen: 1,
       copies_subscriptions: action === 'import_data' ? 1 : 0,
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
@@ -292,7 +293,7 @@ export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' 
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;
-  // Only the container image can lack a supported major version.
+  // If a supported major version is missing, Strata runs from a container image that was built without it.
   const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',

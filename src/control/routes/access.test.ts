@@ -21,7 +21,7 @@ const NOBODY: Names = {
   operation: newOperationId(),
 };
 
-/** Values for the routes' other path parameters. */
+/** Values for the path parameters that are not in `Names`, such as a role or a snapshot. */
 const OTHERS: Readonly<Record<string, string>> = {
   role: 'stratadb_owner',
   database: 'stratadb',

@@ -23,7 +23,7 @@ export function registerAuditLog(api: FastifyInstance, audit: AuditLog, log: Log
       try {
         audit.add(entryOf(request, request.apiKey, reply.statusCode, payload));
       } catch (error) {
-        // The change was made, so the response must still be sent.
+        // Only log a failure to write the audit log. The request has already run, so its response must still be sent.
         log.error({ err: error, requestId: request.id }, 'could not record a change in the audit log');
       }
     }

@@ -58,7 +58,8 @@ function registerRoles(api: FastifyInstance, control: Control): void {
             }),
           };
     await control.endpoints.catalogSync.lookOrWake(catalogChanges.changeable(project, branch));
-    connection(undefined); // Validates the arguments before the password changes.
+    // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
+    connection(undefined);
     const { operationId, ...reset } = await control.resetPassword(project, branch, role);
     return { ...changed({ ...reset, operationIds: [operationId] }), ...connection(reset.password) };
   });

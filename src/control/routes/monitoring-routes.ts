@@ -33,7 +33,8 @@ export function registerMonitoring(
     const { period, fromMs } = windowOf(query);
     return { ...shownPeriod(period), samples: history.ofEndpoint(id, period, fromMs).map(ofEndpoint) };
   });
-  const version = packageVersion(); // Read once, because an upgrade replaces the file before the restart.
+  // Read the package version only once, because an upgrade replaces package.json before the platform restarts.
+  const version = packageVersion();
   serve(api, 'GET /version', () => ({ version }));
   serve(api, 'GET /requests/:request/progress', ({ params }) => {
     const progress = progressOf(params.request);

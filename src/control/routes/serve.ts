@@ -16,11 +16,11 @@ import {
 type Request<Name extends RouteName> = FastifyRequest & {
   readonly params: ParamsOf<Name>;
   readonly query: QueryOf<Name>;
-  /** A nullable body may also be missing. */
+  /** The request body. If the route's schema allows null, the body may also be missing. */
   readonly body: null extends BodyOf<Name> ? BodyOf<Name> | undefined : BodyOf<Name>;
 };
 
-/** A handler returns the reply when it has sent something other than the route's JSON response. */
+/** A route handler returns the route's JSON response, or the Fastify reply if it has already sent something else. */
 type Result<Name extends RouteName> = ResponseOf<Name> | FastifyReply;
 
 export function serve<Name extends RouteName>(

@@ -74,7 +74,7 @@ function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number 
     ...(lastActive === undefined ? {} : { compute_last_active_at: formatTimestampMs(lastActive) }),
     ...optionalTime('deleted_at', row.deleted_at),
     ...optionalTime('recoverable_until', row.recoverable_until),
-    // An extension to Neon's API.
+    // `incomplete` is an extension to Neon's API.
     ...(row.is_incomplete === 1 ? { incomplete: true } : {}),
   };
 }
@@ -195,7 +195,7 @@ export function endpoint(
     proxy_host: config.domain,
     suspend_timeout_seconds: row.suspend_timeout_seconds,
     provisioner: PROVISIONER,
-    // Extensions to Neon's API.
+    // The following endpoint fields are extensions to Neon's API.
     ...(replicaOf(row) === undefined ? {} : { replica_of: replicaOf(row) }),
     ...(lagBytes === undefined ? {} : { replication_lag_bytes: lagBytes }),
     ...(row.size_cu === null ? {} : { size_cu: row.size_cu }),
@@ -232,7 +232,7 @@ export function database(row: ListedDatabase): Database {
     branch_id: row.branch_id,
     name: row.name,
     owner_name: row.owner_name,
-    login_role: row.login_role, // An extension to Neon's API.
+    login_role: row.login_role, // `login_role` is an extension to Neon's API.
     created_at: formatTimestampMs(row.created_at),
     updated_at: formatTimestampMs(row.updated_at),
   };
@@ -281,7 +281,10 @@ export function branchStorage(row: BranchRow, label: string, sizes: TimelineSize
   };
 }
 
-/** `timestampUs` is the time of the last commit at or before the point. */
+/**
+ * Converts a point in a branch's history for the API. `timestampUs` is the time of the last commit at or before the
+ * point.
+ */
 export function point({ branch, lsn }: PointInHistory, timestampUs: number | undefined): HistoryPoint {
   return {
     branch_id: branch.id,

@@ -38,7 +38,9 @@ export class Autoscaler {
   /** The sizes that throttled each endpoint in the last hour, by endpoint ID. They survive a suspend. */
   readonly #tooSmall = new Map<string, readonly TooSmall[]>();
   #timer: NodeJS.Timeout | undefined;
-  /** The running checks, by subject. Checks of different subjects do not wait for each other. */
+  /**
+   * The running scaling checks, keyed by what each one scales. Checks with different keys do not wait for each other.
+   */
   readonly #looks = new Map<string, Promise<void>>();
 
   constructor(context: ControlContext, endpoints: Endpoints) {

@@ -28,7 +28,7 @@ export class IdleMonitor {
   readonly #lastActiveMs = new Map<string, number>();
   readonly #catalogLooks = new Map<string, { readonly lsn: string | undefined; readonly atMs: number }>();
   #timer: NodeJS.Timeout | undefined;
-  /** The running checks, by endpoint ID. */
+  /** The running idle checks, by endpoint ID. */
   readonly #looks = new Map<string, Promise<void>>();
   /** The backoff state of automatic restarts, by endpoint ID. */
   readonly #restarts = new Map<string, { readonly delayMs: number; readonly nextMs: number }>();
@@ -97,7 +97,7 @@ export class IdleMonitor {
     const decision = await this.#decide(endpoint);
     await this.#lookAtCatalog(endpoint, decision.lsn);
     if (decision.kind === 'stay') return;
-    // Runs outside the endpoint's mutex, so that clients do not wait for the maintenance check.
+    // Run the compute's maintenance outside the endpoint's mutex, so that clients do not wait for it.
     if (await this.#context.computes.maintain(endpoint.id, decision.lastActiveMs)) return;
     const suspended = await this.#endpoints.lifecycle.suspendIf(
       endpoint.id,

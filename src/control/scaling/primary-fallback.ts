@@ -59,7 +59,7 @@ export class PrimaryFallback {
   async #admitSoon(endpointId: string, signal: AbortSignal): Promise<Admission | undefined> {
     this.#endpoints.lifecycle.wake(endpointId).then(
       () => this.#late.delete(endpointId),
-      () => {}, // The start's operation records the error.
+      () => {}, // Ignore a failed wake here, because the start's operation records the error.
     );
     if (this.#late.has(endpointId) && this.#context.computes.running(endpointId) === undefined) return undefined;
     const patience = new AbortController();

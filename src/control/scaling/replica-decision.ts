@@ -32,7 +32,7 @@ const REMOVE_AFTER_MS = 120_000;
  */
 const BUSY_SHARE = 0.4;
 const SPARE_SHARE = 0.2;
-/** Thresholds as fractions of the time spent waiting for CPU. */
+/** The fractions of time spent waiting for CPU at which computes count as busy, or as having spare capacity. */
 const BUSY_WAIT_SHARE = 0.2;
 const SPARE_WAIT_SHARE = 0.02;
 

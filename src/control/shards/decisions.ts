@@ -10,8 +10,8 @@ export async function pruneDecisions(parts: ShardParts, { home, layout }: Sharde
   const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
   const [homeId, ...otherIds] = writerIds as [string, ...string[]];
   if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
-  // Every shard prepared these transactions before they were decided. If a shard does not list one as unfinished
-  // afterwards, it has committed it.
+  // Read the decisions first. Every shard prepared a transaction before it was decided, so a shard that does not list
+  // it as unfinished afterwards has committed it.
   const decided = await computeShards.run(homeId, layout.version, 'listDecisions');
   if (decided.length === 0) return;
   const others = await Promise.all(otherIds.map((id) => computeShards.run(id, layout.version, 'listUnfinished')));

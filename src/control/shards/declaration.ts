@@ -46,7 +46,7 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(state, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Install the declaration again, because clients could change the schema until the computes stopped.
+  // Install the sharding declaration a second time, because clients could change the schema until the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {

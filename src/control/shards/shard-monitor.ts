@@ -42,7 +42,10 @@ export class ShardMonitor {
   #timer: NodeJS.Timeout | undefined;
   /** The running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
   readonly #running = new Set<string>();
-  /** The start count at which `endMove` last ran, by endpoint ID. */
+  /**
+   * For each endpoint ID, the value of its start counter when the monitor last stopped its change recording
+   * (`endMove`).
+   */
   readonly #endedMoves = new Map<string, number>();
 
   constructor(parts: ShardParts) {
@@ -59,7 +62,10 @@ export class ShardMonitor {
     clearInterval(this.#timer);
   }
 
-  /** Call this after an undo, which may have left its source shard recording changes. */
+  /**
+   * Makes the monitor stop the change recording on every shard again. Call it after the undo of a split, which may have
+   * left its source shard recording changes.
+   */
   noteMove(): void {
     this.#endedMoves.clear();
   }

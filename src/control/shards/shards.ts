@@ -80,7 +80,7 @@ export class Shards {
     if (currentLayout(context.state, home) === undefined) return;
     endpoints.shards.createMissing(home);
     for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
-    // A running shard operation matches the endpoints itself when it ends.
+    // If a shard operation is running, it updates the computes itself when it ends.
     if (branches.shardLanes.hasOperation(home.id)) return;
     await branches.shardLanes.step(home.id, () =>
       Promise.all(runningEndpoints(this.#parts, home).map(({ id }) => tryAssign(this.#parts, id))),

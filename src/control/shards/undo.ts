@@ -67,7 +67,8 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // From here on, `assign` is harmless: it releases the copy's snapshot, but does not stop the change recording.
+  // From here on, sending the layout to the source (`assign`) is harmless: it releases the copy's snapshot, but does
+  // not stop the change recording.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
     // Let the pageserver ingest the copied rows now, so that the write pause does not have to wait for that.
@@ -136,7 +137,8 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
     state.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
-  // The source then rejects the routers that still use it, which tells them that the layout has changed.
+  // Give the removed shard the new layout too. It then rejects the routers that still use it, which tells them that the
+  // layout has changed.
   await Promise.all(runningEndpoints(parts, source.branch).map(({ id }) => tryAssign(parts, id)));
   return { pauseMs };
 }

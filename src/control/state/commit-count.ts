@@ -33,7 +33,7 @@ export class CommitCount {
       this.#file ??= openSync(this.#path, constants.O_WRONLY | constants.O_CREAT, 0o600);
       writeSync(this.#file, `${String(count).padStart(DIGIT_COUNT, '0')}\n`, 0);
     } catch {
-      // A count that is too low is safe.
+      // A failed write leaves the stored commit count too low, which is safe.
     }
   }
 }

@@ -37,7 +37,10 @@ interface Sample {
   readonly commits: string;
   /** The process ID of the session that holds the lock. */
   readonly pid: number | null;
-  /** Null while that session is running a statement, or if the server does not show the session's activity. */
+  /**
+   * The time since which the leader's session has been idle. Null while that session is running a statement, or if the
+   * server does not show its activity.
+   */
   readonly idle_since: string | null;
 }
 
@@ -84,7 +87,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   };
   const afterFailure = (): boolean => {
     disconnect();
-    [silentMs, graceMs] = [0, silenceMs]; // After a restart of the server, the leader may reconnect first.
+    // The Postgres server may have restarted, so give the leader time to reconnect first.
+    [silentMs, graceMs] = [0, silenceMs];
     return last === undefined;
   };
   try {

@@ -148,7 +148,7 @@ export const MIGRATIONS: readonly string[] = [
   DROP INDEX endpoints_project;
   CREATE INDEX imports_branch ON imports (branch_id);
   `,
-  // A branch whose compute never ran still has the enabled subscriptions of its parent.
+  // Tracking of subscriptions. A branch whose compute never ran still has the enabled subscriptions of its parent.
   `
   ALTER TABLE branches ADD COLUMN copies_subscriptions INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN disabled_subscriptions TEXT NOT NULL DEFAULT '[]';

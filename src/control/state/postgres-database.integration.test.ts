@@ -100,7 +100,7 @@ test('an old metadata schema is copied and then migrated to match a new one', as
   first.close();
   const { database, state } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
-  // Prepares the statements that are reused after the migration below.
+  // Copy once before the migration, so that the second copy reuses statements that were prepared for the old schema.
   database.copyTo(join(folder, 'copy'), MIGRATIONS);
   database.migrate([...MIGRATIONS, more]);
   assert.equal(database.version, MIGRATIONS.length + 1);

@@ -203,10 +203,13 @@ export class PostgresDatabase implements StateDatabase {
   #ask(request: Request): Answer {
     if (this.#isClosed) throw new StrataError('unavailable', `the connection to metadata ${this.name} is closed`);
     this.#port.postMessage(request);
-    // The worker sets the flag and then notifies, so the notification for one response can arrive during the next wait.
+    // Check the flag in a loop. The worker sets the flag and then notifies, so the notification for one response can
+    // arrive during the next wait.
     while (Atomics.load(this.#answered, 0) === 0) {
       if (Atomics.wait(this.#answered, 0, 0, WAIT_MAX_MS) !== 'timed-out') continue;
-      this.#isClosed = true; // A late response would be mistaken for the response to the next request.
+      // Stop using the connection after a timeout, because a late response would be mistaken for the response to the
+      // next request.
+      this.#isClosed = true;
       this.#onLost('the server does not respond');
       throw new StrataError('unavailable', `metadata ${this.name} does not respond`);
     }

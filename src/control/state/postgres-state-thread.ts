@@ -28,7 +28,7 @@ export interface ThreadData {
   readonly answered: Int32Array;
   /** The connection parameters, with all defaults already applied. */
   readonly parameters: ConnectionParameters;
-  /** If undefined, the commit count is not stored locally. */
+  /** The path of the file with the last known commit count. If undefined, the count is not stored locally. */
   readonly commitCountPath: string | undefined;
 }
 
@@ -38,7 +38,7 @@ export interface Holder {
   readonly schema_version: number;
   /** The ID of the installation that owns the database. Empty if none has used it yet. */
   readonly platform: string;
-  /** 0 if the database is only a copy of metadata that a platform uses elsewhere. */
+  /** 1 if a platform uses this database. 0 if it is only a copy of metadata that a platform uses elsewhere. */
   readonly is_in_use: number;
   /** The number of committed transactions. It never decreases, even if the metadata is moved elsewhere and back. */
   readonly commits: number;

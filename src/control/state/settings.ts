@@ -32,7 +32,10 @@ export class Settings implements Generations {
   readonly #state: State;
   readonly #safekeepersName: SettingName;
 
-  /** Only a cluster has more than one group of safekeepers. */
+  /**
+   * `safekeeperGroup` selects the group whose safekeeper configuration is read and stored. Only a cluster has more than
+   * one group.
+   */
   constructor(state: State, safekeeperGroup = 1) {
     this.#state = state;
     this.#safekeepersName = safekeeperGroup === 1 ? 'safekeepers' : `safekeepers-${safekeeperGroup}`;

@@ -132,7 +132,8 @@ export function isOutOfSpace(error: unknown): boolean {
 /** Writes a consistent snapshot of the database to `path` and fsyncs it, replacing any existing file. */
 export function copyDatabase(database: DatabaseSync, path: string): void {
   rmSync(path, { force: true });
-  closeSync(openSync(path, 'w', 0o600)); // VACUUM INTO accepts an empty file and preserves its mode.
+  // Create the file first, with mode 0600. VACUUM INTO accepts an empty file and preserves its mode.
+  closeSync(openSync(path, 'w', 0o600));
   database.prepare('VACUUM INTO ?').run(path);
   const file = openSync(path, 'r');
   fsyncSync(file);

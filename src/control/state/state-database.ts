@@ -39,12 +39,15 @@ export interface StateDatabase {
    * migrations.
    */
   copyTo(path: string, migrations: readonly string[]): void;
-  /** A database on the local disk calls `freeSpace` when a write does not fit, and retries if that returns true. */
+  /**
+   * Registers `freeSpace`. A database on the local disk calls it when a write does not fit, and retries the write if it
+   * returns true.
+   */
   onFullDisk?(freeSpace: () => boolean): void;
   close(): void;
 }
 
 /** The key of the advisory lock in Postgres. Several platforms may use one database, each with its own schema. */
 export const STATE_LOCK = `hashtextextended('strata state in ' || current_schema(), 0)`;
-/** Part of the message for a lock that another session holds. */
+/** Part of the error message that reports that another platform holds the metadata database's lock. */
 export const IN_USE = 'in use by the platform';

@@ -35,9 +35,9 @@ interface ProjectsTable {
   readonly name: string;
   /** The Postgres major version of the default branch. */
   readonly pg_version: number;
-  /** JSON: ProjectSettingsData. */
+  /** The project's settings: `ProjectSettingsData` as JSON. */
   readonly settings: string;
-  /** JSON: DefaultEndpointSettings. */
+  /** The defaults for the project's endpoints: `DefaultEndpointSettings` as JSON. */
   readonly default_endpoint_settings: string;
   readonly store_passwords: number;
   readonly history_retention_seconds: number;
@@ -110,7 +110,7 @@ interface BranchesTable {
   readonly restored_from: string | null;
   readonly restored_as: string | null;
   readonly restore_status: 'restored' | 'finalized' | null;
-  /** JSON: ScheduleItem[]. */
+  /** The schedule of automatic snapshots: `ScheduleItem[]` as JSON. */
   readonly backup_schedule: string;
   /** Scheduled snapshots that were due by this time have been taken, or predate the schedule. */
   readonly backed_up_at: number | null;
@@ -151,15 +151,18 @@ interface MergesTable {
   readonly undone_lsn: number | null;
   /** 1 for a cherry-pick, which merges only some tables or rows. */
   readonly is_partial: number;
-  /** `Counterparts` as JSON; null: they are not known. */
+  /** The merge's mapping of corresponding objects: `Counterparts` as JSON. Null if the mapping is unknown. */
   readonly counterparts: string | null;
-  /** JSON: RememberedTable[]. Null if the merge predates this column or its data was discarded. */
+  /**
+   * The rows that the merge cherry-picked or renumbered: `RememberedTable[]` as JSON. Null if the merge predates this
+   * column or its data was discarded.
+   */
   readonly remembered: string | null;
 }
 
 interface IdsMovesTable {
   readonly timeline_id: string;
-  /** The branch had this row's `ids_ahead` up to this LSN. */
+  /** The LSN up to which the timeline had the sequence offset `ids_ahead`. */
   readonly lsn: number;
   readonly ids_ahead: number;
 }
@@ -167,7 +170,7 @@ interface IdsMovesTable {
 interface StartedMergesTable {
   readonly into_timeline_id: string;
   readonly xid: string;
-  /** JSON: MergeRecord. */
+  /** The record to store if the merge's transaction commits: `MergeRecord` as JSON. */
   readonly record: string;
 }
 
@@ -175,18 +178,18 @@ interface SettledConflictsTable {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly conflict_id: string;
-  /** A Settlement as JSON. */
+  /** The conflict's resolution: a `Settlement` as JSON. */
   readonly settlement: string;
 }
 
 /** One row per in-place restore. The branch's previous data is in a separate branch, the backup. */
 interface RestoresTable {
-  /** Not a foreign key, because the backup branch may be deleted. */
+  /** The ID of the backup branch. It is not a foreign key, because that branch may be deleted. */
   readonly backup_id: string;
   readonly branch_id: string;
   /** The branch and its backup have the same history up to this time, in microseconds since 1970. */
   readonly shared_until_us: number;
-  /** Null while the restore is running. The backup's row then still has the new timeline. */
+  /** The time of the restore. Null while the restore is running; the backup's row then still has the new timeline. */
   readonly restored_at: number | null;
 }
 
@@ -200,7 +203,7 @@ interface EndpointsTable {
   readonly type: 'read_write' | 'read_only';
   readonly state: 'init' | 'active' | 'idle';
   readonly pending_state: 'active' | 'idle' | null;
-  /** JSON: EndpointSettingsData. */
+  /** The endpoint's settings: `EndpointSettingsData` as JSON. */
   readonly settings: string;
   readonly autoscaling_limit_min_cu: number;
   readonly autoscaling_limit_max_cu: number;
@@ -208,7 +211,7 @@ interface EndpointsTable {
   readonly size_cu: number | null;
   /** The reason for the last autoscaling change. */
   readonly size_reason: string | null;
-  /** 0 means the platform's default, and -1 means never suspend. */
+  /** The idle time before the endpoint is suspended. 0 means the platform's default, and -1 means never suspend. */
   readonly suspend_timeout_seconds: number;
   readonly pooler_enabled: number;
   readonly disabled: number;
@@ -266,7 +269,7 @@ interface PasswordsTable {
   readonly sealed: Uint8Array;
   /** The context with which the password was encrypted (secrets.ts). */
   readonly sealed_for: string;
-  /** For passwords from earlier releases, a small ordinal instead of a time. */
+  /** The time at which the password was generated. Passwords from earlier releases have a small ordinal instead. */
   readonly created_at: number;
 }
 
@@ -317,7 +320,7 @@ interface ApiKeysTable {
   readonly project_id: string | null;
 }
 
-/** access.ts defines what each scope permits. */
+/** The scope of an API key. access.ts defines what each scope permits. */
 type ApiKeyScope = 'all' | 'read' | 'metrics';
 
 type OperationAction =
@@ -328,17 +331,17 @@ type OperationAction =
   | 'start_compute'
   | 'suspend_compute'
   | 'apply_config'
-  /** Used for merges, as the closest action that Neon's clients know. */
+  /** Merges are recorded under this action, because it is the closest one that Neon's clients know. */
   | 'apply_schema_from_branch';
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 
 /** A node of a cluster: any process other than the control plane. */
 interface NodesTable {
-  /** The role and the number, as in `agent-2`, or the name of the pod if `pod_uid` is set. */
+  /** The node's role and number, as in `agent-2`, or the name of its pod if `pod_uid` is set. */
   readonly id: string;
   readonly role: NodeRole;
-  /** Numbered from 1 within each role. For a safekeeper, this is its ID in the consensus protocol. */
+  /** The node's number, counted from 1 within each role. For a safekeeper, this is its ID in the consensus protocol. */
   readonly number: number;
   /** SHA-256 of the secret in the node's data directory. */
   readonly secret_hash: string;
@@ -349,7 +352,7 @@ interface NodesTable {
   readonly created_at: number;
   /** The name of the node's pod, on Kubernetes. */
   readonly pod_name: string | null;
-  /** Set for a node whose identity ends with its pod. A safekeeper outlives its pod, so it has none. */
+  /** The pod's UID, for a node whose identity ends with its pod. Null for a safekeeper, which outlives its pod. */
   readonly pod_uid: string | null;
   /** The only project that an agent in a pod may ever serve. Null while the pod is a spare. */
   readonly project_id: string | null;
@@ -369,7 +372,7 @@ interface AttachmentsTable {
   readonly tenant_id: string;
   /** A project's safekeeper group never changes. */
   readonly safekeeper_group: number;
-  /** The pageserver. This and the generation are null before the first attachment. */
+  /** The pageserver that serves the project. This and the generation are null before the first attachment. */
   readonly node_id: string | null;
   readonly generation: number | null;
   /** 1 if an operator chose the pageserver, so that rebalancing does not move the project. */
@@ -384,7 +387,7 @@ interface ShardLayoutsTable {
   readonly source_timeline_id: string | null;
   readonly db_name: string;
   readonly db_oid: number;
-  /** JSON: Shard[]. */
+  /** The layout's shards: `Shard[]` as JSON. */
   readonly shards: string;
   readonly next_number: number;
 }

@@ -86,7 +86,8 @@ export async function rejectObstacles(
   };
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
   const obstacles = [
-    ...(await missingExtensions(from)), // The old server needs the extensions to dump the schema.
+    // The old Postgres version needs the extensions too, in order to dump the schema.
+    ...(await missingExtensions(from)),
     ...(await missingExtensions(to)),
     ...naming(
       missingLibraries,

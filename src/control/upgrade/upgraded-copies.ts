@@ -83,8 +83,8 @@ export class UpgradedCopies implements Disposable {
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
-    // Use the last commit's LSN. A time resolves to the end of a commit, so no time after the upgrade resolves to an
-    // earlier LSN.
+    // Record the upgrade at the last commit's LSN rather than at the head. A time resolves to the end of a commit, so
+    // no time after the upgrade then resolves to an earlier LSN.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
     state.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
     this.#logStep('switch');

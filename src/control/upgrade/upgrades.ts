@@ -100,7 +100,7 @@ export class Upgrades {
 
     using copies = new UpgradedCopies(this.#parts, upgrade);
     const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
-    // With a dump, `create` inspects the source compute itself.
+    // For an upgrade by dump and restore, `create` inspects the source compute itself.
     if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
     const { id, notes } = await copies.create(source);
     const created = state.transaction(() => {
@@ -176,7 +176,7 @@ export class Upgrades {
       return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
     };
     let [head, copy, operationId]: [BranchPoint?, UpgradedCopy?, string?] = [];
-    // `prepare` runs again if a new endpoint had to be stopped.
+    // `prepare` must be idempotent, because it runs again if an endpoint that was added meanwhile had to be stopped.
     const prepare = async (): Promise<void> => {
       await storage.endWrites(branch.timeline_id);
       head ??= await this.#headOf(branch);
@@ -187,7 +187,7 @@ export class Upgrades {
     const exchange = (): void => {
       rejectChanged();
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
-      // After a dump, only the backup has the earlier history.
+      // After an upgrade by dump and restore, only the backup branch has the earlier history.
       restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
       state.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
       operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');

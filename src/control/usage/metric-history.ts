@@ -179,7 +179,8 @@ export class MetricHistory {
       if (!FIGURES[name].grows) return value;
       const earlier = before?.[name];
       if (!isContinued || earlier === undefined) return null;
-      return value < earlier ? value : value - earlier; // The counter was reset.
+      // A value below the previous sample means that the counter was reset.
+      return value < earlier ? value : value - earlier;
     };
     const values = Object.fromEntries(NAMES.map((name) => [name, valueOf(name)])) as Figures;
     const sample = { step_ms: stepMs, start: atMs - (atMs % stepMs), subject, ms: isContinued ? atMs - last!.atMs : 0 };
