@@ -60,7 +60,7 @@ export async function findCommits(
     const version = toPgVersion(Math.trunc(Number(number) / 10_000));
     return await commitsIn({ version, startLsn, chunks: readWal(client, startLsn, parseLsn(end!)) }, xids);
   } catch {
-    return new Map(); // The transactions are committed even if their records cannot be read.
+    return new Map(); // A failure to read the WAL must not fail the merge, whose transactions are already committed.
   }
 }
 

@@ -7,7 +7,7 @@ export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 
 /** The kind of conflict for each SQLSTATE that rows can cause. */
 export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
-  // A value is too long for its type, or a bit string is too short.
+  // The first two SQLSTATEs mean that a value is too long for its type, and that a bit string has the wrong length.
   22001: 'check',
   22026: 'check',
   23502: 'not_null',

@@ -9,7 +9,7 @@ import ID_TEXTS from './conflict-id-texts.json' with { type: 'json' };
 
 export interface ConflictMessage {
   readonly message: string;
-  /** Replaces `message` in the hash that is the conflict's id. */
+  /** The text that is hashed in place of `message` to compute the conflict's ID. */
   readonly idText: string;
 }
 

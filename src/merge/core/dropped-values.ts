@@ -18,7 +18,7 @@ import { type Column, readCells } from './tables.ts';
 const UNMATCHED_CHARACTERS_MAX = 4 * 1024 * 1024;
 
 export class DroppedValues {
-  /** True once no later change can alter the result. */
+  /** True once the column is known to have a new value, whatever changes follow. */
   isCertain = false;
   /** Whether a row was inserted with a value other than a default. */
   isAnyInserted = false;
@@ -37,7 +37,10 @@ export class DroppedValues {
     this.#defaults = defaults;
   }
 
-  /** `column` is the column's definition in the merge base. Undefined if the table is new. */
+  /**
+   * Creates the check for one dropped column. `column` is its definition in the merge base, or undefined if the table
+   * is new.
+   */
   static async of(base: Client, table: ComparedTable, name: string, column?: Column): Promise<DroppedValues> {
     const constant = column && constantDefaultOf(column);
     const value = constant === undefined ? null : (await readCells(base, `SELECT ${constant}`))[0]![0]!;

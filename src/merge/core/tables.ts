@@ -76,7 +76,7 @@ export interface Table extends Key {
   readonly references: readonly number[];
   /** True if a foreign key of any table references this table. */
   readonly isReferenced: boolean;
-  /** True if some partitions are foreign tables. */
+  /** True if some of the table's partitions are foreign tables. */
   readonly has_foreign_parts: boolean;
   /**
    * For an extension's configuration table: the extension's version, and the WHERE clause that excludes the extension's
@@ -128,7 +128,10 @@ const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
 
 const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
 
-/** Reads the unscoped catalogs, because the referencing table may be outside the scope. */
+/**
+ * Condition that a foreign key references the table. It reads the catalogs without the merge's scope, because the
+ * referencing table may be outside it.
+ */
 const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
   WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
     AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;

@@ -12,13 +12,13 @@ export type MergedCell = string | null | { readonly sql: string };
 
 export interface CellConflict {
   readonly kind: MergeConflictKind;
-  /** The index among the compared columns. Absent if the conflict concerns the whole row. */
+  /** The index of the conflicting column among the compared columns. Absent if the conflict concerns the whole row. */
   readonly column?: number;
 }
 
 export type RowAction =
   | { readonly kind: 'insert'; readonly cells: readonly MergedCell[] }
-  /** `cells` is keyed by the index among the compared columns. */
+  /** An update's `cells` are keyed by their index among the compared columns. */
   | { readonly kind: 'update'; readonly cells: ReadonlyMap<number, MergedCell> }
   | { readonly kind: 'delete' }
   | { readonly kind: 'none' };

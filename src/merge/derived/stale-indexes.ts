@@ -69,7 +69,10 @@ const STALE_INDEXES = `WITH on_generated AS (${UNIQUE_ON_GENERATED})
   WHERE indexrelid = ANY ($1::oid[] || ARRAY(TABLE on_generated)) AND indisvalid AND ${IS_MAINTAINED}
   ORDER BY (SELECT count(*) FROM pg_partition_ancestors(i.oid)) DESC, nspname, i.relname`;
 
-/** `generated` has the pg_attrdef OIDs of the columns that will be recomputed. */
+/**
+ * Returns the statements that rebuild the stale indexes. `generated` has the pg_attrdef OIDs of the columns that will
+ * be recomputed.
+ */
 export async function readStaleIndexes(
   client: Client,
   indexes: readonly number[],

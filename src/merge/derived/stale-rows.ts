@@ -36,7 +36,10 @@ const named = (oid: string): string =>
   `(SELECT json_build_object('schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
     FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = ${oid})`;
 
-/** `query` returns the table, the name, the condition, the assignment and the path. */
+/**
+ * Wraps a query for stale rows, adding each table's name and partition root. `query` must return the table, the name,
+ * the condition, the assignment and the path.
+ */
 const inTables = (query: string): string =>
   `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,
     condition, assignment, path
@@ -94,7 +97,10 @@ const QUERIES = { generated: GENERATED, partitionKey: PARTITIONS, check: CHECKS 
 
 export type RowCondition = keyof typeof QUERIES;
 
-/** `oids` identify the objects as in dependents.ts. */
+/**
+ * Returns SQL that finds the stale rows of each object. `oids` identify the objects as `DatabaseObject.oid` does
+ * (dependents.ts).
+ */
 export async function readStaleRows(client: Client, kind: RowCondition, oids: readonly number[]): Promise<StaleRows[]> {
   if (oids.length === 0) return [];
   const { rows } = await client.query<Found>(QUERIES[kind], [oids]);

@@ -29,7 +29,7 @@ export interface Lineage {
 interface Rename {
   readonly object: Named;
   readonly to: string;
-  /** Set if the object moves to another schema rather than being renamed: its current schema. */
+  /** The object's current schema, if the object is to be moved to another schema rather than renamed. */
   readonly fromSchema?: string;
 }
 

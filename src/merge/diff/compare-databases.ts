@@ -17,7 +17,7 @@ export interface ComparedCluster {
   readonly oids?: ReadonlyMap<string, number | undefined>;
   /** Opens a superuser session whose search path has no user functions ahead of the built-in ones. */
   open(database: string): Promise<Client>;
-  /** If absent, the sessions act as superuser throughout. */
+  /** Controls the privileges of the sessions. If absent, they act as superuser throughout. */
   readonly rights?: UsersRights;
 }
 
@@ -76,7 +76,7 @@ async function compareDatabase(
 ): Promise<boolean> {
   const clients = await Promise.all([before, after].map((cluster) => cluster.open(database)));
   const [first, second] = clients as [Client, Client];
-  // Closing the sessions makes their running queries fail.
+  // To cancel the comparison, close the sessions, which makes their running queries fail.
   const stop = (): void => clients.forEach((client) => void client.end());
   reader.signal?.addEventListener('abort', stop);
   try {

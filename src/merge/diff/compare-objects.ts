@@ -125,9 +125,9 @@ interface SchemaObjects {
   readonly unknown: readonly Diagnostic[];
 }
 
-/** These kinds belong to the cluster, not to a database. */
+/** Roles and memberships are not compared, because they belong to the cluster and not to a database. */
 const NOT_COMPARED: ReadonlySet<string> = new Set(['membership', 'role']);
-/** These kinds of facts are reported as attributes of the object that they describe. */
+/** Comments, defaults and security labels are reported as attributes of the object that they describe. */
 const ATTRIBUTES: ReadonlySet<string> = new Set(['comment', 'default', 'securityLabel']);
 
 async function readObjects(client: Client, secrets: Secrets, rights: UsersRights | undefined): Promise<SchemaObjects> {
@@ -157,13 +157,13 @@ async function readObjects(client: Client, secrets: Secrets, rights: UsersRights
 }
 
 /**
- * Adds the extra properties to the objects. Something that is not a fact, such as a view's column, becomes an object if
- * it has properties on either side.
+ * Adds the properties that pg-delta lacks to the schema objects. Something for which pg-delta has no fact, such as a
+ * view's column, becomes an object if it has properties on either side.
  */
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);
   for (const [key, { id, whole, properties, factKey, wholeKey }] of own.holders) {
-    // The containing object belongs to an extension.
+    // Skip a part whose containing object is not compared, because that object belongs to an extension.
     if (wholeKey !== undefined && !own.objects.has(wholeKey)) continue;
     const on = whole === null ? undefined : { kind: kindOf(whole), name: nameOf(whole) };
     const place = { kind: kindOf(id), schema_name: schemaOf(id)!, ...(on && { on }), name: nameOf(id) };

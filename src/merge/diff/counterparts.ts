@@ -8,13 +8,14 @@ import type { Counterparts } from '../../api/row-comparison.ts';
 import type { Named } from './named.ts';
 
 /**
- * Marks a mapping in which unlisted objects have no counterpart. A base can be older than the merged state and have
- * objects that were dropped by then. Earlier releases lack this marker, and omitted objects with equal IDs.
+ * The key that marks an object mapping in which unlisted objects have no counterpart, except as `SAME_UP_TO` says.
+ * Unlisted objects occur because a base can be older than the merged state, and have objects that were dropped by then.
+ * Mappings of earlier releases lack this key, and omit the objects that have the same ID on both sides.
  */
 const ALL_OTHERS = '*';
 /**
- * A merge lists only the objects in its scope. The value under this key is the OID up to which unlisted objects have
- * the same ID on both sides.
+ * A merge with a scope lists only the objects in that scope. In its mapping, the value under this key is the OID up to
+ * which unlisted objects have the same ID on both sides.
  */
 const SAME_UP_TO = '<=';
 
@@ -25,8 +26,8 @@ const SAME_UP_TO = '<=';
 export type Correspondence = readonly Counterparts[] | 'past' | undefined;
 
 /**
- * Maps each object of `first` to its counterpart in `second`. An unknown or recreated object is matched by name. Each
- * object must follow the one that contains it.
+ * Maps each object of `first` to its counterpart in `second`. An object that `known` does not map, or that was
+ * recreated, is matched by name. In `first`, each object must come after the object that contains it.
  */
 export function pairNamed(
   first: readonly Named[],
@@ -49,7 +50,8 @@ export function pairNamed(
     const parent = firstById!.get(object.parent);
     const otherParent = parent === undefined ? '' : found.get(parent)?.id;
     const numbered = byNumber(object);
-    // Only direct members of a schema can move, so a part with a different parent is not the same object.
+    // Only direct members of a schema can move to another parent. A column or other part is therefore not the same
+    // object if its parent differs.
     const isInOther = parent !== undefined && parent.kind !== 'schema' && numbered?.parent !== otherParent;
     const other = (isInOther ? undefined : numbered) ?? byPlace.get(placeOf(otherParent, object));
     if (other !== undefined) found.set(object, other);
@@ -57,7 +59,10 @@ export function pairNamed(
   return found;
 }
 
-/** Computes the mapping at the end of a merge, when corresponding objects have the same name. */
+/**
+ * Computes the mapping from the source's objects to the target's at the end of a merge, when corresponding objects have
+ * the same name.
+ */
 export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[]): Counterparts {
   const found = pairNamed(theirs, ours, undefined);
   const ids = theirs.map((object) => [object.id, found.get(object)?.id ?? null] as const);
@@ -82,12 +87,17 @@ export function withUnchanged(
   };
 }
 
-/** Returns the ID that an object of the base has in the other database, or null if it is unknown. */
+/**
+ * Returns the ID that an object of the base has in the other database, or null if the object has no known counterpart.
+ */
 export function idInSide(known: Correspondence, id: string): string | null {
   return known === undefined ? null : known === 'past' ? id : known.reduce(counterpartOf, id);
 }
 
-/** The inverse of `idInSide`. */
+/**
+ * Returns a function that maps an object's ID in the other database to its ID in the base, or to null. This is the
+ * inverse of `idInSide`.
+ */
 export function idInBase(known: Correspondence): (id: string) => string | null {
   const listed = typeof known === 'object' ? known.flatMap(Object.keys) : [];
   const inverse = new Map(listed.map((id) => [idInSide(known, id), id]));
