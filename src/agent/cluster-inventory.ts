@@ -13,7 +13,8 @@ interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
 }
 
 /**
- * The platform's own roles have NO_PASSWORD. Default attributes are omitted, because a merge creates roles with them.
+ * Selects the cluster's roles, databases and their definitions. The platform's own roles, which have NO_PASSWORD, are
+ * excluded. Default role attributes are omitted, because a merge creates roles with them.
  */
 const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DISTINCT FROM '${NO_PASSWORD}'),
   databases AS (

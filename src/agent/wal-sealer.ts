@@ -6,7 +6,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../base/log.ts';
 import { within } from '../base/time-limit.ts';
 
-/** How long the start of a compute waits for a seal. A replica that starts earlier receives the seal later. */
+/**
+ * How long a compute's start waits for the timeline's WAL to be sealed. A replica that starts without the seal receives
+ * it later.
+ */
 const START_WAIT_MS = 5_000;
 const RETRY_MIN_MS = 20;
 const RETRY_MAX_MS = 2_000;

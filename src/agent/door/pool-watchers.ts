@@ -7,7 +7,10 @@ import type { PoolSignals } from '../../api/door/door-protocol.ts';
 import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 
-/** Postgres checks for other sessions in a claimed database at the same interval. */
+/**
+ * The interval for polling the pool signals. It equals the interval at which Postgres checks for other sessions in a
+ * database that a statement needs exclusively.
+ */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
 /** How long a proxy still counts as a user of the compute after its call has returned. */

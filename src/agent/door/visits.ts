@@ -43,7 +43,7 @@ export class Visits {
     this.#proxies.set(signal, proxy);
     signal.addEventListener('abort', () => {
       for (const visit of proxy.visits) visit.leave();
-      // Otherwise, the lost proxy's sessions would keep their locks.
+      // Close the lost proxy's connections, so that their sessions release their locks.
       for (const socket of proxy.sockets) socket.destroy();
     });
     return proxy;

@@ -9,7 +9,7 @@ import { endJointCommits, isCommitted } from '../../postgres/joint-commit.ts';
 export interface MergeProgress {
   /** The process IDs of the worker's sessions in the target. */
   readonly pids: number[];
-  /** Present if the worker was allowed to commit. */
+  /** The details of the merge's commit. Present if the worker was allowed to commit. */
   commit?: Parameters<MergeEnd['willCommit']>;
 }
 

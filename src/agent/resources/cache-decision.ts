@@ -62,7 +62,7 @@ export function decideCaches<Cache extends CacheState>(
 }
 
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
-  // The disk is full for another reason, such as a lack of inodes.
+  // Remove all unused caches if the disk is full despite enough free bytes, for example because it lacks inodes.
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;

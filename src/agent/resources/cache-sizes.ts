@@ -68,7 +68,8 @@ export class CacheSizes {
       if (signal.aborted) return;
       if (this.#computes.all.has(endpointId)) {
         this.#changed.delete(endpointId);
-        this.#measurements.delete(endpointId); // The measurement may belong to the previous instance.
+        // Discard the last measurement, which may be that of the compute's previous directory.
+        this.#measurements.delete(endpointId);
       } else {
         await this.#measure(endpointId);
       }

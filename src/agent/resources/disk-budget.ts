@@ -106,7 +106,8 @@ export class DiskBudget {
       if ('baseId' in cache) this.#limitBase(cache, limitBytes);
       else computes.all.get(cache.endpointId)?.cacheLimit.set(limitBytes, cache.bytes);
     }
-    // Removing gigabytes takes long, and the limits must be renewed meanwhile.
+    // Stop removing caches after one interval. Removing gigabytes takes long, and the cache limits must be updated
+    // meanwhile.
     const deadlineMs = performance.now() + INTERVAL_MS;
     for (const cache of removed) {
       if (performance.now() > deadlineMs || this.#closing.signal.aborted) break;

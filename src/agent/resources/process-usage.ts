@@ -42,7 +42,7 @@ function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undef
       try {
         results.push(read(Number(child)));
       } catch {
-        // The child has just exited.
+        // Skip a child process that has just exited.
       }
     }
     return results;

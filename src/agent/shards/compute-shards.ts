@@ -59,7 +59,7 @@ export class LocalComputeShards implements ComputeShards {
 
   referenceCopies(endpointId: string): Promise<ReferenceCopies> {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
-      // A prepared transaction still holds this lock.
+      // Taking the global lock waits for prepared transactions, which still hold that lock.
       await client.query(`SET search_path = pg_catalog, pg_temp; SET lock_timeout = '5s';
         SET default_transaction_isolation = 'read committed'; SELECT pg_advisory_xact_lock_shared(${GLOBAL_LOCK})`);
       const text = 'SELECT turn::text, strata_shards.checksums(false) FROM strata_shards.schema';
@@ -169,7 +169,7 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
       await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(${DECISION_LOCK})`);
       await work();
-      await client.query('COMMIT'); // Fails if the session, and so the lock, was lost meanwhile.
+      await client.query('COMMIT'); // The COMMIT fails if the session, and with it the lock, was lost during `work`.
     });
   }
 

@@ -34,7 +34,7 @@ const DECISIONS_MAX = 10_000;
 const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
 
 interface Move {
-  /** The ID of the schema whose tables record their changes. */
+  /** The ID of the sharding schema at the start of the move. */
   readonly schemaId: number | undefined;
   readonly client: Client;
   hasSnapshot: boolean;
@@ -87,7 +87,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
-    // The changes that the snapshot sees are part of its rows. The locks keep the pages of the tables in place.
+    // Discard the recorded changes that the snapshot sees, because its rows already include them. The table locks keep
+    // rows from moving to other pages.
     const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
     this.#move = move;
     await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
@@ -166,7 +167,7 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   async listUnfinished(): Promise<ReturnType<ShardSteps['listUnfinished']>> {
-    await this.endSnapshot(); // The flush needs a transaction of its own.
+    await this.endSnapshot(); // End the move's snapshot first, because flushing commits needs a transaction of its own.
     const client = await this.#session();
     const names = await prepared(client, 0);
     await flushCommits(client);
