@@ -43,7 +43,7 @@ export interface ComputeLifecycle {
   start(spec: ComputeSpec): Promise<StartedCompute>;
   /** Returns the endpoint's compute, or undefined if it is not running, still starting or already stopping. */
   running(endpointId: string): RunningCompute | undefined;
-  /** Publishes the list of a project's computes, which these endpoints show in the view `compute_nodes`. */
+  /** Publishes the list of a project's computes in the `compute_nodes` view of the given endpoints. */
   showNodes(endpointIds: readonly string[], nodes: readonly ComputeNode[]): void;
   /** Returns the running compute to which this process belongs. */
   computeOf(processId: number): RunningCompute | undefined;
@@ -94,7 +94,7 @@ export interface ComputeFiles {
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
   /** Removes the shared page caches of a timeline that is being deleted and has no descendants. */
   discardBases(timelineId: string): Promise<void>;
-  /** Removes the shared page caches of all projects except these. */
+  /** Removes the shared page caches of all projects except those in `projectIds`. */
   retainBases(projectIds: readonly string[]): Promise<void>;
 }
 
@@ -112,7 +112,7 @@ export interface ComputeAdmin {
   catalog(endpointId: string): Promise<ClusterCatalog>;
   /** Returns the inventory of a running primary. */
   inventory(endpointId: string): Promise<ClusterInventory>;
-  /** Returns what matters for a major upgrade of a running primary. */
+  /** Inspects a running primary for anything that prevents a major upgrade or does not survive it. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
   /**
    * Gives a newly upgraded cluster the platform's objects and the owner privileges of its new version. Returns the old

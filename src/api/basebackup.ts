@@ -85,7 +85,7 @@ export interface Basebackup extends BasebackupPosition {
 export interface BasebackupHeader extends BasebackupPosition {
   readonly relationCount: number;
   readonly files: readonly { readonly path: string; readonly length: number }[];
-  /** The last this many entries of `files` are decoding files. */
+  /** The number of logical decoding files, which are the last entries of `files`. */
   readonly decodingFileCount: number;
 }
 

@@ -28,7 +28,7 @@ export interface BaseRequest {
 export interface BaseChoice {
   /** One of the candidates, or else the point for a new base. */
   readonly point: BasePoint;
-  /** Indexes of candidates that no compute can use again. */
+  /** The indexes of the candidate bases that no compute can use again. */
   readonly obsolete: readonly number[];
   /**
    * The blocks that may differ between the point and the compute's start, in ascending order. Each range is six
@@ -39,5 +39,5 @@ export interface BaseChoice {
 
 export const CHANGED_RANGE_WORDS = 6;
 
-/** The first word of the holder name of a lease on a base's LSN. */
+/** The prefix of the holder's name in a lease on a base's LSN. */
 export const BASE_LEASE_KIND = 'base';

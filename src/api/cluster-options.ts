@@ -1,7 +1,7 @@
 /** The checked options of `strata run` and `strata cluster`. */
 import type { ServiceAddress } from './process-config.ts';
 
-/** The roles that join a cluster. They join the control plane, so it is not listed. */
+/** The roles that join a cluster through its control plane. */
 export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
 export type NodeRole = (typeof NODE_ROLES)[number];
 
@@ -25,7 +25,7 @@ export interface RoleRunOptions extends ServiceAddress {
   readonly healthPort?: number | undefined;
 }
 
-/** For a control plane that runs in a pod of the Helm chart. */
+/** Options for a control plane that runs in a pod of the Helm chart. */
 export interface KubernetesOptions {
   /** The prefix of the names of the chart's objects. */
   readonly name: string;
@@ -46,7 +46,7 @@ export interface ControlRunOptions extends RoleRunOptions {
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before a spare replaces it. */
   readonly replaceAfterSeconds: number;
-  /** Replaces the domain of `strata cluster init`. */
+  /** Overrides the domain that was given to `strata cluster init`. */
   readonly domain?: string | undefined;
   /** The proxy address in connection strings. Undefined means the address of one proxy. */
   readonly proxyAddress?: ServiceAddress | undefined;

@@ -210,7 +210,7 @@ export interface ChangesRequest {
 
 export interface BlockPosition {
   readonly fork: RelationForkKey;
-  /** If absent, the position is after the whole fork. */
+  /** The block number. If absent, the position is after the whole fork. */
   readonly blk?: number;
 }
 

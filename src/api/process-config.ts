@@ -77,7 +77,7 @@ export interface OffloadLimits {
   readonly quietMs: number;
   /** A timeline that is never quiet has its last segment offloaded at this interval. */
   readonly busyMs: number;
-  /** The delay between one safekeeper's turn to offload and the next one's. */
+  /** Safekeepers take turns to offload WAL. This is the delay between consecutive turns. */
   readonly turnMs: number;
   /** The number of complete segments that stay on disk for readers, even after they are offloaded. */
   readonly keptSegments: number;

@@ -195,8 +195,9 @@ export interface PickedCells {
   readonly timeZone?: string;
   readonly columns?: readonly number[];
   /**
-   * Each cherry-picked key with its values for `columns` (merge/rows/picked-before.ts; 0 means not picked), or with
-   * null if the row was deleted. `cells` is null if there were too many rows.
+   * The cherry-picked rows. Each has its key, and either its cells for `columns` or null if the row was deleted. A cell
+   * is 0 if the cherry-pick did not change it. Numbers are stored as values, and other non-null cells as hashes
+   * (merge/rows/picked-before.ts). The whole list is null if the table has no key or too many rows were picked.
    */
   readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
@@ -213,7 +214,10 @@ export interface EarlierTable extends RememberedTable {
   readonly side: MergeSide;
   /** True if the side received the rows through a third branch, in which `oid` identifies the table. */
   readonly isOfOthers?: boolean;
-  /** True if the rows came from a later state than the other side has. Only rows that the merge base has then count. */
+  /**
+   * Applies only to renumbered rows. True if the renumbering merge's source state is not an ancestor of the side that
+   * still has the old IDs. Only the IDs that exist in the merge base are then translated.
+   */
   readonly isOfLater?: boolean;
 }
 
@@ -222,9 +226,15 @@ export interface RowMerge {
   /** True if the merge covers other databases too, which may have the same conflicts. */
   readonly isOneOfSeveral?: boolean;
   readonly comparison: RowComparison;
-  /** True if the comparison's first side, the merge base, is also an ancestor of the target. */
+  /**
+   * True if the target descends directly from the merge base, instead of having received it through a merge. Objects
+   * then have the same OIDs in both.
+   */
   readonly isTargetOfBase: boolean;
-  /** For each side that received the merge base through merges: the object mappings of those merges, in order. */
+  /**
+   * For each side that received the merge base through merges: the object mappings of those merges, oldest first.
+   * Undefined for a side that descends directly from the merge base, or if one of the mappings is not stored.
+   */
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
   /** True if another merge may have applied some of the changes since the merge base. */
   readonly hasPartlyCome?: boolean;

@@ -71,7 +71,10 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
     for (const callback of [...this.#watchers]) callback();
   }
 
-  /** A proposer can learn a newer version from the safekeepers before this directory has it. */
+  /**
+   * Returns whether a membership change may still wait for this configuration version. That includes future versions,
+   * which a proposer can learn from the safekeepers before this directory does.
+   */
   #isAwaited(version: number): boolean {
     const { configuration } = this.#current;
     return (

@@ -18,7 +18,7 @@ import type { Token } from '../base/trust/credentials.ts';
 import type { ShardState } from './shards/layout.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 
-/** Longer than any wake may take. The service enforces the real wake timeout. */
+/** The RPC timeout, which is longer than any wake may take. The service enforces the real wake timeout. */
 const TIMEOUT_MS = 600_000;
 const ROLE_TIMEOUT_MS = 30_000;
 const PROXY = ['proxy'] as const;
@@ -42,7 +42,7 @@ export class WakeClient implements WakeService {
     const leave = (): void => {
       if (hasLeft) return;
       hasLeft = true;
-      // On failure the connection is lost, which releases the client too.
+      // A failed `leave` call is ignored: it means that the connection is lost, which releases the client too.
       this.#rpc.call('leave', { id }).catch(() => {});
     };
     try {

@@ -108,7 +108,7 @@ export interface RoleLogin {
   readonly maxConnections: number;
   /** True for a read-only endpoint that forwards the writes of pooled clients to the branch's primary. */
   readonly forwardsWrites?: boolean;
-  /** True for the sharded database of a home shard, and false for all databases of another shard. */
+  /** True for the sharded database of a home shard, and false for all databases of another shard. Otherwise absent. */
   readonly isHomeShard?: boolean;
 }
 

@@ -47,7 +47,7 @@ export interface TenantService {
   handOver(attachment: Attachment): Promise<Handover>;
   /** Resolves when the layers of the handover are on the disk and ingest has caught up, or after a time limit. */
   warmUp(attachment: Attachment): Promise<void>;
-  /** Whether no upload and no deletion is waiting. */
+  /** Returns whether the project has no pending uploads or deletions. */
   isSettled(attachment: Attachment): Promise<boolean>;
   /** Removes the project from the pageserver's memory and disk, unless it has a later generation by now. */
   detach(attachment: Attachment): Promise<void>;

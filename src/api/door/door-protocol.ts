@@ -56,7 +56,7 @@ export type HandoffOutcome =
   | { readonly kind: 'wrong-password' | 'returned' | 'ended' };
 
 export interface PoolSignals {
-  /** OIDs of the databases in which a running statement allows no other session. */
+  /** OIDs of the databases to which a running statement needs exclusive access. */
   readonly claimedDatabases: readonly number[];
   /** The number of proxies whose pools have connections to the compute. */
   readonly proxyCount: number;

@@ -58,8 +58,8 @@ export function readRebuiltLogs(dataDir: string): readonly RebuiltLog[] {
 }
 
 /**
- * Entries from a backup are never dropped. For as long as those timelines exist, it must be known that their WAL begins
- * later than their history.
+ * Adds entries to the record of rebuilt WAL. Entries from a backup are never dropped, because they show that a
+ * timeline's WAL begins later than its history.
  */
 export function noteRebuiltLog(dataDir: string, ...rebuilt: readonly RebuiltLog[]): void {
   const known = [...readRebuiltLogs(dataDir), ...rebuilt];

@@ -81,7 +81,7 @@ function add(list: BlockList, text: string): boolean {
     else return false;
     return true;
   } catch {
-    return false; // For example, a range whose end precedes its start.
+    return false; // BlockList throws for an invalid entry, such as a range whose end precedes its start.
   }
 }
 

@@ -10,9 +10,12 @@ export interface Extension {
 export interface PackageRequest {
   readonly names: readonly string[];
   readonly pgVersions?: readonly number[];
-  /** The majors of the platform's branches, which are the default for large packages. */
+  /**
+   * The Postgres majors that the platform's branches use. By default, large packages are installed only for these
+   * majors.
+   */
   readonly usedPgVersions?: readonly number[];
-  /** A channel's URL, a directory or a file. */
+  /** The source of the packages: a conda channel's URL, a directory or a file. */
   readonly from?: string;
   readonly progress: (text: string) => void;
   readonly signal: AbortSignal;

@@ -11,9 +11,9 @@ export interface PreloadLibrary {
   readonly version: string;
 }
 
-/** The platform creates this extension in every database. */
+/** The platform creates pg_stat_statements in every database. */
 export const STATEMENT_STATISTICS = 'pg_stat_statements';
-/** The project owner creates this extension, in the database named by `cron.database_name`. */
+/** The project owner creates the pg_cron extension, in the database named by `cron.database_name`. */
 export const JOB_SCHEDULER = 'pg_cron';
 export const JOBS_DATABASE = 'cron.database_name';
 

@@ -15,7 +15,7 @@ export const usageFields = {
 };
 
 const longText = { type: 'string', maxLength: 10_000 } as const;
-/** One comma-separated value, or a repeated parameter. */
+/** A list in a query string: one comma-separated value, or a repeated parameter. */
 const texts = anyOf(longText, list(longText, { maxItems: 1000 }));
 
 const query = object(
@@ -37,7 +37,7 @@ export type ConsumptionQuery = Static<typeof query>;
 const timeframe = record(
   { timeframe_start: time, timeframe_end: time },
   {
-    /** The v2 routes return this list. The older route returns the other fields. */
+    /** The v2 consumption routes return `metrics`. The older route returns the other fields instead. */
     metrics: list(record({ metric_name: text, value: count })),
     active_time_seconds: count,
     compute_time_seconds: count,

@@ -49,7 +49,7 @@ export const endpoint = record(
     shard: record({ name: text, branch_id: text }),
     /** Present while a read-only endpoint runs. */
     replication_lag_bytes: bytes,
-    /** The current size, between the two limits. Absent if the compute may use the whole machine. */
+    /** The compute's current size, within the autoscaling limits. Absent if the compute may use the whole machine. */
     size_cu: amount,
     /** Why autoscaling chose the current size. */
     size_reason: text,
