@@ -43,7 +43,8 @@ export function keepSmall(path: string): void {
 async function lookAtAll(): Promise<void> {
   for (const path of kept) {
     await cutLarge(path).catch((error: NodeJS.ErrnoException) => {
-      if (error.code === 'ENOENT') kept.delete(path); // After any other error, the next check retries.
+      // Stop watching a deleted log file. After any other error, the next check retries.
+      if (error.code === 'ENOENT') kept.delete(path);
     });
   }
 }

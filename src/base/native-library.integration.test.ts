@@ -23,7 +23,7 @@ writeFileSync(
 );
 writeFileSync(join(sources.directory, 'number.h'), '#define NUMBER 7\n');
 const build = (directory: string): Promise<string> => buildNativeLibrary(sources, directory);
-delete process.env['NODE_COMPILE_CACHE']; // this cache may contain earlier builds
+delete process.env['NODE_COMPILE_CACHE']; // The shared compile cache may contain earlier builds of the library.
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test('a library is compiled once, and named after the hashes of its sources and bytes', async () => {

@@ -53,7 +53,8 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
 
   const present = findWhole(directory, prefix);
   if (present !== undefined) return present;
-  const shared = process.env['NODE_COMPILE_CACHE']; // a cache shared by all data directories (bin/node)
+  // bin/node sets this variable to a cache that all data directories share.
+  const shared = process.env['NODE_COMPILE_CACHE'];
   const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
     .map((each) => (each === undefined ? undefined : findWhole(each, prefix)))
     .find((path) => path !== undefined);
@@ -110,7 +111,7 @@ async function add(directory: string, prefix: string, make: (output: string) => 
   const output = join(directory, `${prefix}.${randomUUID()}.partial`);
   try {
     await make(output);
-    chmodSync(output, 0o755); // Postgres runs as another user
+    chmodSync(output, 0o755); // Postgres may run as another user, who must be able to load the library.
     const path = join(directory, nameOf(prefix, output));
     renameDurablySync(output, path);
     return path;
@@ -140,7 +141,8 @@ function shortened(hash: Hash): string {
  * move between machines.
  */
 function libcVersion(): string {
-  Object.assign(process.report, { excludeNetwork: true }); // otherwise the report would do DNS lookups
+  // Without `excludeNetwork`, the process report would do DNS lookups.
+  Object.assign(process.report, { excludeNetwork: true });
   const { header } = process.report.getReport() as { header: { glibcVersionRuntime?: string } };
   return header.glibcVersionRuntime ?? 'another libc';
 }

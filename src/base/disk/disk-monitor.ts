@@ -36,7 +36,7 @@ export class DiskMonitor {
   /** The error for a request that needs space. It names no path, because unauthenticated clients can see it. */
   error(cause?: unknown): StrataError {
     const shortage = this.shortage();
-    // Without a shortage, the cause is a quota or a disk that is not monitored. The error code tells which.
+    // If no monitored disk is short of space, the cause is a quota or another disk. The error code tells which.
     const code = /\b(?:ENOSPC|EDQUOT)\b/.exec(String(cause))?.[0];
     const failure = code === undefined ? 'the disk is full' : `the disk is full (${code})`;
     const problem = shortage === undefined ? failure : describeShortage(shortage);

@@ -48,7 +48,7 @@ export class DiskReserve {
       for (const name of names) unlinkSync(join(this.#directory, name));
       return names.length > 0;
     } catch {
-      return false; // There is no reserve yet.
+      return false; // The reserve directory does not exist yet.
     }
   }
 

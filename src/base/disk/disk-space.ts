@@ -24,7 +24,10 @@ export interface DiskSpace {
 const MAX_REQUIRED_BYTES = 256 * 1024 * 1024;
 const MAX_REQUIRED_INODES = 1000;
 
-/** A file system that cannot be examined, or that reports no size, counts as empty. */
+/**
+ * Returns a file system's free space. One that cannot be examined, or that reports no size, counts as having unlimited
+ * space.
+ */
 export function readDiskSpace(path: string): DiskSpace {
   const { blocks = 0, bavail = 0, bsize = 0, files = 0, ffree = 0 } = tryStatfs(path) ?? {};
   const freeBytes = blocks === 0 ? Infinity : bavail * bsize;

@@ -10,7 +10,7 @@ export const EVERYTHING = '*';
 export interface OwnEntries {
   /** A file whose presence shows that Strata already uses the directory. */
   readonly marker: string;
-  /** Names in the directory, which may contain `*`. */
+  /** Patterns for the names of Strata's entries. They may contain `*`. */
   readonly patterns: readonly string[];
 }
 

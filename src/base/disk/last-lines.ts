@@ -29,7 +29,8 @@ export async function* lastLines(path: string, count: number, until?: AbortSigna
     if (start.missing > 0 && existsSync(path + OLD_LINES)) yield* lastLines(path + OLD_LINES, start.missing);
     let rest = '';
     while (until?.aborted !== true) {
-      changed = Promise.withResolvers(); // Reset before reading, so that no later change is missed.
+      // Replace the change notification before reading, so that no later change to the file is missed.
+      changed = Promise.withResolvers();
       const { bytesRead } = await file.read(buffer, 0, CHUNK_BYTES, position);
       if (bytesRead > 0) {
         position += bytesRead;

@@ -19,7 +19,7 @@ export function sendErrorsAsJson(server: Server, bodyOf: ErrorBody): void {
   server.removeAllListeners('clientError');
   server.on('clientError', (error: NodeJS.ErrnoException, socket) => {
     const [status, message] = CLIENT_ERRORS.get(error.code) ?? [400, 'the request is not valid HTTP'];
-    // Node makes the same check: an error must not be written into the middle of a response.
+    // Do not write an error into the middle of a response. Node's own handler makes the same check.
     const response = (socket as Duplex & { _httpMessage?: { headersSent: boolean } })._httpMessage;
     if (response?.headersSent === true) socket.destroy();
     else endWithJson(socket, status, bodyOf(message));

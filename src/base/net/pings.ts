@@ -27,7 +27,7 @@ export function keepPinging(
   let bytesRead = socket.bytesRead;
   let misses = 0;
   const timer = setInterval(() => {
-    // No response can arrive while the socket is paused, so that is not a miss.
+    // A paused socket cannot receive a response, so its pings do not count as missed.
     misses = socket.bytesRead !== bytesRead || socket.isPaused() ? 0 : misses + 1;
     bytesRead = socket.bytesRead;
     if (misses > missesMax) onSilent(`did not answer ${missesMax} pings in a row`);

@@ -130,7 +130,8 @@ export class RpcConnection {
     this.#socket = socket;
     this.#peer = peer;
     this.#options = options;
-    this.#greeted.promise.catch(() => {}); // Pending calls fail with the same error.
+    // A failed hello needs no handler here, because pending calls fail with the same error.
+    this.#greeted.promise.catch(() => {});
     socket.on('error', (error) => this.#onError(error));
     socket.on('close', () => this.#end(this.#lost()));
     socket.on('data', (chunk: Buffer) => {

@@ -8,7 +8,7 @@ export function onceAskedToStop(): Promise<void> {
   return new Promise<void>((resolve) => {
     process.once('SIGINT', resolve);
     process.on('SIGTERM', resolve); // A second `strata stop` must not interrupt the shutdown.
-    process.once('SIGHUP', resolve); // the terminal was closed
+    process.once('SIGHUP', resolve); // SIGHUP means that the terminal was closed.
     if (['start', 'npx'].includes(process.env['npm_lifecycle_event'] ?? '')) onceParentIsGone(resolve);
   });
 }

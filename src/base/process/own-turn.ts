@@ -7,7 +7,7 @@ let last: Promise<void> = Promise.resolve();
 
 /** Resolves after the event loop has polled for I/O, in an iteration in which no other caller resumes. */
 export function ownTurn(): Promise<void> {
-  // The first immediate can still belong to the current iteration.
+  // Yield twice, because the first `setImmediate` can still run in the current event loop iteration.
   last = last.then(() => yieldToOthers()).then(() => yieldToOthers());
   return last;
 }

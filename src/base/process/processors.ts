@@ -84,7 +84,7 @@ export function findProcessors(): Processors | undefined {
     const status = readFileSync('/proc/self/status', 'latin1');
     return shareOf(/^Cpus_allowed_list:\s*(\S+)$/m.exec(status)?.[1] ?? '');
   } catch {
-    return undefined; // Not Linux.
+    return undefined; // /proc/self/status exists only on Linux.
   }
 }
 

@@ -8,7 +8,7 @@ import { runInNewContext } from 'node:vm';
 const LOOK_MS = 10_000;
 /** A process is idle if it uses less than this fraction of one CPU between two checks. */
 const IDLE_SHARE = 0.02;
-/** Less growth than this is not worth the cost of refilling caches. */
+/** A process frees memory only after it has grown by this much. Less is not worth the cost of refilling its caches. */
 const GROWN_BYTES = 16 * 1024 * 1024;
 
 /** Hooks that run around the garbage collection of an idle process. Neither may reject. */

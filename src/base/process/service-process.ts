@@ -44,7 +44,8 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   ) => Promise<{ service: ServiceHandle; ready: Readonly<Record<string, unknown>> }>,
 ): Promise<void> {
   const say = (line: string): void => void process.stdout.write(`${line}\n`);
-  ignoreOutputErrors(); // If the supervisor has exited, the end of standard input signals that too.
+  // Ignore failed writes to the supervisor. If it has exited, the end of standard input stops the service.
+  ignoreOutputErrors();
   let isReady = false;
   let isAsked = false;
   process.on('SIGTERM', () => {

@@ -6,7 +6,7 @@ import { promisify } from 'node:util';
 export async function notifyReady(): Promise<void> {
   if (!process.env['NOTIFY_SOCKET']) return;
   try {
-    // Node does not support Unix datagram sockets.
+    // Use systemd-notify, because Node does not support Unix datagram sockets.
     await promisify(execFile)('systemd-notify', ['--ready']);
   } catch (error) {
     const why = error instanceof Error ? error.message.trim() : String(error);

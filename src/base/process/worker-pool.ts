@@ -124,7 +124,7 @@ function offerToOomKiller(): void {
   try {
     writeFileSync(file, String(Math.min(1000, Number(readFileSync(file, 'utf8')) + 500)));
   } catch {
-    // A failure is harmless, because the worker is usually the largest process anyway.
+    // Failing to raise the OOM score is harmless, because the worker is usually the largest process anyway.
   }
 }
 

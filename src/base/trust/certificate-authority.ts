@@ -92,7 +92,7 @@ export class CertificateAuthority {
 export async function makeRoot(name: string): Promise<Certificate> {
   const keys = await newKeys();
   const root = await X509CertificateGenerator.createSelfSigned({
-    // The name is unique, because clients may trust the roots of several platforms.
+    // Each root gets a unique name, because clients may trust the roots of several platforms.
     name: [{ CN: [`${name} ${webcrypto.randomUUID().slice(0, 8)}`] }],
     ...lifeOf(ROOT_LIFE_MS),
     signingAlgorithm: ALGORITHM,

@@ -18,6 +18,7 @@ export async function identityOf(secret: Uint8Array, role: Role): Promise<Identi
 
 /** An issuer with a new authority, whose roles use TLS. */
 export async function tlsIssuer(secret: Uint8Array): Promise<Issuer> {
-  const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts'); // slow to load
+  // The certificate authority is imported on demand, because it is slow to load.
+  const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts');
   return new Issuer({ secret, authority: await CertificateAuthority.of(await makeRoot('Test')) });
 }

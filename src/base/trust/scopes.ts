@@ -5,9 +5,12 @@ export const ROLES = ['control', 'proxy', 'agent', 'pageserver', 'safekeeper'] a
 export type Role = (typeof ROLES)[number];
 
 export type Claims =
-  /** A process with this role. `node` distinguishes it from the others. */
+  /** The token of a process with this role. `node` distinguishes processes with the same role. */
   | { readonly scope: Role; readonly node?: string }
-  /** May ask the control plane for the credentials of `role`. Only Kubernetes' tokens name a pod. */
+  /**
+   * A join token, which may request the credentials of `role` from the control plane. Only Kubernetes' tokens name a
+   * pod.
+   */
   | { readonly scope: 'join'; readonly role: Role; readonly pod?: { readonly name: string; readonly uid: string } }
   /**
    * The token that a proxy presents to one agent's gateway. The proxy's own token would let that agent pose as a proxy.

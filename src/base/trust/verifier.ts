@@ -6,7 +6,7 @@ import { CLOCK_SKEW_MS_MAX, TOKEN_ALGORITHM, type Trust } from './credentials.ts
 import { type Lifetime, lifetimeOf } from './renewal.ts';
 import { type Claims, claimsOf } from './scopes.ts';
 
-/** The cache of verified tokens takes about 3 MB at this size. */
+/** The maximum number of cached verified tokens. A full cache takes about 3 MB. */
 const CACHED_TOKENS_MAX = 5_000;
 const NOT_OURS = 'the token is not signed by this installation';
 
