@@ -189,7 +189,10 @@ export async function readCatalog(client: Client): Promise<ClusterCatalog> {
   };
 }
 
-/** A default `role` applies only while the role that logs in may switch to it. */
+/**
+ * SQL for the role that a default `role` setting names. The setting applies only while the login role may switch to
+ * that role.
+ */
 const DEFAULT_ROLE = `
   SELECT string_agg(target.oid::text, ',') FROM unnest(setconfig) AS setting, pg_authid AS target
    WHERE setting LIKE 'role=%' AND target.rolname = substr(setting, 6)::name

@@ -141,7 +141,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
       await client.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(heir ?? ownerName)}`);
     }
     for (const { name, isClosed } of databases) {
-      // An owner could open a closed database later, and call the superuser's functions in it.
+      // Adopt databases that accept no connections too. An owner could allow connections later, and call the
+      // superuser's functions there.
       const allow = `ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS`;
       if (isClosed) await client.query(`${allow} true`);
       const found = await adoptDatabase(options, name, heir ?? ownerName).finally(async () => {
@@ -194,8 +195,8 @@ async function demoteSuperusers(client: Client, heir: string | undefined): Promi
 }
 
 /**
- * Without the SET option, a member of a superuser had none of a superuser's powers. An owner's privileges are
- * inherited, and ADMIN on an owner can be used, so such a member would gain them.
+ * Revokes the memberships in former superusers that lack the SET option. Such a member had none of a superuser's
+ * powers, but would now gain an owner's privileges through inheritance or ADMIN.
  */
 async function revokeLimitedMemberships(client: Client, superusers: readonly string[]): Promise<string[]> {
   const { rows } = await client.query<{ role: string; member: string; grantor: string }>(
@@ -316,7 +317,7 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
     await restoreDependentOwners(client);
     await openExtensions(client);
     if (database === ADMIN_DATABASE) {
-      // The platform keeps owning this database, but users who had tables in it must keep their access.
+      // The platform keeps owning its admin database, but users who had tables in it must keep their access.
       const name = escapeIdentifier(heir);
       await client.query(`GRANT ALL ON DATABASE ${ADMIN_DATABASE} TO ${name}`);
       await client.query(

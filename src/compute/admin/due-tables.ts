@@ -43,12 +43,18 @@ function parameter(name: string): string {
   return `coalesce(options ->> 'autovacuum_${name}', current_setting('autovacuum_${name}'))::float4`;
 }
 
-/** The threshold expression is not parenthesised, so a factor appended to it scales only its second term. */
+/**
+ * Returns SQL for an autovacuum threshold. It is not parenthesised, so a factor appended to it scales only its second
+ * term.
+ */
 function threshold(kind: string): string {
   return `${parameter(`${kind}_threshold`)} + ${parameter(`${kind}_scale_factor`)} * tuples`;
 }
 
-/** A table can lower the server's limit, but not raise it. */
+/**
+ * Returns SQL that tests whether an ID's age exceeds a freeze limit. A table's storage parameter can lower the server's
+ * limit, but not raise it.
+ */
 function isOlder(age: string, id: string, limit: string): string {
   return `${id} <> '0' AND ${age} > least(${parameter(limit)}, current_setting('autovacuum_${limit}')::float4)`;
 }

@@ -14,7 +14,7 @@ interface Membership {
   /** The grantor. Null for the platform's role, and before Postgres 16, where the grantor has no effect. */
   readonly grantor: string | null;
   readonly admin: boolean;
-  /** Null before Postgres 16. */
+  /** The membership's INHERIT option. Null before Postgres 16. */
   readonly inherit: boolean | null;
   readonly set: boolean | null;
 }

@@ -44,7 +44,10 @@ const ROUND_MS_PER_DATABASE = 200;
 /** Postgres forces vacuums when half of the multixact member space is in use: 2^31 members, 52,352 in each file. */
 const MEMBER_FILES_MAX = 41_020;
 
-/** With autovacuum off, Postgres starts its vacuums against wraparound at once, so nothing needs to wait. */
+/**
+ * Lists the databases to check for autovacuum work. With autovacuum off, Postgres starts anti-wraparound vacuums at
+ * once, so a suspend need not wait.
+ */
 const DATABASES_QUERY = `
   SELECT oid, datname AS name, nears_wraparound,
          concat_ws(' ', changes, age(datfrozenxid) / 10000, mxid_age(datminmxid) / 1000, settings) AS version

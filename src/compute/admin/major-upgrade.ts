@@ -12,7 +12,10 @@ import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 /** A connection limit of -2 marks an interrupted DROP DATABASE. */
 const IS_OPEN = 'datallowconn AND datconnlimit <> -2';
 
-/** Each role can have its own value of a string setting, so one value stands for all. */
+/**
+ * Selects the settings of roles and databases. A string setting can have a different value for each role, so only one
+ * of its values is listed.
+ */
 const SETTINGS = `
   SELECT name, min(value) AS value, array_agg(holder ORDER BY holder) AS holders
     FROM pg_db_role_setting LEFT JOIN pg_roles AS r ON r.oid = setrole

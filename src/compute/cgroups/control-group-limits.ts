@@ -15,7 +15,7 @@ export async function limitOf(top: string, path: string): Promise<string | undef
       const file = join(top, group, name);
       const value = await readFile(file, 'utf8').then(
         (text) => text.trim(),
-        () => undefined, // The cgroup does not have this file.
+        () => undefined, // A missing limit file means that the cgroup has no such limit.
       );
       if (value !== undefined && !isUnlimited.test(value)) return `${file}: ${value}`;
     }

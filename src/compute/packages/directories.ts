@@ -24,7 +24,7 @@ export function packagePath(name: PackageName, pgVersion: number, directory = pa
   return join(directory, String(pgVersion), name);
 }
 
-/** On Kubernetes, what one pod installs reaches no other pod. */
+/** Returns whether this process runs in a Kubernetes pod, where installed packages reach no other pod. */
 export function isInPod(): boolean {
   return process.env['KUBERNETES_SERVICE_HOST'] !== undefined;
 }

@@ -251,7 +251,7 @@ export class Bases {
     base.userCount++;
     let isReleased = false;
     const lease = (async () => {
-      await yieldToOthers(); // Let Postgres start first.
+      await yieldToOthers(); // Let Postgres start before the lease is requested.
       return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: BASE_LEASE_KIND });
     })();
     void lease.then(

@@ -27,7 +27,7 @@ export interface CacheMark extends CacheKey {
   /** The name of the instance's directory. */
   readonly instance: string;
   readonly keptAtMs: number;
-  /** Earlier releases wrote no manifest. */
+  /** The CRC of the cache's manifest. Absent if an earlier release wrote the cache. */
   readonly manifestCrc?: number;
 }
 

@@ -138,7 +138,7 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
     ...basebackup.parameters,
-    state: DB_SHUTDOWNED, // a consistent state, so the standby does not wait for the end of a backup
+    state: DB_SHUTDOWNED, // A shut-down state is consistent, so the standby does not wait for the end of a backup.
     time: Math.floor(Date.now() / 1000),
     checkPoint: origin.checkpointLsn,
     checkPointCopy: {
@@ -240,7 +240,7 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
     relations,
     baseId: base?.id,
     filesOnFirstUse: true,
-    grows: true, // The host's disk budget can limit any cache.
+    grows: true, // Every page map can grow, because the host's disk budget can limit any cache.
     isCompact: !target.hasCacheLimit,
     owner: target.user,
   });

@@ -136,7 +136,7 @@ export interface RelationFork extends RelationForkKey {
   readonly shared?: SharedBlocks;
 }
 
-/** The first `blocks` blocks are pages of the base, from `firstPage` on. */
+/** The blocks that a fork shares with the base. Its first `blocks` blocks are the base's pages from `firstPage` on. */
 export interface SharedBlocks {
   readonly firstPage: number;
   readonly blocks: number;
@@ -278,7 +278,8 @@ export function pageMapCrc(path: string): number {
   const file = openSync(path, 'r');
   try {
     const { namesOffset, useOffset, entries } = readOpenPageMap(file);
-    let crc = crc32(readAt(file, 0, HEADER_BYTES)); // The header has the CRC of the table.
+    // The entry table is covered indirectly, because the header contains its CRC.
+    let crc = crc32(readAt(file, 0, HEADER_BYTES));
     crc = crc32(readAt(file, namesOffset, entries.length * 4), crc);
     if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
     for (const run of runsOfStates(entries)) scanStates(file, run, (states) => (crc = crc32(states, crc)));

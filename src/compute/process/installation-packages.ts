@@ -239,7 +239,7 @@ async function runNpm(
   signal: AbortSignal | undefined,
 ): Promise<void> {
   let doneBytes = 0;
-  // npm reports no progress, but it unpacks while it downloads.
+  // Measure progress by the unpacked size, because npm reports none but unpacks while it downloads.
   const isProgressing = async (): Promise<boolean> => {
     const sizeBytes = await sizeOf(join(directory, 'node_modules'));
     if (sizeBytes === doneBytes) return false;

@@ -182,7 +182,7 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
     );
   }
   const program = readFileSync(join(binDir, 'postgres'));
-  // Restrict TLS as for npm's builds, because this may be a copy of one.
+  // A build that includes OpenSSL 1.1 may be a copy of an npm build, so only local clients may use its TLS.
   const bringsOldTls = existsSync(join(dirname(binDir), 'lib/libssl.so.1.1'));
   const tlsClients = program.includes('libssl') ? (bringsOldTls ? 'local' : 'all') : 'none';
   return { binDir, pgVersion: major, fullVersion, tlsClients };

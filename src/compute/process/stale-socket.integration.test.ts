@@ -12,7 +12,7 @@ const NAME = '.s.PGSQL.5432';
 test('a lock file that names an unrelated process is removed, and that process survives', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(folder, { recursive: true }));
-  await clearStaleSocket(folder, NAME); // The directory is empty at this point.
+  await clearStaleSocket(folder, NAME); // Clearing an empty directory must succeed.
   writeFileSync(join(folder, NAME), '');
   writeFileSync(join(folder, `${NAME}.lock`), `${process.pid}\n/some/data\n1700000000\n5432\n`);
   await clearStaleSocket(folder, NAME);

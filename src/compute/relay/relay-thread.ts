@@ -74,7 +74,7 @@ class Listener {
         client.setTimeout(0).off('data', read).pause().unshift(hello);
         this.#serve(client, timelineId);
       } catch {
-        client.destroy(); // The client speaks another protocol.
+        client.destroy(); // Disconnect a client whose hello is not in the expected protocol.
       }
     };
     client.on('data', read).on('error', () => client.destroy());
@@ -108,7 +108,10 @@ class Listener {
     });
   }
 
-  /** The shim keeps retrying for a minute after a closed connection, but only for seconds after an error. */
+  /**
+   * Rejects a client. A page client is disconnected without an error, because the shim retries for a minute after a
+   * closed connection, but only for seconds after an error.
+   */
   #refuse(client: Socket, reason: string): void {
     if (reason !== this.#lastFailure) tell({ kind: 'unreachable', reason });
     this.#lastFailure = reason;

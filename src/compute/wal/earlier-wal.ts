@@ -59,7 +59,10 @@ export interface EarlierWalOptions {
 }
 
 const READ_TIMEOUT_MS = 60_000;
-/** A slow object store must not delay a wake for long. */
+/**
+ * The timeout for finding the oldest available WAL. It is short, so that a slow object store does not delay a wake for
+ * long.
+ */
 const OLDEST_WAL_TIMEOUT_MS = 5_000;
 const LOOK_AGAIN_MS = 20;
 const SEGMENT_NAME_LENGTH = 24;

@@ -217,7 +217,8 @@ export class OwnWal {
       .catch((error: unknown) => {
         if (toStrataError(error).code !== 'not-found') throw error;
       });
-    if (identity === undefined) return this.#end(timelineId); // The branch has been deleted.
+    // The pageserver does not know the timeline, so its branch has been deleted.
+    if (identity === undefined) return this.#end(timelineId);
     if (!existsSync(join(mark.instanceDir, 'data', 'pg_wal'))) {
       throw new StrataError(
         'conflict',

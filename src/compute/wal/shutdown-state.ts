@@ -62,7 +62,7 @@ export function readShutdownState(instanceDir: string, timelineId: string, since
 /** The WAL records that follow Postgres' own shutdown checkpoint. */
 export interface ShutdownWal {
   readonly bytes: Buffer;
-  /** The last of these records. The data directory's next start must begin at this checkpoint. */
+  /** The appended shutdown checkpoint, which is the last record. The data directory's next start must begin at it. */
   readonly checkpoint: ForgedCheckpoint;
 }
 

@@ -108,7 +108,9 @@ export class WalPush {
   async start(afterMs = 0): Promise<void> {
     try {
       if (afterMs > 0) await sleep(afterMs);
-      if (this.#ended) return; // By now, another Postgres may be listening on the socket.
+      // Do not connect after the stream has been closed, because another Postgres may be listening on the socket by
+      // now.
+      if (this.#ended) return;
       this.#options.signal?.throwIfAborted();
       await this.#connect();
     } catch (error) {
