@@ -116,7 +116,7 @@ struct map_use {
 	_Atomic uint64_t reads;    /* number of page reads */
 	_Atomic uint64_t misses;   /* number of page reads that missed the cache */
 	_Atomic uint64_t evict_at; /* page count above which eviction starts */
-	_Atomic uint32_t evicting; /* 1 while a process is evicting; it owns the next two fields */
+	_Atomic uint32_t evicting; /* 1 while a process is evicting; that process owns `next_entry` and `next_block` */
 	uint32_t next_entry, next_block;
 	_Atomic uint32_t holds; /* while nonzero, no page is marked clean */
 	_Atomic uint64_t written_beyond; /* pages written outside the map since it last grew */

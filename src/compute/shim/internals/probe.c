@@ -136,7 +136,7 @@ static config_generic *find_setting(const char *name)
 	return NULL;
 }
 
-/* session-settings.c overwrites these two hooks. */
+/* Checks the layout of settings, including the two check hooks that session-settings.c overwrites. */
 static bool probe_settings(void)
 {
 	const config_generic *seed = find_setting("seed");
@@ -145,7 +145,7 @@ static bool probe_settings(void)
 	       (find_setting("data_directory")->flags & GUC_SUPERUSER_ONLY()) != 0;
 }
 
-/* session-statements.c overwrites this entry. */
+/* Checks the function table's entry for pg_prepared_statement, which session-statements.c overwrites. */
 static bool probe_builtins(void)
 {
 	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT);

@@ -220,7 +220,7 @@ static bool await_lock(uint32_t first, uint32_t count)
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages)
 {
 	uint32_t first = entry->base_first + block;
-	/* The pages after `base_blocks` belong to another file. */
+	/* Never write past `base_blocks`, because the base's following pages belong to another file. */
 	if (base == NULL || block + count > entry->base_blocks || !await_lock(first, count))
 		return false;
 	bool stored = true;

@@ -238,7 +238,7 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	for (uint32_t block = first; block < end; block++) {
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
-		/* A page that was changed, evicted and fetched again still differs from the start of the run. */
+		/* A page keeps its mark as changed in this run even if it is evicted and fetched again. */
 		uint32_t run = is_change || run_of(slot) == current_run() ? current_run() : 0;
 		if (start >= 0 && start + PAGE_SIZE_BYTES <= (off_t)done) {
 			slot = make_slot(run, page_checksum(bytes + start));

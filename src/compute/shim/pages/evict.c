@@ -82,7 +82,7 @@ bool evict_has_spare_room(uint32_t count) { return evict_has_room(count) && (map
 void evict_count_reads(uint32_t pages, uint32_t missed)
 {
 	if (fetches_exactly)
-		return; /* No session has asked for these pages. */
+		return; /* Do not count the reads of the prefetch process, because no session has asked for its pages. */
 	reads += pages;
 	misses += missed;
 	if (missed > 0 || reads >= COUNTED_READS)

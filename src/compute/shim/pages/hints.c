@@ -87,7 +87,7 @@ static void add_index_hints(uint8_t *page, const uint8_t *written)
 
 bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork)
 {
-	/* Almost every real change has a new page LSN. */
+	/* Compare the page LSNs first, because almost every real change sets a new one. */
 	if (memcmp(stored, written, PD_CHECKSUM) != 0)
 		return false;
 	unsigned lower = read16(stored, PD_LOWER), upper = read16(stored, PD_UPPER), special = read16(stored, PD_SPECIAL);

@@ -146,7 +146,11 @@ EXPORT int rename(const char *from, const char *to)
 	bool is_from_relation = map_key_of(from, &source), is_to_relation = map_key_of(to, &target);
 	if (!is_from_relation && !is_to_relation)
 		return move_name(from, to);
-	if (!is_from_relation) { /* The source has no checksums. EXDEV makes the caller copy the file, which creates them. */
+	/*
+	 * A file that is renamed to a relation file has no checksums. EXDEV makes the caller copy the file, which creates
+	 * them.
+	 */
+	if (!is_from_relation) {
 		errno = EXDEV;
 		return -1;
 	}
@@ -167,7 +171,8 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 	if (clean_is_command(path))
 		return clean_open(path);
 	if (is_relation(path)) {
-		evict_hold(); /* never released, because the shim cannot tell when stdio has finished reading */
+		/* This eviction hold is never released, because the shim cannot tell when stdio has finished reading. */
+		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)
 			return NULL;

@@ -75,7 +75,7 @@ static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t de
 		;
 	if (target < 0)
 		*error = errno;
-	else if (is_marked(target, &count)) /* otherwise another process has already filled the file */
+	else if (is_marked(target, &count)) /* A file without the sticky bit has already been filled by another process. */
 		result = count > SLRU_PAGES_PER_SEGMENT ? WIRE_REFUSED : fetch(slru, segment, count, deadline_ms);
 	else
 		count = 0;

@@ -30,7 +30,7 @@ static char extension_directory[MAXPGPATH + sizeof "/extension"];
 
 static struct listing {
 	DIR *own;   /* the handle that Postgres holds; NULL in a free slot */
-	DIR *added; /* the package that is being read */
+	DIR *added; /* the extension directory of the package that is being listed */
 	int next_package;
 } listings[MAX_LISTINGS];
 

@@ -72,7 +72,7 @@ static bool receive(void)
 		if (InterruptPending) {
 			if (QueryCancelPending || ProcDiePending)
 				leave();
-			ProcessInterrupts(); /* usually does not return */
+			ProcessInterrupts(); /* ProcessInterrupts usually does not return */
 		}
 		if (waiting.platform < 0) {
 			errno = EINTR;

@@ -39,7 +39,7 @@ static void on_call(int event, void *function, uintptr_t *argument)
 		SetUserIdAndSecContext(ROLE_PG_READ_ALL_DATA,
 		                       security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
 	} else if (--depth == 0 && user == ROLE_PG_READ_ALL_DATA) {
-		/* After a SECURITY DEFINER function, Postgres has already restored the caller. */
+		/* Restore the caller's user, unless Postgres has already done so at the end of a SECURITY DEFINER function. */
 		SetUserIdAndSecContext(outer_user, outer_security);
 	}
 }

@@ -137,7 +137,8 @@ static void on_start(void)
 {
 	if (next_start != NULL)
 		next_start();
-	if (signals != NULL) /* Postgres has restarted after a crash */
+	/* The file is already mapped if Postgres has restarted after a crash. Its claims are then stale. */
+	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);
 	if (signals != NULL || !IsPostmasterEnvironment || Unix_socket_directories[0] != '/')
 		return;

@@ -96,7 +96,10 @@ static void end_transaction(void)
 static bool is_refusal(const ErrorData *error)
 {
 	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery", "in a hot standby"};
-	/* The check hook of a setting passes its message as an argument. */
+	/*
+	 * Search the formatted message of an error from a setting's check hook, because the hook passes its text as an
+	 * argument.
+	 */
 	bool is_of_setting = error->funcname != NULL && strstr(error->funcname, "_check_hook") != NULL;
 	const char *text = is_of_setting ? error->message : error->message_id;
 	for (size_t i = 0; text != NULL && i < sizeof phrases / sizeof *phrases; i++)
@@ -192,7 +195,7 @@ static void prepare_chain(void)
 	chained = (struct transaction){.is_started = true, .is_immovable = is_unknown, .is_mode_unknown = is_unknown, .read_only_level = was_read_only};
 	snprintf(chained_begin, sizeof chained_begin, "BEGIN ISOLATION LEVEL %s, READ %s, %sDEFERRABLE", isolation_levels[XactIsoLevel],
 	         was_read_only ? "ONLY" : "WRITE", XactDeferrable ? "" : "NOT ");
-	/* Postgres has already aborted this transaction, and calls no callback for it any more. */
+	/* Postgres has already aborted a failed transaction, and calls no further callback for it. */
 	if (is_failed && GetCurrentTransactionNestLevel() == 1)
 		end_transaction();
 }
@@ -239,7 +242,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		note_statement(planned, query, CreateCommandTag(planned));
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	is_setting = false;
-	/* SET TRANSACTION SNAPSHOT has imported a snapshot of this server. */
+	/* A transaction cannot move to the primary after SET TRANSACTION SNAPSHOT has imported a snapshot of this server. */
 	if (!had_snapshot && FirstSnapshotSet)
 		transaction.is_immovable = true;
 }
@@ -247,7 +250,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 static void report_position(void)
 {
 	uint64_t lsn = is_standby ? GetXLogReplayRecPtr(NULL) : GetFlushRecPtr(NULL);
-	/* An asynchronous commit is not flushed yet. */
+	/* Include the session's last commit, which is not flushed yet if it was asynchronous. */
 	if (XactLastCommitEnd > lsn)
 		lsn = XactLastCommitEnd;
 	channel_send(POSITION, &lsn, sizeof lsn);
@@ -280,7 +283,7 @@ void forward_before_message(char type, const char *body)
 		is_setting = false;
 		chained = (struct transaction){0};
 	} else if (type == 'V') {
-		/* A fast-path function call bypasses the executor. */
+		/* A fast-path function call bypasses the executor hooks, so mark its transaction as immovable here. */
 		start_transaction();
 		transaction.is_immovable = true;
 	} else if (type == 'Z' && body[0] == 'I') {

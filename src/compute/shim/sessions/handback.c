@@ -158,7 +158,8 @@ static bool forward(struct tunnel *tunnel)
 		else if (errno == EAGAIN)
 			tunnel->proxy_events |= POLLOUT;
 		else
-			tunnel->has_client_ended = true; /* The proxy's last message may still be in transit. */
+			/* Do not exit after a failed send, because the proxy's last message may still be in transit. */
+			tunnel->has_client_ended = true;
 		return sent > 0;
 	}
 	int got = tunnel->ssl_read(tunnel->ssl, buffer->bytes, sizeof buffer->bytes);
@@ -209,7 +210,10 @@ static bool answer(struct tunnel *tunnel)
 	return false;
 }
 
-/* This process has not touched shared memory, so it can exit at any time, as it does on SIGTERM. */
+/*
+ * Relays bytes between the client and the proxy. The process has not touched shared memory, so it can exit at any time,
+ * as it does on SIGTERM.
+ */
 static _Noreturn void run_tunnel(struct tunnel *tunnel)
 {
 	sigset_t timeouts; /* the signals that enforce Postgres' authentication_timeout */

@@ -46,7 +46,7 @@
 #include "../shim.h"
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
-#define MOST_BYTES 16384 /* the proxy never forwards more bytes than this */
+#define MOST_BYTES 16384 /* the most bytes that the proxy sends with a handoff */
 /* The handoff message immediately follows the connection, unless the proxy dies in between. */
 #define MESSAGE_TIMEOUT_MS 1000
 #define MOST_NAME 100

@@ -75,7 +75,10 @@ static config_generic *find(const char *name)
 
 static bool is_placeholder(const config_generic *setting) { return (setting->flags & GUC_CUSTOM_PLACEHOLDER()) != 0; }
 
-/* Other placeholders come from the startup message, the role, the database or the configuration file. */
+/*
+ * Returns whether the session itself defined this placeholder. Other placeholders come from the startup message, the
+ * role, the database or the configuration file.
+ */
 static bool is_own_placeholder(const config_generic *setting)
 {
 	return is_placeholder(setting) && setting->reset_source == PGC_S_DEFAULT;
@@ -107,7 +110,10 @@ static bool add_listed_placeholders(void)
 	return true;
 }
 
-/* Avoids a scan of all settings, as this runs after every transaction. */
+/*
+ * Collects the session's settings from cached lists instead of scanning all settings, because this runs after every
+ * transaction.
+ */
 static void collect_from_lists(void)
 {
 	if (hash_get_num_entries(table) != listed_count || !add_listed_placeholders()) {
@@ -168,7 +174,10 @@ bool settings_save(struct bytes *to)
 				snprintf(number, sizeof number, "%.17g", **config_real_variable(setting));
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
-		/* In a backend that has not loaded its library, the setting would become a placeholder, which every role can read. */
+		/*
+		 * A library's superuser-only setting cannot be saved. In a backend that has not loaded the library, it would become a
+		 * placeholder, which every role can read.
+		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
 		value = value == NULL ? "" : value;
@@ -233,7 +242,10 @@ static void remove_placeholders(config_generic **settings, size_t count)
 	listed_count = -1;
 	if (!is_15)
 		return;
-	/* Reserving a prefix removes its placeholders, with a warning for each. No valid name has this prefix. */
+	/*
+	 * Reserving a prefix makes Postgres remove the placeholders under it, with a warning for each. No valid name has the
+	 * prefix "-".
+	 */
 	int client_level = client_min_messages, log_level = log_min_messages;
 	client_min_messages = log_min_messages = ERROR;
 	MarkGUCPrefixReserved("-");
@@ -276,7 +288,7 @@ void settings_restore(const char *saved, size_t length)
 	if (first == end)
 		return;
 	begin_own_transaction();
-	/* Some values name objects that only the role that set them can see. */
+	/* Restore the settings as the superuser, because some values name objects that only the role that set them can see. */
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);

@@ -110,7 +110,7 @@ static void enter(const char *payload)
 	memcpy(&wanted, payload, sizeof wanted);
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
-	/* The router only widens the buckets of a transaction that has used rows, so the slot still covers them. */
+	/* Overwriting the slot is safe: once a transaction has used rows, the router only widens its range of buckets. */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
 	if (is_admitted) {
@@ -302,7 +302,7 @@ static void become(const char *arguments)
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
-	/* Deferred triggers would run as the session's user. */
+	/* Restrict a superuser's session, because deferred triggers would run as the session's user. */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
 	fires_as_client = strcmp(rest, UNTIL_TRIGGERS) == 0;

@@ -73,7 +73,7 @@ static bool ends_with(const char *text, const char *end)
 static uint64_t log_file(const char *path, const void *bytes, size_t length)
 {
 	xl_logical_message header;
-	memset(&header, 0, sizeof header); /* including the padding */
+	memset(&header, 0, sizeof header); /* zero the structure's padding too */
 	header.prefix_size = sizeof PREFIX;
 	header.message_size = TIMELINE_HEX_LENGTH + strlen(path) + 1 + length;
 	XLogBeginInsert();
@@ -98,7 +98,10 @@ static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t 
 	return database != 0 && persistency == wanted_persistency;
 }
 
-/* From 19 on, Postgres creates logical slots with wal_level = replica too, but such a compute does not store them. */
+/*
+ * Rejects a new logical slot on a compute without logical replication, which would not store the slot. From Postgres 19
+ * on, wal_level = replica no longer prevents creating one.
+ */
 static void check_new_slot(const char *path)
 {
 	if (!config.active || config.wal_socket[0] != '\0' || GetConfigOption == NULL || server_major() < 19)
@@ -188,7 +191,8 @@ static bool fetch_segment(const char *name)
 int decoding_opened(const char *path, int flags, int fd)
 {
 	uint64_t start;
-	fd = slru_opened(path, fd); /* Decoding also looks up the status of old transactions. */
+	/* The file may be an SLRU placeholder, because decoding also looks up the status of old transactions. */
+	fd = slru_opened(path, fd);
 	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))
 		return fd;
 	if (fd < 0 && errno == ENOENT) {
