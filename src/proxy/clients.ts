@@ -133,7 +133,8 @@ export class Clients {
     // Terminating TLS here reveals the client's role, so that rate limiting does not slow down other roles.
     if (this.#passwords.isSlowed(attempt)) return false;
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
-      // A stand-in compute's certificate has different names.
+      // Do not hand off to a primary that stands in for a read-only endpoint, because its certificate has different
+      // names.
       const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients;
       const isTaken = tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress));
       if (isTaken && read.length + said.length <= READ_BYTES_MAX) {

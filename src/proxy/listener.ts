@@ -60,7 +60,8 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        // Bind to the device, or this socket would conflict with the first one.
+        // Bind to the network device, or this socket would conflict with the one that listens on all loopback
+        // addresses.
         : { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;

@@ -16,7 +16,7 @@
 
 #include "connections.h"
 
-#define BACKLOG 511 /* the same as Node's default */
+#define BACKLOG 511 /* Node's default listen backlog */
 
 /*
  * Opens a socket that listens on an address (0.0.0.0 for any) on one network device. Linux allows that without

@@ -33,7 +33,7 @@ export type Proof =
 const AUTHENTICATION = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
 export const AUTHENTICATION_OK = encodeAuthentication(AUTHENTICATION.ok);
 const PASSWORD_MESSAGE = 0x70; // 'p'
-/** Postgres' own limit (PG_MAX_SASL_MESSAGE_LENGTH). */
+/** The size limit of a SASL message, as in Postgres (PG_MAX_SASL_MESSAGE_LENGTH). */
 const MAX_SASL_BYTES = 1024;
 const MECHANISM = 'SCRAM-SHA-256';
 /** SCRAM with TLS channel binding, which prevents man-in-the-middle attacks. */

@@ -87,7 +87,8 @@ export class ClientStatements {
       }
       this.#expectsDeallocate = false;
     }
-    // The responses up to an earlier Sync decide what the name refers to.
+    // Wait if a Parse or Close before an earlier Sync is unanswered, because its outcome decides what the statement
+    // name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
     // Earlier pending messages may still drop the existing statement.
     if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered;
@@ -95,7 +96,8 @@ export class ClientStatements {
     if (prepared === undefined || isDecided(server, prepared)) return true;
     const isDescribe = type === FROM_CLIENT.describe;
     if (isDescribe && prepared.description?.returnsRows === false) {
-      // The pool responds itself, unless an earlier message deallocates the statement.
+      // The pool itself describes a statement that returns no rows. It waits for earlier messages, which may deallocate
+      // the statement.
       if (hasResponded(server)) return true;
     } else if (!prepared.isDescribing) {
       if (prepared.isNamed && prepared.statement.settings !== settings) {
@@ -187,7 +189,8 @@ export class ClientStatements {
     const entries: Buffer[] = [];
     const closing = Array.from(this.#closing, ([prepared, name]) => [name, prepared] as const);
     for (const [name, { statement, description, preparedAtMs }] of [...this.#named, ...closing]) {
-      if (description === undefined) continue; // Postgres has not reached this statement's Parse yet.
+      // Skip a statement without a description, because Postgres has not reached its Parse yet.
+      if (description === undefined) continue;
       const { definition } = statement;
       const resultTypes = description.returnsRows ? `{${description.resultOids.join()}}` : '';
       const fields = [name, statement.name, String(preparedAtMs), `{${description.parameterOids.join()}}`, resultTypes];
@@ -223,7 +226,8 @@ export class ClientStatements {
         rejectChanged(server, type, prepared);
       }
     } else if (prepared.isNamed) {
-      // Postgres may analyze the text again now, under settings that the other clients do not have.
+      // Stop sharing the parsed statement if the settings have changed, because Postgres may now analyze its text again
+      // under settings that other clients do not have.
       if (statement.settings !== settings) Object.assign(parsed, { owner: prepared, sentAt: 0 });
       server.statements.noteUsed(statement);
       const mapError = (error: Buffer): Buffer => withName(error, statement.name, name!);
@@ -299,7 +303,8 @@ function hasResponded(server: ServerConnection): boolean {
 function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boolean {
   if (owner !== prepared && sentAt < prepared.describedAt) return false;
   if (description === undefined || prepared.description === undefined) {
-    return owner === prepared && description === prepared.description; // The client's own Parse is in progress.
+    // Without a description, a statement serves only the client whose own Parse is still in progress.
+    return owner === prepared && description === prepared.description;
   }
   return description.equals(prepared.description);
 }
@@ -326,7 +331,10 @@ function describeError({ description }: Prepared, error: Buffer): Buffer {
   return Buffer.concat([description.encodeParameters(), error]);
 }
 
-/** Postgres reports errors in the new text before it reports that the name exists. */
+/**
+ * Makes Postgres reject a duplicate statement name. The new text is sent too, because Postgres reports errors in it
+ * before it reports that the name exists.
+ */
 function rejectDuplicate(server: ServerConnection, name: string, definition: Buffer): void {
   server.send(encodeClose(DUPLICATE), { isOwn: true });
   server.send(encodeParse(DUPLICATE, ''), { isOwn: true });

@@ -198,7 +198,8 @@ export class PooledClient implements Borrower, Served {
    * if that message has arrived.
    */
   #refuseWaiting(error: unknown): void {
-    if (this.#forwarding?.begin !== undefined) return this.refuse(error); // The client's transaction has already begun.
+    // End the session instead if the client's transaction has already begun on the read replica.
+    if (this.#forwarding?.begin !== undefined) return this.refuse(error);
     const waiting: Buffer[] = [];
     for (let bytes = this.#incoming.next(); bytes !== undefined; bytes = this.#incoming.next()) {
       if (this.#incoming.isInsideMessage) {
@@ -224,7 +225,7 @@ export class PooledClient implements Borrower, Served {
     if (type === FROM_SERVER.ready) this.#tellSettings();
     if (type === FROM_SERVER.parameterStatus) {
       const { name, value } = decodeParameterStatus(message.bytes);
-      // This only restores a value that the previous client had changed.
+      // Drop a ParameterStatus with a value that the client already has. It only undoes the previous client's change.
       if (this.#parameters.get(name) === value) return;
       this.#parameters = new Map(this.#parameters).set(name, value);
     }
@@ -460,7 +461,8 @@ export class PooledClient implements Borrower, Served {
       if (server === undefined) return this.#incoming.putBack(bytes);
     } else if (this.#forwarding !== undefined && !server.isCopying && !COPY_MESSAGES.has(type)) {
       if (this.#hasOnlyBegun(this.#forwarding, server) && this.#sending.writes(type, bytes)) {
-        this.#forwarding.refused = []; // The read replica would reject this write anyway.
+        // Move to the primary at once, because the read replica would reject this write anyway.
+        this.#forwarding.refused = [];
         this.#move(this.#forwarding, [], server);
       }
       if (this.#isProbing || this.#mayGoElsewhere(this.#forwarding, server)) {
@@ -550,7 +552,7 @@ export class PooledClient implements Borrower, Served {
     this.#out.clear();
     this.#parameters = this.#knownParameters;
     if (server.hasOpenBatch) {
-      server.sendSync(); // The client may wait for the response before it sends a Sync.
+      server.sendSync(); // Send a Sync, because the client may wait for the response before it sends its own.
       server.flush();
     }
     return true;
@@ -599,7 +601,8 @@ export class PooledClient implements Borrower, Served {
     const forwarding = this.#forwarding;
     this.#isProbing = forwarding?.writtenLsn !== undefined && this.#lender === this.#source;
     if (this.#isProbing) {
-      // The client's settings may name a role that the read replica has not replayed yet.
+      // Wait for replay before restoring the client's settings, which may name a role that the read replica has not
+      // replayed yet.
       this.#wait = 'replay';
       return forwarding?.askReplayed(server, this.#askedReplayed);
     }
@@ -632,7 +635,7 @@ export class PooledClient implements Borrower, Served {
     const messages = this.#attempt.takeBack(true);
     if (messages === undefined) return;
     for (const statement of bound) this.#server?.statements.forget(statement);
-    this.#endWait('results'); // Blocked messages follow the retried ones.
+    this.#endWait('results'); // Put the retried messages before those that were waiting.
     this.#incoming.putBack(messages);
     this.#process();
   }

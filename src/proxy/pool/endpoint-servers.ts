@@ -99,7 +99,7 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // Only retired connections are idle. One of them makes room for a new one.
+    // Any remaining idle connection is retired. Close one to make room for a new connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -343,7 +343,9 @@ export class EndpointServers implements GroupOwner {
       return;
     }
     if (error instanceof SessionError && error.response !== undefined && group.servers.size > 0) {
-      group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS; // Existing sessions outlive a changed password or NOLOGIN.
+      // After Postgres rejects a login, keep using the group's existing sessions, which outlive a changed password or
+      // NOLOGIN.
+      group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS;
       return;
     }
     const [first] = group.waiting.keys();
@@ -360,7 +362,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   #forget(group: ServerGroup, server: ServerConnection): void {
-    // This runs again when an ended backend has exited, which frees its place under a CONNECTION LIMIT.
+    // `#forget` is called again when a closed connection's backend has exited, which frees its place under a CONNECTION
+    // LIMIT.
     if (group.servers.delete(server)) this.#serverCount--;
     const at = group.idle.indexOf(server);
     if (at >= 0) group.idle.splice(at, 1);

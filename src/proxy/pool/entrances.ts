@@ -51,7 +51,8 @@ export class Entrances {
       const { endpointId } = compute;
       const entrance = { endpointId, isStandIn, defaultEndpointId, login: await this.#logins.ask(compute, request) };
       passage.settled();
-      // Do not cache this, because the default branch can change before the next client.
+      // Do not cache the endpoint of a client that named none, because the default branch can change before the next
+      // client.
       if (defaultEndpointId !== undefined) return entrance;
       this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + KEPT_MS });
       return entrance;

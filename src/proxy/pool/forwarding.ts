@@ -87,7 +87,7 @@ export class Forwarding {
   noteError(): boolean {
     const isRefusal = this.#isRefusal;
     this.#isRefusal = false;
-    this.#mustDeliver = true; // The client may wait for the error before it sends a Sync.
+    this.#mustDeliver = true; // Do not withhold the error, because the client may wait for it before it sends a Sync.
     return isRefusal;
   }
 

@@ -2,7 +2,7 @@
 import type { Metric, Sample } from '../../base/metrics.ts';
 import type { EndpointServers } from './endpoint-servers.ts';
 
-/** Further endpoints are omitted, so that a service's metrics stay small. */
+/** The maximum number of endpoints in the pool's metrics, which keeps the metrics small. */
 const ENDPOINTS_MAX = 200;
 
 export function poolMetrics(endpoints: ReadonlyMap<string, EndpointServers>): readonly Metric[] {

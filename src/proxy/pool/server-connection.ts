@@ -275,7 +275,7 @@ export class ServerConnection implements Sender {
    */
   accepts(type: number): boolean {
     if (this.#copy !== undefined) return this.#copy.accepts(type);
-    // The pending cancel request would hit the new message.
+    // Wait for a pending cancel request, which would otherwise hit the new message.
     if (this.cancelling !== undefined && this.isQuiet) return false;
     const isQuery = type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall;
     // Postgres ignores COPY messages unless a COPY begins first, and skips a Query if the open batch fails.

@@ -97,7 +97,8 @@ export class ServerStatements {
       isOwn: true,
       described: (description) => {
         parsed.description = description;
-        // A pipelined statement may have changed the settings after the Parse was sent.
+        // Share the statement only if its settings still apply. An earlier statement in the pipeline may have changed
+        // them after the Parse was sent.
         const isShareable = statement.settings === this.#server.parsedUnder;
         if (!isShareable) parsed.sentAt = 0;
         prepared.noteDescription(description, isShareable);

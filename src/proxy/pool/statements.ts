@@ -80,7 +80,10 @@ export class Prepared {
     this.preparedAtMs = isNamed ? Date.now() : 0;
   }
 
-  /** Unless `isShareable`, no other client's Parse serves this statement until it is parsed again. */
+  /**
+   * Records the statement's description. Unless `isShareable`, no other client's Parse serves this statement until it
+   * is parsed again.
+   */
   noteDescription(description: Description, isShareable: boolean): void {
     this.isDescribing = false;
     const isNew = this.description === undefined || !this.statement.hasFixedResult;

@@ -93,7 +93,8 @@ export class DoorPassage implements Passage {
   }
 
   async #follow({ passwordTried, tls }: Handoff): Promise<void> {
-    const options = { timeoutMs: 2 * STARTUP_TIMEOUT_MS }; // Postgres times the handshake and the login separately.
+    // The timeout is doubled, because Postgres times the TLS handshake and the login separately.
+    const options = { timeoutMs: 2 * STARTUP_TIMEOUT_MS };
     const outcome = await this.#parts.door.call<HandoffOutcome>('outcome', { ticketId: this.#ticketId }, options);
     passwordTried(outcome.kind === 'wrong-password');
     if (outcome.kind === 'authenticated') this.noteCancelKey(Buffer.from(outcome.cancelKey, 'hex'));

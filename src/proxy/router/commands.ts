@@ -252,7 +252,7 @@ export class Commands {
     const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
     if (!mayScatter || !(await this.settings()).scatter) throw error;
     return this.#verdict(command, true, exempt).catch((other: unknown) => {
-      // For a write, the original rejection is the better explanation.
+      // For a write, report the original routing error, which explains more than the rejection as a scatter read.
       throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
     });
   }

@@ -164,7 +164,7 @@ export class Execution implements Session {
       const isRead = verdict.isRead && verdict.declares === undefined;
       return this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
     }
-    // Postgres rejects this statement outside a transaction block, so one shard can report the error.
+    // Postgres rejects a statement that needs a transaction block outside one, so any one shard can report the error.
     if (verdict.route === 'all' && verdict.needsBlock === true) return this.#runWithoutKey(step);
     if (verdict.route === 'all' && verdict.isSeparate) return this.#runSeparately(step, command, verdict);
     if (verdict.route === 'session' && verdict.action === 'discard')
@@ -344,7 +344,8 @@ export class Execution implements Session {
     { action, needsBlock }: SessionPlan,
     link: Link,
   ): Promise<void> {
-    // The shard has a transaction block where the client has only an implicit transaction.
+    // Reject a statement that needs a transaction block if the client has only an implicit transaction. The shard would
+    // accept it, because the router has opened a block there.
     if (!transaction.isExplicit && needsBlock !== undefined) {
       await this.#forwardUntilExecute(step, link);
       throw new SessionError('25P01', `${needsBlock} can only be used in transaction blocks`);

@@ -32,7 +32,7 @@ export class GlobalTransaction {
   readonly #shards: Shards;
   readonly #transaction: Transaction;
   #lock: 'none' | 'shared' | 'exclusive' = 'none';
-  /** A rollback to a savepoint does not reset these two flags. */
+  /** A rollback to a savepoint does not reset `#wasExclusive` and `#hasChangedSchema`. */
   #wasExclusive = false;
   #hasChangedSchema = false;
 
@@ -166,7 +166,10 @@ export class GlobalTransaction {
     await finish('COMMIT', await clockAfter(home, 0n));
   }
 
-  /** A shard that still has the functions of the previous release returns no checksums. */
+  /**
+   * Returns the reference tables whose checksums differ between shards. A shard that still has the previous release's
+   * functions returns no checksums, and is skipped.
+   */
   async #differingReferences(): Promise<string[]> {
     if (this.others.length === 0) return [];
     const described = await onEach([this.#shards.home, ...this.others], (link) =>

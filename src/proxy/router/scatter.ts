@@ -76,7 +76,7 @@ async function gather(
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
   const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!))).catch((error: unknown) => {
-    // The original statement is valid, so the missing function must be the sum into which its avg was split.
+    // The client's statement is valid, so an undefined function must be the `sum` into which the router split an `avg`.
     const lacksSum = error instanceof ShardError && error.response.includes(UNDEFINED_FUNCTION);
     throw lacksSum ? notScatterable('avg of a type of an extension') : error;
   });

@@ -43,7 +43,10 @@ export class ShardedDatabase {
   /** Each shard's schema, by endpoint ID. */
   readonly #shards = new Map<string, ShardSchema>();
 
-  /** False briefly after buckets have moved, or after a shard has rejected them. A shard may then be about to stop. */
+  /**
+   * False for a short time after buckets have moved, or after a shard has rejected a transaction's buckets. A shard may
+   * then be about to stop.
+   */
   get isSettled(): boolean {
     if (this.#settledAtMs !== 0 && performance.now() > this.#settledAtMs) this.#settledAtMs = 0;
     return this.#settledAtMs === 0;

@@ -41,8 +41,8 @@ export class Transaction {
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
   /**
-   * The members that hold state which the transaction needs. The others have only run statements that another shard can
-   * repeat.
+   * The joined shards that hold state which the transaction needs. The other joined shards have only run statements
+   * that another shard can repeat.
    */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
@@ -58,7 +58,7 @@ export class Transaction {
     return [...this.#members];
   }
 
-  /** The member that runs the statements which any shard could run. */
+  /** The joined shard that runs the statements which any shard could run. */
   get lead(): Link | undefined {
     const { home } = this.#shards;
     return this.failedAt ?? this.key?.link ?? (this.#members.has(home) ? home : undefined);
@@ -116,7 +116,7 @@ export class Transaction {
     });
   }
 
-  /** Repeats a statement that `link` has run on the other members, and on those that join later. */
+  /** Repeats a statement that `link` has run on the transaction's other shards, including those that join later. */
   async repeat(statement: OwnStatement, link: Link): Promise<void> {
     this.#repeatedBytes +=
       statement.definition.length + (statement.parameters?.encoded.length ?? 0) + STATEMENT_COST_BYTES;
@@ -126,15 +126,15 @@ export class Transaction {
   }
 
   /**
-   * Marks the transaction as failed. If it has no member, this acquires no connection, because the lack of one may be
-   * the failure.
+   * Marks the transaction as failed. If no shard has joined, this acquires no connection, because the lack of one may
+   * be the failure.
    */
   async fail(): Promise<void> {
     this.hasFailed = true;
     if (this.#members.size > 0) await this.failedMember();
   }
 
-  /** Returns a member whose transaction block has failed, so that Postgres itself rejects the client's statements. */
+  /** Returns a shard whose transaction block has failed, so that Postgres itself rejects the client's statements. */
   async failedMember(): Promise<Link> {
     this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
     if (this.failedAt !== undefined) return this.failedAt;
@@ -147,13 +147,13 @@ export class Transaction {
   }
 
   /**
-   * Ends the transaction on the members that still have it open. `lead` is the member that has decided the outcome, if
+   * Ends the transaction on the shards that still have it open. `lead` is the shard that has decided the outcome, if
    * any.
    */
   async end(outcome: 'commit' | 'rollback', lead?: Link): Promise<void> {
     const members = this.members;
     await onEach(members, (link) =>
-      // The transaction's outcome does not depend on the remaining members.
+      // Ignore errors from the remaining shards, because the transaction's outcome does not depend on them.
       this.#leave(link, outcome === 'commit' ? COMMIT : ROLLBACK).catch((error: unknown) => {
         if (!(error instanceof LinkLost) || error.isFinal) ignoreShardError(error);
       }),
@@ -161,7 +161,7 @@ export class Transaction {
     if (lead !== undefined) this.#shards.adopt(lead);
   }
 
-  /** Commits on one member, and keeps it until `end`. */
+  /** Commits on one shard, which stays joined until `end`. */
   async commitAt(link: Link): Promise<void> {
     link.begin().sendQuery(COMMIT);
     await link.finish();

@@ -7,7 +7,7 @@ import { errorTable, StrataError } from '../../base/errors.ts';
 import { readBytes } from '../../base/net/read-bytes.ts';
 import { encodeErrorResponse, MAX_STARTUP_PACKET_BYTES } from '../../postgres/wire.ts';
 
-export const STARTUP_TIMEOUT_MS = 60_000; // the same as Postgres' authentication_timeout
+export const STARTUP_TIMEOUT_MS = 60_000; // The startup timeout equals Postgres' authentication_timeout.
 export const MESSAGE_HEADER_BYTES = 5;
 export const ERROR_RESPONSE = 0x45; // 'E'
 

@@ -45,7 +45,7 @@ export async function provePassword(
   for (;;) {
     const header = await readBytes(postgres, MESSAGE_HEADER_BYTES);
     const body = header && (await readBytes(postgres, header.readUInt32BE(1) - 4));
-    // The next reader will notice that the connection is closed.
+    // If Postgres has closed the connection, its next reader will notice.
     if (header === undefined || body === undefined) return;
     const kind = header[0] === AUTHENTICATION_REQUEST ? body.readUInt32BE(0) : undefined;
     const text = body.toString('utf8', 4);

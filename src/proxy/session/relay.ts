@@ -37,7 +37,7 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    // Closing a tunnel could reset it before the last bytes arrive, so the agent closes it.
+    // Leave closing a TLS tunnel to the agent. Closing it here could reset it before the last bytes arrive.
     upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
   };
   upstream.pipe(client);

@@ -13,7 +13,10 @@ import type { ServerGroup } from '../server-group.ts';
 import { SessionError } from '../session-error.ts';
 import { loginId, type Logins } from '../../../api/door/logins.ts';
 
-/** Postgres checks for other sessions in a claimed database at the same interval. */
+/**
+ * The interval for polling the catalog signals. It equals the interval at which Postgres checks for other sessions in a
+ * database that a statement needs exclusively.
+ */
 const CLAIMS_INTERVAL_MS = 100;
 const SETS_ROLE = /role=/i;
 
@@ -48,8 +51,8 @@ export class CatalogWatch {
   /** Clients with equal keys can share server connections. */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
-    // Postgres checks the privilege for a role that a startup parameter sets only at login, and any catalog change may
-    // have revoked it.
+    // If a startup parameter sets a role, the key includes the catalog version. Postgres checks the privilege to use
+    // that role only at login, and any catalog change may have revoked it.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
     const version = setsRole && (login.catalogVersion ?? this.#place?.catalogVersion());
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
@@ -94,7 +97,7 @@ export class CatalogWatch {
           if (loginId(login) !== loginId(group.login)) group.isRetired = true;
           this.#endpoint.sweep(group);
         },
-        () => {}, // Postgres has stopped, and its connections close anyway.
+        () => {}, // A failed login lookup is ignored: Postgres has stopped, and its connections close anyway.
       );
     }
   }
