@@ -19,7 +19,8 @@ const STARTUP_PARAMETERS = [
 ];
 
 /**
- * Throws `bad-request` or `unauthorized`. The error never includes the connection string, which contains a password.
+ * Parses the connection string header. Throws `bad-request` or `unauthorized`. The error never includes the connection
+ * string, which contains a password.
  */
 export function parseConnectionString(header: string | undefined): ConnectionString {
   if (header === undefined || header === '') {

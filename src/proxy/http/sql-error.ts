@@ -58,7 +58,10 @@ export function tooLarge(what: 'request' | 'response', maxBytes: number): SqlErr
   return new SqlError(what === 'request' ? 413 : 507, { severity: 'ERROR', code: PROGRAM_LIMIT_EXCEEDED, message });
 }
 
-/** Uses status 400, so that the serverless driver shows the message and the code. */
+/**
+ * Builds the error for an exceeded limit. It has status 400, so that the serverless driver shows the message and the
+ * code.
+ */
 export function limitExceeded(message: string): SqlError {
   return new SqlError(400, { severity: 'ERROR', code: PROGRAM_LIMIT_EXCEEDED, message });
 }

@@ -33,7 +33,9 @@ const SMALL_BODY_BYTES = 1024 * 1024;
 const UNREAD_RESPONSE_MS = 60_000;
 const NO_STATEMENTS: SqlRequest = { statements: [], begin: undefined, isRawText: false, headers: {} };
 
-/** On failure, throws a SqlError or StrataError before any part of the response has been sent. */
+/**
+ * Serves one `POST /sql`. On failure, throws a SqlError or StrataError before any part of the response has been sent.
+ */
 export async function answerSql(
   request: IncomingMessage,
   response: ServerResponse,

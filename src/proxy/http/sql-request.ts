@@ -51,7 +51,7 @@ interface Members {
   queries?: Members[] | null;
 }
 
-/** Throws `bad-request`, or a SqlError for a request that exceeds a limit. */
+/** Parses a request to `/sql`. Throws `bad-request`, or a SqlError for a request that exceeds a limit. */
 export function* readSqlRequest(headers: IncomingHttpHeaders, body: Buffer): Sliced<SqlRequest> {
   const payload = yield* new BodyReader(decodeText(body)).read();
   const isArrayMode = isTrue(headers['neon-array-mode']);
@@ -81,7 +81,7 @@ class BodyReader {
     try {
       if (this.#json.next() !== '{') throw refused('not a JSON object');
       const members = yield* this.#members();
-      this.#json.next(); // This throws if any text follows the value.
+      this.#json.next(); // Reading another token throws if any text follows the JSON value.
       return members;
     } catch (error) {
       throw error instanceof SyntaxError ? refused(error.message) : error;

@@ -34,7 +34,7 @@ export class WebSocketTunnels {
     });
   }
 
-  /** Throws `bad-request` for an invalid address. */
+  /** Opens a WebSocket for an upgrade request. Throws `bad-request` for an invalid address. */
   open(request: IncomingMessage, socket: Duplex, head: Buffer, arrival: Arrival): void {
     const url = URL.parse(request.url ?? '/', 'http://localhost');
     if (url === null) throw new StrataError('bad-request', 'the URL of the request is not valid');

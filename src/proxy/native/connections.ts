@@ -100,7 +100,7 @@ export class Connections {
       const from = end;
       if (length > 0) this.#at = end += length;
       const connection = this.#open.get(events[index]!);
-      if (connection === undefined) continue; // closed by the handler of an earlier event in this batch
+      if (connection === undefined) continue; // An earlier event's handler in this batch has closed the connection.
       if (length > 0) connection.received(bytes.subarray(from, end));
       else if (length === HAS_ENDED) connection.otherHasEnded();
       if (length === IS_WRITABLE || connection.isWriting) connection.goOn();

@@ -325,7 +325,10 @@ function rejectChanged(server: ServerConnection, type: number, prepared: Prepare
   server.send(FAIL, { isOwn: true, mapError: (error) => (codeOf(error) === UNDEFINED_STATEMENT ? changed : error) });
 }
 
-/** Postgres sends the parameter types before it checks that the statement is still valid. */
+/**
+ * Builds the response to a failed Describe. Postgres sends the parameter types before it checks that the statement is
+ * still valid.
+ */
 function describeError({ description }: Prepared, error: Buffer): Buffer {
   if (description === undefined || codeOf(error) === IN_FAILED_TRANSACTION) return error;
   return Buffer.concat([description.encodeParameters(), error]);

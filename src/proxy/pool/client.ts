@@ -378,7 +378,7 @@ export class PooledClient implements Borrower, Served {
     return this.#wait === 'writer' || this.#wait === 'connection' || this.#wait === 'replay';
   }
 
-  /** Returns false, and changes nothing, if the client is not in this wait. */
+  /** Ends the client's wait if it is of this kind. Otherwise returns false and changes nothing. */
   #endWait(wait: Wait): boolean {
     if (this.#wait !== wait) return false;
     this.#wait = 'none';

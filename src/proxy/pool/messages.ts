@@ -5,48 +5,48 @@
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 
 export const FROM_CLIENT = {
-  bind: 0x42, // B
-  close: 0x43, // C
-  copyData: 0x64, // d
-  copyDone: 0x63, // c
-  copyFail: 0x66, // f
-  describe: 0x44, // D
-  execute: 0x45, // E
-  flush: 0x48, // H
-  functionCall: 0x46, // F
-  parse: 0x50, // P
-  query: 0x51, // Q
-  sync: 0x53, // S
-  terminate: 0x58, // X
+  bind: 0x42, // 'B' (Bind)
+  close: 0x43, // 'C' (Close)
+  copyData: 0x64, // 'd' (CopyData)
+  copyDone: 0x63, // 'c' (CopyDone)
+  copyFail: 0x66, // 'f' (CopyFail)
+  describe: 0x44, // 'D' (Describe)
+  execute: 0x45, // 'E' (Execute)
+  flush: 0x48, // 'H' (Flush)
+  functionCall: 0x46, // 'F' (FunctionCall)
+  parse: 0x50, // 'P' (Parse)
+  query: 0x51, // 'Q' (Query)
+  sync: 0x53, // 'S' (Sync)
+  terminate: 0x58, // 'X' (Terminate)
 } as const;
 
 export const FROM_SERVER = {
-  bindComplete: 0x32, // 2
-  closeComplete: 0x33, // 3
-  commandComplete: 0x43, // C
-  copyData: 0x64, // d
-  copyDone: 0x63, // c
-  copyIn: 0x47, // G
-  copyOut: 0x48, // H
-  dataRow: 0x44, // D
-  emptyQuery: 0x49, // I
-  error: 0x45, // E
-  noData: 0x6e, // n
-  notice: 0x4e, // N
-  notification: 0x41, // A
-  parameterDescription: 0x74, // t
-  parameterStatus: 0x53, // S
-  parseComplete: 0x31, // 1
-  portalSuspended: 0x73, // s
-  ready: 0x5a, // Z
+  bindComplete: 0x32, // '2' (BindComplete)
+  closeComplete: 0x33, // '3' (CloseComplete)
+  commandComplete: 0x43, // 'C' (CommandComplete)
+  copyData: 0x64, // 'd' (CopyData)
+  copyDone: 0x63, // 'c' (CopyDone)
+  copyIn: 0x47, // 'G' (CopyInResponse)
+  copyOut: 0x48, // 'H' (CopyOutResponse)
+  dataRow: 0x44, // 'D' (DataRow)
+  emptyQuery: 0x49, // 'I' (EmptyQueryResponse)
+  error: 0x45, // 'E' (ErrorResponse)
+  noData: 0x6e, // 'n' (NoData)
+  notice: 0x4e, // 'N' (NoticeResponse)
+  notification: 0x41, // 'A' (NotificationResponse)
+  parameterDescription: 0x74, // 't' (ParameterDescription)
+  parameterStatus: 0x53, // 'S' (ParameterStatus)
+  parseComplete: 0x31, // '1' (ParseComplete)
+  portalSuspended: 0x73, // 's' (PortalSuspended)
+  ready: 0x5a, // 'Z' (ReadyForQuery)
   /** A private report from the shim (session/channel.ts). */
-  report: 0x7e, // ~
-  rowDescription: 0x54, // T
+  report: 0x7e, // message type '~'
+  rowDescription: 0x54, // 'T' (RowDescription)
 } as const;
 
 /** Transaction status codes in ReadyForQuery. */
-export const IDLE = 0x49; // I
-export const FAILED = 0x45; // E
+export const IDLE = 0x49; // 'I' (idle)
+export const FAILED = 0x45; // 'E' (in a failed transaction)
 
 export const STATEMENT = 0x53; // 'S': a Describe or Close that targets a statement rather than a portal
 

@@ -354,7 +354,7 @@ export class ServerConnection implements Sender {
   restore(state: SessionState, isWhole = true): void {
     this.prepare(encodeRestore(state, isWhole), ENDS.restore);
     this.session = state;
-    this.statements.doubtUnnamed(); // The unnamed statement belongs to the previous client.
+    this.statements.doubtUnnamed(); // Stop relying on the unnamed statement, which belongs to the previous client.
   }
 
   /**
@@ -381,7 +381,8 @@ export class ServerConnection implements Sender {
     this.lastServedId = 0;
     if (this.isRetired) return this.end();
     this.restore(NEW_SESSION);
-    this.ask(encodeQuery('')); // Postgres sends the restore's acknowledgement with this query's response.
+    // Send an empty query, because Postgres sends the restore's acknowledgement only with a response.
+    this.ask(encodeQuery(''));
     this.flush();
   }
 

@@ -48,7 +48,8 @@ export class RemoteAccess implements ComputeAccess {
       const door = this.#doors.get(keyOf(contact));
       if (door !== undefined) door.contact = contact;
     }
-    // A missing route cuts no connection, because a control plane that has just started does not know all computes yet.
+    // Cut sessions only if the endpoint has a route to another agent. A missing route proves nothing, because a control
+    // plane that has just started does not know all computes yet.
     for (const { endpointId, agent } of update.routes ?? []) {
       if (agent !== undefined) this.sessions.cutOthers(endpointId, agent);
     }

@@ -67,7 +67,7 @@ function encodeRejection(
 ): Buffer {
   countRejection(code);
   const mayBeNewSyntax = serverMajor > GRAMMAR_MAJOR && message.startsWith('syntax error');
-  // Postgres would report these errors too, and applications test their SQLSTATEs.
+  // Errors that Postgres would report too get Postgres' SQLSTATEs, because applications test for them.
   const response =
     code === 'ST-S013'
       ? encodeErrorResponse({

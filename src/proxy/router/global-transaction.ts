@@ -111,13 +111,13 @@ export class GlobalTransaction {
     this.#transaction.schema = new RoutingSchema(published.id, schema);
   }
 
-  /** `commitHome` sends the COMMIT that decides the outcome. */
+  /** Commits the transaction on all shards. `commitHome` sends the home shard's COMMIT, which decides the outcome. */
   async commit(commitHome: () => Promise<unknown>): Promise<void> {
     const { home, database } = this.#shards;
     await this.lock(false);
     if (this.#hasChangedSchema) this.#checkSchema();
     if (this.#lock === 'exclusive') {
-      await run(home, CHECK_CONSTRAINTS); // Deferred triggers may write reference tables.
+      await run(home, CHECK_CONSTRAINTS); // Run deferred triggers now, because they may write reference tables.
       await this.copyReferences();
     }
     const name = `${COMMIT_PREFIX}${randomUUID()}`;

@@ -303,7 +303,8 @@ export class Link implements Borrower, Served {
         if (server === this.server && this.#error === undefined)
           this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
       };
-      this.entry &&= { ...this.entry, schemaId: -1 }; // The shim checks the schema again only after another ENTER.
+      // Invalidate the entry's schema ID, because the shim checks the schema again only after another ENTER.
+      this.entry &&= { ...this.entry, schemaId: -1 };
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }

@@ -119,7 +119,7 @@ export class Shards {
         }
       } catch (error) {
         if (error instanceof LinkLost && error.isUntouched && ++losses <= LOST_ATTEMPTS_MAX) continue;
-        // An undone split or a restore may have removed the shard.
+        // Refresh the layout, because an undone split or a restore may have removed the shard.
         if (!(error instanceof StrataError)) throw error;
         await this.refresh();
         if (database.layout === layout) throw error;

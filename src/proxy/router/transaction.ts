@@ -97,7 +97,8 @@ export class Transaction {
   async joinKey(key: string, schemaId: number): Promise<Link> {
     const link = await this.#shards.whenAdmitted(async (layout) => {
       const place = this.#shards.placeOfKey(layout, key);
-      // Holding one connection while waiting for another could exhaust both pools.
+      // First release the shards that the transaction does not need. Holding one connection while waiting for another
+      // could exhaust both pools.
       for (const other of this.#repeated === undefined ? [] : this.#members)
         if (other !== place.link && !this.#needed.has(other)) await this.#leave(other, ROLLBACK);
       return (await this.#enter(place, schemaId)) ? place.link : undefined;
@@ -223,7 +224,7 @@ export class Transaction {
       else return;
       await link.finish();
     } finally {
-      // A cancel request can hit even a ROLLBACK.
+      // Repeat the ROLLBACK until the transaction has ended, because a cancel request can hit even a ROLLBACK.
       while (link.server?.isInTransaction === true) {
         link.begin().sendQuery(ROLLBACK);
         await link.finish().catch(ignoreShardError);

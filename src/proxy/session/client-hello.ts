@@ -35,9 +35,9 @@ export async function readClientHello(client: Duplex): Promise<ClientHello | und
 function serverNameOf(record: Buffer): string | undefined {
   if (record[0] !== CLIENT_HELLO) return undefined;
   const hello = new Vectors(record.subarray(HANDSHAKE_HEADER_BYTES + VERSION_AND_RANDOM_BYTES));
-  hello.next(1); // session id
-  hello.next(2); // cipher suites
-  hello.next(1); // compression methods
+  hello.next(1); // skip the session ID
+  hello.next(2); // skip the cipher suites
+  hello.next(1); // skip the compression methods
   const extensions = new Vectors(hello.next(2));
   while (!extensions.isAtEnd) {
     const type = extensions.number(2);

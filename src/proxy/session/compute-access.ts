@@ -25,7 +25,7 @@ export interface ComputeAccess {
 /** A compute that was running when a client was admitted to it. */
 export interface ComputeHandle {
   readonly endpointId: string;
-  /** Throws `unavailable` if the compute has stopped. */
+  /** Looks up a role's login to a database. Throws `unavailable` if the compute has stopped. */
   roleLogin(user: string, database: string): Promise<RoleLogin>;
   /** Returns the layout and schema of a sharded branch (api/shards/service.ts). */
   shardState(knownSchemaId: number | null): Promise<ShardState>;

@@ -9,7 +9,7 @@ import { encodeErrorResponse, MAX_STARTUP_PACKET_BYTES } from '../../postgres/wi
 
 export const STARTUP_TIMEOUT_MS = 60_000; // The startup timeout equals Postgres' authentication_timeout.
 export const MESSAGE_HEADER_BYTES = 5;
-export const ERROR_RESPONSE = 0x45; // 'E'
+export const ERROR_RESPONSE = 0x45; // 'E' (ErrorResponse)
 
 /** Reads a startup packet, and returns it without its length: the code, then the parameters. */
 export async function readStartupPacket(socket: Duplex): Promise<Buffer | undefined> {

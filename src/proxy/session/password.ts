@@ -11,9 +11,9 @@ import type { Password } from '../../postgres/auth/saslprep.ts';
 import { ScramClient, type ScramKeys } from '../../postgres/scram.ts';
 import { MESSAGE_HEADER_BYTES } from './packets.ts';
 
-const AUTHENTICATION_REQUEST = 0x52; // 'R'
-const NEGOTIATE_PROTOCOL_VERSION = 0x76; // 'v'
-const PASSWORD_MESSAGE = 0x70; // 'p'
+const AUTHENTICATION_REQUEST = 0x52; // 'R' (Authentication)
+const NEGOTIATE_PROTOCOL_VERSION = 0x76; // 'v' (NegotiateProtocolVersion)
+const PASSWORD_MESSAGE = 0x70; // 'p' (PasswordMessage)
 const CLEARTEXT = 3;
 const SASL = 10;
 const SASL_CONTINUE = 11;

@@ -8,8 +8,8 @@ import type { Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES } from './packets.ts';
 import type { PasswordTried } from './password-guard.ts';
 
-const READY_FOR_QUERY = 0x5a; // 'Z'
-const BACKEND_KEY_DATA = 0x4b; // 'K'
+const READY_FOR_QUERY = 0x5a; // 'Z' (ReadyForQuery)
+const BACKEND_KEY_DATA = 0x4b; // 'K' (BackendKeyData)
 const CANCEL_KEY_BYTES_MAX = 4 + 256;
 
 /** The SQLSTATE field of a wrong-password error. Postgres sends that error in one write. */

@@ -61,7 +61,7 @@ export class CopyIn {
     return false;
   }
 
-  /** `isInsideMessage` is true if the bytes end within a CopyData message. */
+  /** Sends a client's message during the COPY. `isInsideMessage` is true if the bytes end within a CopyData message. */
   send(type: number, bytes: Buffer, isInsideMessage: boolean): void {
     this.#out.add(bytes);
     this.#isInsideMessage = isInsideMessage;
@@ -75,7 +75,7 @@ export class CopyIn {
     }
   }
 
-  /** Returns true if the message from Postgres is handled here. */
+  /** Processes a message from Postgres during the COPY. Returns true if the message needs no further handling. */
   receive(type: number, bytes: Buffer): boolean {
     if (type === FROM_SERVER.commandComplete) {
       this.#phase = 'over'; // Postgres has read up to CopyDone, so it has ignored every Sync.

@@ -10,33 +10,33 @@ export const POOL_MARKER = Buffer.from([0xff]);
 /** The kinds of the shim's messages (compute/shim/sessions/session.h). */
 export const REPORT = {
   /** The backend has restored the session state that the pool sent. */
-  restored: 0x52, // R
-  settings: 0x53, // S
-  sequences: 0x51, // Q
-  pins: 0x50, // P
+  restored: 0x52, // message kind 'R'
+  settings: 0x53, // message kind 'S'
+  sequences: 0x51, // message kind 'Q'
+  pins: 0x50, // message kind 'P'
   /** The backend is exiting, and has executed nothing since its last ReadyForQuery. */
-  endsIdle: 0x49, // I
+  endsIdle: 0x49, // message kind 'I'
   /** The transaction has changed a setting that affects parsing. */
-  parsedLocally: 0x54, // T
+  parsedLocally: 0x54, // message kind 'T'
   /** DEALLOCATE ALL or DISCARD ALL has run, possibly inside a function. */
-  statementsDropped: 0x44, // D
+  statementsDropped: 0x44, // message kind 'D'
   /** A query reads pg_prepared_statements, and waits for the client's statements. */
-  listStatements: 0x4c, // L
+  listStatements: 0x4c, // message kind 'L'
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
-  deallocate: 0x58, // X
+  deallocate: 0x58, // message kind 'X'
   // The following reports come only from the backends of forwarding clients (compute/shim/sessions/forward.c).
-  refused: 0x72, // r
-  begun: 0x62, // b
-  position: 0x77, // w
+  refused: 0x72, // message kind 'r'
+  begun: 0x62, // message kind 'b'
+  position: 0x77, // message kind 'w'
   // The following kinds concern only the router (compute/shim/sessions/shard.c).
-  entered: 0x4e, // N
-  access: 0x41, // A
-  clock: 0x57, // W
-  privileged: 0x56, // V
-  schemaChanged: 0x43, // C
+  entered: 0x4e, // message kind 'N'
+  access: 0x41, // message kind 'A'
+  clock: 0x57, // message kind 'W'
+  privileged: 0x56, // message kind 'V'
+  schemaChanged: 0x43, // message kind 'C'
   /** Has no effect except that the shim stops discarding messages. */
-  resume: 0x55, // U
-  settingsRestored: 0x47, // G
+  resume: 0x55, // message kind 'U'
+  settingsRestored: 0x47, // message kind 'G'
 } as const;
 
 export const KIND_OFFSET = 5;
