@@ -42,7 +42,10 @@ export interface DatabaseImportRequest {
 export interface DatabaseImportAdmin {
   /** Lists the imports, latest first. */
   list(): readonly DatabaseImportStatus[];
-  /** Throws `bad-request` for an invalid connection string, and `conflict` if too many imports are in progress. */
+  /**
+   * Starts an import. Throws `bad-request` for an invalid connection string, and `conflict` if too many imports are in
+   * progress.
+   */
   begin(request: DatabaseImportRequest): DatabaseImportStatus;
   /**
    * Receives one part of a dump file of `size` bytes. The import begins after the last part. Throws `conflict` if the

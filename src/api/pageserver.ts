@@ -308,7 +308,10 @@ export class PageserverClient {
     await this.#rpc.call('createTimeline', request);
   }
 
-  /** Rejects with `bad-request`, with the reason and a hint, if the directory cannot be imported. */
+  /**
+   * Describes a data directory for import. Rejects with `bad-request`, with the reason and a hint, if it cannot be
+   * imported.
+   */
   async inspectImport(dataDirectory: string): Promise<ImportableCluster> {
     return (await this.#rpc.call('inspectImport', { dataDirectory })).result as ImportableCluster;
   }

@@ -58,7 +58,7 @@ import {
   readNumber,
 } from './log-fields.ts';
 
-export const PROTOCOL_MAGIC = 0x53525453; // "STRS"
+export const PROTOCOL_MAGIC = 0x53525453; // "STRS" in ASCII
 export const PROTOCOL_VERSIONS: VersionRange = { oldest: 4, newest: 4 };
 
 export const FRAME = {

@@ -35,7 +35,7 @@ function noteFiles(folder: string): readonly string[] {
   return existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
 }
 
-/** Returns undefined if the file has been removed meanwhile. */
+/** Reads the record of a running platform. Returns undefined if its file has been removed meanwhile. */
 function readNote(path: string): string | undefined {
   try {
     return readFileSync(path, 'utf8').trimEnd();

@@ -24,7 +24,7 @@ export function statisticsOfMessage(mainData: Buffer): Buffer | undefined {
   return logicalMessageOf(PREFIX, mainData);
 }
 
-/** Throws if the bytes are corrupt. */
+/** Decompresses saved statistics. Throws if the bytes are corrupt. */
 export function inflateStatistics(deflated: Buffer): Buffer {
   return inflateRawSync(deflated, { maxOutputLength: STATISTICS_BYTES_MAX });
 }
