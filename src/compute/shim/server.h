@@ -96,7 +96,7 @@ static inline void *list_nth(const List *list, int index) { return list->element
  */
 static inline void *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
 
-/* Returns NULL if Postgres has no such built-in function. */
+/* Returns the table entry of a built-in function, or NULL if Postgres has no such function. */
 static inline const FmgrBuiltin *find_builtin(Oid function)
 {
 	for (int i = 0; i < fmgr_nbuiltins; i++)

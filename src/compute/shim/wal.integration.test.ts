@@ -49,7 +49,7 @@ test('the WAL limit blocks a large transaction, but not readers or an immediate 
   };
   const roomLsn = segmentStart(await writtenLsn(reader)) + 3 * WAL_SEGMENT_SIZE;
   const write = (): Promise<unknown> =>
-    writer.query(`INSERT INTO t SELECT repeat('x', 8000) FROM generate_series(1, 8000)`); // 64 MB
+    writer.query(`INSERT INTO t SELECT repeat('x', 8000) FROM generate_series(1, 8000)`); // writes 64 MB
   setRoom(roomLsn);
   let isDone = false;
   const first = write().then(() => (isDone = true));

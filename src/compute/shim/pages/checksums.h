@@ -23,7 +23,7 @@ int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages
 int checksums_extend(int fd, off_t length);
 /* Like ftruncate, but also updates the checksums. */
 int checksums_truncate(int fd, off_t length);
-/* Call before closing the descriptor. */
+/* Releases a descriptor's checksum state. Call before closing the descriptor. */
 void checksums_forget(int fd);
 /* Call after a relation file has been renamed to `to`, or deleted if `to` is NULL. */
 void checksums_move(const struct file_key *from, const struct file_key *to);

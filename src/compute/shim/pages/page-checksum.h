@@ -4,7 +4,7 @@
 
 #include <stdint.h>
 
-/* Must be called before `page_checksum`. */
+/* Initializes the checksum code. Must be called before `page_checksum`. */
 void page_checksum_load(void);
 /* Returns the page's checksum, which is never 0. The page needs no alignment. */
 uint32_t page_checksum(const void *page);

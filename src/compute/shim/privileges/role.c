@@ -117,7 +117,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	                       keeps ? security | SECURITY_LOCAL_USERID_CHANGE : security & ~SECURITY_LOCAL_USERID_CHANGE);
 }
 
-/* Must be called after `owner_load`. */
+/* Installs the hooks of role.c. Must be called after `owner_load`. */
 void role_load(void)
 {
 	if (RegisterXactCallback != NULL)

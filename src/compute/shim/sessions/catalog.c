@@ -164,7 +164,7 @@ static void on_start(void)
 		real.close(fd);
 }
 
-/* Must be called after `owner_load`. */
+/* Installs the hooks of catalog.c. Must be called after `owner_load`. */
 void catalog_load(void)
 {
 	next = hook_utility(on_utility);

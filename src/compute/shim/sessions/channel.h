@@ -32,9 +32,9 @@ ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 
 /* --- session.c --- */
 
-/* Called once, before the first ReadyForQuery. */
+/* Sets up a pooled session. Called once, before the first ReadyForQuery. */
 void session_open(void);
-/* Called before each later message that Postgres sends. */
+/* Called before each message that Postgres sends after `session_open`. */
 void session_before_message(char type, const char *body);
 /* Called for a message of the pool, after Postgres has processed everything before it. */
 void session_receive(char kind, const char *payload, size_t length);

@@ -89,7 +89,10 @@ static uint32_t packet_word(int offset)
 	return ntohl(word);
 }
 
-/* An invalid length counts as a whole packet, which Postgres rejects. */
+/*
+ * Returns how many bytes of the client's first packet are missing. An invalid length counts as a whole packet, which
+ * Postgres rejects.
+ */
 static int missing_bytes(void)
 {
 	if (from_client.end < LENGTH_BYTES)

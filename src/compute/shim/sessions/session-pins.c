@@ -143,7 +143,7 @@ static void check(void)
 		pins_set(PIN_PREPARE, statements_exist_from_sql());
 	if (stale & BIT(PIN_LISTEN))
 		pins_set(PIN_LISTEN, has_rows("SELECT FROM pg_catalog.pg_listening_channels()"));
-	/* Any error drops temporary replication slots, without calling a hook. */
+	/* Always check a pin for temporary replication slots again, because any error drops them without calling a hook. */
 	if ((stale | pins) & BIT(PIN_SLOTS))
 		pins_set(PIN_SLOTS, has_rows("SELECT FROM pg_catalog.pg_get_replication_slots() WHERE temporary"
 		                             " AND active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()"));

@@ -302,7 +302,10 @@ void settings_restore(const char *saved, size_t length)
 			apply(entry);
 	}
 	SetUserIdAndSecContext(user, security);
-	/* The session authorization resets the role. Postgres checks again that the client may assume both. */
+	/*
+	 * Restore session_authorization first, because it resets the role. Postgres checks again that the client may assume
+	 * both.
+	 */
 	if (authorization != NULL)
 		apply(authorization);
 	if (role != NULL)
@@ -346,7 +349,7 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 	return previous;
 }
 
-/* SET seed takes effect even if it is local or rolled back. */
+/* SET seed pins the client, because it takes effect even if it is local or rolled back. */
 static bool on_seed(double *value, void **extra, int source)
 {
 	pins_set(PIN_SEED, true);

@@ -126,7 +126,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	must_commit |= is_irreversible;
 }
 
-/* Relations and temporary files are below base/. */
+/* Returns whether the descriptor's file is below base/, where relations and temporary files are. */
 static bool is_in_base(int fd)
 {
 	char link[40], path[PATH_MAX];
