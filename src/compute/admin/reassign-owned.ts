@@ -59,7 +59,7 @@ interface OwnedObject {
 
 /** Resolves to a note for each object that could not be reassigned. */
 export async function reassignOwned(client: Client, heir: string): Promise<string[]> {
-  // No client is connected, but prepared transactions keep their locks.
+  // Set a lock timeout: no client is connected, but prepared transactions keep their locks.
   await client.query(`SET lock_timeout = '${LOCK_TIMEOUT_MS}ms'`);
   const notes: string[] = [];
   for (const column of (await client.query<CatalogColumn>(OWNER_COLUMNS)).rows) {

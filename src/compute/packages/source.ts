@@ -93,7 +93,8 @@ function tarSource(file: string): Source {
 
 function channelSource({ origin, pathname, username, password }: URL): Source {
   const base = origin + pathname.replace(/\/+$/, '');
-  const name = base.replace(/\/t\/[^/]+/, ''); // Conda servers accept a token in the path.
+  // Remove the access token that a conda channel's URL may have in its path.
+  const name = base.replace(/\/t\/[^/]+/, '');
   const credentials = Buffer.from(decodeURIComponent(`${username}:${password}`)).toString('base64');
   const headers = new Headers(username || password ? { authorization: `Basic ${credentials}` } : {});
   return {

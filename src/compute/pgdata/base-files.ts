@@ -99,8 +99,8 @@ export function createBaseFiles(
 }
 
 /**
- * Returns undefined if the base is incomplete, corrupt or a copy, has another version, or is from before the last
- * reboot.
+ * Reads a base's description. Returns undefined if the base is incomplete, corrupt or a copy, has another version, or
+ * is from before the last reboot.
  */
 export function readBaseDescription(directory: string): BaseDescription | undefined {
   try {

@@ -69,7 +69,7 @@ export function takeCache(
   return { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn, manifestCrc: kept.manifestCrc };
 }
 
-/** Returns undefined if the cache's mark is missing, unreadable or from before the last reboot. */
+/** Reads the kept cache's mark. Returns undefined if it is missing, unreadable or from before the last reboot. */
 export function readCacheMark(cacheDir: string): CacheMark | undefined {
   const file = join(cacheDir, CACHE_FILE);
   try {

@@ -81,7 +81,8 @@ export class Warming {
     const runs = inflateRawSync(this.#newerList ?? readFileSync(list));
     // The program does not matter, because the shim exits before the program's main function runs.
     const child: ChildProcess = spawn(join(installation.binDir, 'postgres'), ['--version'], {
-      detached: true, // A Ctrl-C in the terminal is the supervisor's to handle.
+      // Use a separate process group, because only the supervisor should handle Ctrl-C from the terminal.
+      detached: true,
       stdio: ['pipe', 'ignore', 'ignore'],
       env: { ...installationEnvironment(installation), ...env, STRATA_WARM_PAGES: '1' },
       ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),

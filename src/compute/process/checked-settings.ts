@@ -5,7 +5,7 @@ import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import { installationEnvironment, type PostgresInstallation } from './installation.ts';
 
-/** Throws `bad-request` with Postgres' own message if it rejects a setting. */
+/** Validates the settings. Throws `bad-request` with Postgres' own message if Postgres rejects one. */
 export async function checkSettings(installation: PostgresInstallation, settings: PgSettings): Promise<void> {
   for (const [name, value] of Object.entries(settings)) {
     // With these arguments, Postgres reads no configuration file, prints the setting and exits.

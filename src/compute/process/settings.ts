@@ -48,7 +48,7 @@ export function computeSettings(options: {
     timezone: 'UTC',
     log_timezone: 'UTC',
     datestyle: 'iso, mdy',
-    // Every machine has the C locale. Without this setting, the environment would decide.
+    // Every machine has the C locale. Without lc_messages, the environment would decide the language of messages.
     lc_messages: 'C',
     default_text_search_config: 'pg_catalog.english',
     // The number of page requests that may be in flight to the pageserver. Up to Postgres 17, the default is one.

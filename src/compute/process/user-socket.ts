@@ -3,7 +3,10 @@ import { chmodSync, chownSync, rmSync } from 'node:fs';
 import type { Server } from 'node:net';
 import type { UnixUser } from './installation.ts';
 
-/** `path` must be short enough for a Unix socket, and in a directory that belongs to `user`. */
+/**
+ * Listens on a Unix socket for `user`. `path` must be short enough for a Unix socket, and in a directory that belongs
+ * to `user`.
+ */
 export async function listenFor(user: UnixUser | undefined, server: Server, path: string): Promise<void> {
   rmSync(path, { force: true });
   await new Promise<void>((resolve, reject) => server.once('error', reject).listen(path, resolve));

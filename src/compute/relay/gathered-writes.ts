@@ -23,7 +23,7 @@ export function forwardTo(target: Socket): OnReadOpts {
     if (owner !== target) flushGathered();
     owner = target;
     gatheredBytes += received.copy(gathered, gatheredBytes, 0, bytes);
-    // A short record ends a message, for which the target is waiting.
+    // Flush after a short TLS record, because it ends a message for which the target is waiting.
     if (bytes < RECORD_BYTES || gatheredBytes + RECORD_BYTES > GATHERED_BYTES_MAX) {
       flushGathered();
     } else if (!isScheduled) {
@@ -45,7 +45,8 @@ export function flushGathered(): void {
     owner.write(Buffer.from(gathered.subarray(0, gatheredBytes)));
   } else if (owner?.writable === true) {
     owner.write(gathered.subarray(0, gatheredBytes));
-    // The socket keeps the memory of a write that the kernel has not taken whole.
+    // Switch to a new buffer if the kernel has not taken the whole write, because the socket still references the old
+    // one.
     if (owner.writableLength > 0) gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
   }
   owner = undefined;

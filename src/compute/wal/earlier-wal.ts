@@ -79,7 +79,7 @@ export class EarlierWal {
     this.#server = createServer((socket) => void this.#serve(socket));
   }
 
-  /** Call before Postgres starts. `endLsn` is the end of the branch's WAL. */
+  /** Starts serving earlier WAL. Call before Postgres starts. `endLsn` is the end of the branch's WAL. */
   static async open(options: EarlierWalOptions, endLsn: Lsn, signal: AbortSignal): Promise<EarlierWal> {
     const { socketPath, user } = options;
     const earlier = new EarlierWal(options);

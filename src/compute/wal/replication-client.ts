@@ -122,7 +122,7 @@ export class ReplicationClient {
     for (;;) {
       const message = await this.#next();
       if (message.type === 'E') throw failure(decodeErrorResponse(message.payload).message);
-      if (message.type === 'W') break; // CopyBothResponse
+      if (message.type === 'W') break; // 'W' is CopyBothResponse
     }
     if (this.#closeReason !== undefined) throw failure(this.#closeReason);
     this.#handlers = handlers;
@@ -171,7 +171,7 @@ export class ReplicationClient {
       const { type, payload } = await this.#next();
       if (type === 'E') throw failure(decodeErrorResponse(payload).message);
       if (type === 'Z') return;
-      if (type === 'K') this.#serverPid = payload.readUInt32BE(0); // BackendKeyData
+      if (type === 'K') this.#serverPid = payload.readUInt32BE(0); // 'K' is BackendKeyData
       if (type !== 'R') continue;
       const kind = payload.readUInt32BE(0);
       const text = payload.toString('utf8', 4);

@@ -35,7 +35,7 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
 /** How long to retry a lost connection before assuming that Postgres has exited. */
 const RECONNECT_FOR_MS = 5_000;
 const RECONNECT_DELAY_MS = 50;
-/** Postgres drops a standby that is silent for wal_sender_timeout. */
+/** The interval of status updates. Postgres drops a standby that is silent for wal_sender_timeout. */
 const STATUS_INTERVAL_MS = 10_000;
 /** Shorter throttling delays are skipped, because they are not worth a timer. Later WAL is throttled instead. */
 const SLOW_MS_MIN = 1;
