@@ -59,7 +59,7 @@ export class WalSealer {
     this.#update(timelineId, timeline);
   }
 
-  /** Call when the end of the timeline's WAL has changed. */
+  /** Forgets that the timeline is sealed. Call when the end of its WAL has changed. */
   unseal(timelineId: string): void {
     this.#sealed.delete(timelineId);
   }

@@ -50,7 +50,10 @@ export class CacheSizes {
     this.#changed = new Set(listIfExists(computesDir).filter((name) => name.startsWith('ep-')));
   }
 
-  /** Call when the endpoint's compute has started or stopped, or some of its files were removed. */
+  /**
+   * Marks the endpoint's directory for measuring. Call when its compute has started or stopped, or some of its files
+   * were removed.
+   */
   noteChange(endpointId: string): void {
     this.#changed.add(endpointId);
     this.#activity.delete(endpointId);

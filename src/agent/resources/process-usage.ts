@@ -16,7 +16,7 @@ export interface ProcessMemory {
 /** USER_HZ, which is 100 on every Linux platform that runs Node. */
 const TICKS_PER_SECOND = 100;
 
-/** Returns undefined if the process does not exist. */
+/** Returns the CPU and memory use of a process and its children, or undefined if the process does not exist. */
 export function usageWithChildren(pid: number): ProcessUsage | undefined {
   const [ticks, memory] = [readWithChildren(pid, cpuTicks), memoryWithChildren(pid)];
   if (ticks === undefined || memory === undefined) return undefined;
@@ -26,7 +26,7 @@ export function usageWithChildren(pid: number): ProcessUsage | undefined {
   };
 }
 
-/** Returns undefined if the process does not exist. */
+/** Returns the memory use of a process and its children, or undefined if the process does not exist. */
 export function memoryWithChildren(pid: number): ProcessMemory | undefined {
   return readWithChildren(pid, memoryOf)?.reduce((sum, each) => ({
     privateBytes: sum.privateBytes + each.privateBytes,
