@@ -28,7 +28,7 @@ export class LogWriter {
     this.#describeLoss = describeLoss;
   }
 
-  /** `line` must end with a newline. */
+  /** Queues a log line, which must end with a newline. */
   write(line: string): void {
     if (this.#pendingBytes > MAX_PENDING_BYTES) {
       this.#droppedCount++;

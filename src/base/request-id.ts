@@ -10,7 +10,7 @@ const GIVEN = /^[A-Za-z0-9._-]{1,128}$/;
 
 const requests = new AsyncLocalStorage<string | undefined>();
 
-/** Returns undefined for work that belongs to no request. */
+/** Returns the current request's ID, or undefined for work that belongs to no request. */
 export function currentRequestId(): string | undefined {
   return requests.getStore();
 }

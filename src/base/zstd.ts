@@ -15,8 +15,9 @@ import { constants, createZstdCompress, createZstdDecompress, zstdCompressSync, 
 
 const ZSTD_E_END = constants.ZSTD_e_end;
 /**
- * Postgres aligns its data to four and eight bytes. zstd would search for shorter matches in pieces of up to 16 KiB,
- * but those are mostly coincidental, save nothing, and slow down both directions.
+ * The minimum match length is raised, because Postgres aligns its data to four and eight bytes. zstd would search for
+ * shorter matches in pieces of up to 16 KiB, but those are mostly coincidental, save nothing, and slow down compression
+ * and decompression.
  */
 const OPTIONS = { params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_minMatch]: 6 } };
 

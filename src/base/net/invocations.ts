@@ -86,7 +86,8 @@ export class Invocations {
       handle.throwIfAborted();
       const abort = (): void => {
         invocation.thrown ??= { error: handle.reason };
-        peer.call('abort', { id, index }).catch(() => {}); // Losing the connection also aborts the invocation.
+        // A failed `abort` call is ignored, because losing the connection also aborts the invocation.
+        peer.call('abort', { id, index }).catch(() => {});
       };
       handle.addEventListener('abort', abort, { signal: ended.signal });
     }

@@ -194,8 +194,8 @@ export class RpcConnection {
   }
 
   /**
-   * Rejects with the callee's coded error, `timeout`, or `unavailable`. `deadlineMs` uses the clock of
-   * `performance.now()`.
+   * Calls a method of the peer. Rejects with the callee's coded error, `timeout`, or `unavailable`. `deadlineMs` uses
+   * the clock of `performance.now()`.
    */
   async call(method: string, params: unknown, options: CallOptions = {}, deadlineMs?: number): Promise<RpcReply> {
     const { timeoutMs = DEFAULT_TIMEOUT_MS, signal, attachment } = options;

@@ -89,7 +89,7 @@ export class RpcClient {
     this.#options = options;
   }
 
-  /** Rejects with the callee's coded error, `timeout`, or `unavailable`. */
+  /** Calls a remote method. Rejects with the callee's coded error, `timeout`, or `unavailable`. */
   async call(method: string, params: unknown, options: CallOptions = {}): Promise<RpcReply> {
     const { host, port, role, service = role } = this.#options;
     const deadlineMs = performance.now() + (options.timeoutMs ?? DEFAULT_TIMEOUT_MS);

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 
-/** A failure is only logged. For example, a container may lack systemd's tools. */
+/** Notifies systemd of readiness. A failure is only logged, because a container may lack systemd's tools. */
 export async function notifyReady(): Promise<void> {
   if (!process.env['NOTIFY_SOCKET']) return;
   try {

@@ -55,7 +55,9 @@ export class WorkerPool<Service> {
     this.#options = options;
   }
 
-  /** A call of the service rejects with `WorkerLost` if the worker ends meanwhile. */
+  /**
+   * Runs `job` with a worker's service. A call of the service rejects with `WorkerLost` if the worker ends meanwhile.
+   */
   async use<T>(job: (service: Remote<Service>) => Promise<T>): Promise<T> {
     const worker = this.#choose();
     clearTimeout(worker.idleTimer);

@@ -39,7 +39,7 @@ export class CertificateAuthority {
     this.#key = key;
   }
 
-  /** `root` must come from `makeRoot`. */
+  /** Loads an authority from a root certificate that `makeRoot` created. */
   static async of(root: Certificate): Promise<CertificateAuthority> {
     const { cert, key } = root;
     const der = createPrivateKey(key).export({ type: 'pkcs8', format: 'der' });
