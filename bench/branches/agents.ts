@@ -171,7 +171,7 @@ async function runStrata(data: OrderEntry, shapes: readonly Shape[]): Promise<Re
     }
     return results;
   } finally {
-    await platform.killEverything(); // A clean stop would suspend a hundred computes.
+    await platform.killEverything(); // Kill the platform, because a clean stop would suspend a hundred computes.
     await platform.destroy();
   }
 }

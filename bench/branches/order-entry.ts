@@ -6,7 +6,7 @@ const LINES_PER_ORDER = 10;
 /** Number of statements in the transaction that enters an order. */
 const WRITES_PER_ORDER = 5;
 const ITEMS = 10_000;
-/** This many orders take about 1 MB, with their lines, customers and indexes. */
+/** Number of orders that take about 1 MB, with their lines, customers and indexes. */
 const ORDERS_PER_MB = 640;
 const ORDERS_PER_CUSTOMER = 4;
 /** Fraction of the orders, with their lines, that the evaluating query reads. */
@@ -15,7 +15,7 @@ const EVALUATED_SHARE = 0.01;
 /** The changes that a branch should contain: its own and those of its ancestors. */
 export interface Lineage {
   readonly depth: number;
-  /** Number of orders that steps have entered, and the sum of their amounts. */
+  /** Number of orders that the benchmark's steps have entered, and the sum of their amounts. */
   readonly orderCount: number;
   readonly amount: number;
 }

@@ -42,7 +42,7 @@ function treeMemory(pid: number): number {
     const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1').split(' ').filter(Boolean);
     return children.reduce((sum, child) => sum + treeMemory(Number(child)), proportionalBytes(pid));
   } catch {
-    return 0; // The process has just exited.
+    return 0;
   }
 }
 

@@ -25,7 +25,8 @@ const SCALE = 10;
 const CLIENTS = ['-c', '8', '-j', '2'];
 const COLD_PAGES = 10_000;
 
-process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // This build has a current OpenSSL, so connections can be spliced.
+// conda-forge's Postgres has a current OpenSSL, so the proxies can splice connections instead of terminating TLS.
+process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR;
 const cluster = await TestCluster.start({ pageservers: 2, agents: 2 });
 const created = await cluster.api<ProjectCreated>('POST', '/projects', { project: { pg_version: 18 } });
 const main = created.connection_uris[0]!.connection_uri;
@@ -157,7 +158,7 @@ async function withColdPages<T>(use: (readPage: () => Promise<void>, client: Cli
     main,
     `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT repeat('x', 600) FROM generate_series(1, ${COLD_PAGES})`,
   );
-  await suspend(); // A branch would prefetch the pages of a running parent.
+  await suspend(); // Suspend the parent first, because a new branch would prefetch the pages of a running parent.
   const body = { branch: {}, endpoints: [{ type: 'read_write' }] };
   const { branch, connection_uris: uris } = await cluster.api<BranchCreated>('POST', `${project}/branches`, body);
   const client = await cluster.connect(uris![0]!.connection_uri);

@@ -163,7 +163,7 @@ export class BenchedPlatform {
       const [user, system] = stat
         .slice(stat.lastIndexOf(')') + 2)
         .split(' ')
-        .slice(11, 13); // hundredths of seconds
+        .slice(11, 13); // /proc reports CPU time in hundredths of a second.
       return sum + (Number(user) + Number(system)) / 100;
     }, 0);
   }

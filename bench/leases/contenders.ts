@@ -25,7 +25,7 @@ interface PGlite extends Copy {
   clone(): Promise<PGlite>;
 }
 
-/** With the index, a row takes about 1 kB. */
+/** A row and its index entry take about 1 kB. */
 const ROWS_PER_MB = 1000;
 
 export async function openSource(contender: Contender): Promise<Source> {

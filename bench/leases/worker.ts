@@ -1,4 +1,4 @@
-/** One worker of a test run. Each test would fail if it saw the commit of another. */
+/** One worker process of the lease benchmark. Each simulated test would fail if it saw another test's commit. */
 import { once } from 'node:events';
 import { type Contender, openSource, readFirstRow } from './contenders.ts';
 

@@ -25,7 +25,7 @@ const run = promisify(execFile);
 export async function pool({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const [rounds, transactions, scale] = quick ? [3, 16_000, 5] : [12, 40_000, 20];
   const directory = mkdtempSync(join(tmpdir(), 'strata-bench-'));
-  chmodSync(directory, 0o755); // Postgres, which runs as another user, loads the shim
+  chmodSync(directory, 0o755); // Postgres runs as another user, and must be able to load the shim.
   try {
     const env = { LD_PRELOAD: await buildShim(directory) };
     return await withVanilla(async ({ connectionString, socketPath, certificate }) => {

@@ -16,7 +16,10 @@ const LOAD_SECONDS = 5;
 /** A rate that leaves CPU time for starting the new shard, even on two cores. */
 const MODERATE_TPS = 300;
 const CLIENT_COUNT = 32;
-/** Each group has its own clients, so that waiting clients do not hold up the others. */
+/**
+ * The workloads that run during a split. Each has its own clients, so that blocked clients do not delay another
+ * workload.
+ */
 const GROUPS = [
   { name: 'writes to moving keys', moves: true, script: WRITE, clients: 12 },
   { name: 'writes to staying keys', moves: false, script: WRITE, clients: 12 },
@@ -25,7 +28,7 @@ const GROUPS = [
 
 interface Sample {
   readonly ms: number;
-  /** How long the moving buckets were closed. */
+  /** How long statements on the moving buckets were blocked. */
   readonly pauseMs: number;
   /**
    * For each group, each client's longest transaction during the change, and during an equally long period before it.

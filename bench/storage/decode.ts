@@ -23,7 +23,7 @@ interface Measured {
   readonly floor: number;
 }
 
-/** The argument of the decoding process. */
+/** The input of the child process that decodes the WAL. */
 interface Task {
   readonly file: string;
   readonly startLsn: number;

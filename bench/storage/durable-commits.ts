@@ -41,7 +41,7 @@ export async function durableCommits({ vanilla, strata, env, scale, ...size }: C
 }
 
 interface Contender {
-  /** The root of the contender's process tree. */
+  /** ID of the root process of the system under test. */
   readonly pid: number;
   readonly connectionString: string;
 }

@@ -37,7 +37,7 @@ import type { RecordedTable } from './page-store.ts';
 
 const SECRET = Buffer.alloc(32, 1);
 const HOST = '127.0.0.1';
-/** Three quarters of the block cache hold values, which is a tenth of the large table. */
+/** Size of the block cache. Three quarters of the cache hold values, which is room for a tenth of the large table. */
 const BLOCK_CACHE_BYTES = 16 * 1024 * 1024;
 /** Size of the table whose images all fit in the cache. */
 const SMALL_TABLE_BLOCKS = 1500;
@@ -162,7 +162,7 @@ function rate(what: string, times: PageTimes, floor: PageTimes): Row {
 }
 
 async function startFloor(): Promise<{ port: number; close: () => void }> {
-  // More response buffers than the client has requests in flight.
+  // Allocate more response buffers than the client has requests in flight.
   const memories = [1, 2, 3, 4].map((fill) =>
     Buffer.alloc(PAGE_RESPONSE_HEADER_BYTES + MAX_PAGES_PER_REQUEST * BLOCK_SIZE, fill),
   );

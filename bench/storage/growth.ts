@@ -133,7 +133,7 @@ async function sampleMemory(
       try {
         status = readFileSync(`/proc/${pid}/status`, 'utf8');
       } catch {
-        continue; // The process has exited.
+        continue;
       }
       const megabytes = Number(/^VmRSS:\s+(\d+) kB/m.exec(status)?.[1] ?? 0) / 1000;
       rssMax.set(name, Math.max(rssMax.get(name) ?? 0, megabytes));
