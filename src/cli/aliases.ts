@@ -16,13 +16,13 @@ export const SHORT_NAMES: Readonly<Record<string, string>> = {
 };
 
 export interface FormerName {
-  /** The command that has the subcommand or option. */
+  /** The command to which the renamed subcommand or option belongs. */
   readonly command: string;
   readonly former: string;
   readonly current: string;
 }
 
-/** Scripts use these released names, so they must keep working. */
+/** Command and option names of earlier releases. Scripts use them, so they must keep working. */
 export const FORMER_NAMES: readonly FormerName[] = [
   { command: 'strata branches', former: 'pick', current: 'cherry-pick' },
   { command: 'strata branches create', former: '--ids-apart', current: '--disjoint-sequences' },

@@ -694,7 +694,7 @@ test('errors are printed as JSON with --output json', async () => {
 });
 
 test("stop never signals an unrelated process that reuses a killed platform's pid", async () => {
-  await using terminal = await RunningTerminal.open(); // platform.json names this process
+  await using terminal = await RunningTerminal.open(); // The fixture's platform.json has the test's own process ID.
   const { dataDirectory } = terminal.world;
   const stopped = { state: 'stopped', was_running: false, data_directory: dataDirectory };
   assert.deepEqual(await terminal.json('stop'), stopped);
@@ -702,7 +702,7 @@ test("stop never signals an unrelated process that reuses a killed platform's pi
   assert.deepEqual(await terminal.json('stop'), stopped);
   assert.match(await terminal.ok('stop', '--data-dir', join(dataDirectory, 'none')), /^no platform is running in /);
 
-  // A platform that is starting has the lock, but has not replaced the file yet.
+  // Simulate a starting platform, which holds the lock but has not replaced platform.json yet.
   const bystander = spawn('sleep', ['600']);
   const exited = once(bystander, 'exit');
   const lock = await lockDirectory(dataDirectory, 0);

@@ -11,7 +11,10 @@ export interface PostgresVersion {
   readonly bin_directory: string;
 }
 
-/** The builds that the projects' branches run on. Without projects, all builds that the platform offers. */
+/**
+ * Returns the Postgres builds that the projects' branches run on. Without projects, returns all builds that the
+ * platform offers.
+ */
 export async function postgresVersions(
   api: SelectedPlatform['api'],
   { installations = [] }: Partial<PlatformFile>,

@@ -26,7 +26,7 @@ test('branches delete confirms on a terminal, recover undoes it, and --now is pe
   assert.match(await run('recover dev'), /^recovered branch dev/);
   await run('delete dev --yes', () => assert.fail('it asked'));
   await run('create --name dev');
-  await run('delete dev'); // No confirmation without a terminal.
+  await run('delete dev'); // Without a terminal, the command asks for no confirmation.
   await assert.rejects(run('recover dev'), /several deleted branches were named "dev".*br-.*br-/);
   await assert.rejects(run('recover main'), /no deleted branch "main" \(deleted branches: dev/);
   const [one] = JSON.parse(await run('list --deleted -o json')) as { id: string }[];

@@ -8,7 +8,7 @@ import { CliError } from '../../base/cli-error.ts';
 export const POINT_FORMS = `an LSN (0/16B3748) or a time (${TIME_FORMS})`;
 
 export interface AskedPoint {
-  /** Also the name of the API parameter, sometimes after a prefix such as `parent_`. */
+  /** The kind of point. The value is also the name of the API parameter, sometimes after a prefix such as `parent_`. */
   readonly kind: 'lsn' | 'timestamp';
   /** The LSN or timestamp in the API's format. */
   readonly value: string;

@@ -9,7 +9,8 @@ export function exitWhenReaderStops(): void {
 
 /** Resolves early when the reader stops, instead of exiting, so that the caller can clean up. */
 export async function pipeToStandardOutput(source: AsyncIterable<Uint8Array>): Promise<void> {
-  process.stdout.off('error', onError).on('error', () => {}); // The callback of write() gets the error too.
+  // Ignore the error event, because the callback of write() gets the same error.
+  process.stdout.off('error', onError).on('error', () => {});
   // pipeline() would end process.stdout itself.
   const output = new Writable({ write: (chunk: Buffer, _, callback) => void process.stdout.write(chunk, callback) });
   await pipeline(source, output).catch(throwUnlessBrokenPipe);

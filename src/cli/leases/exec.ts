@@ -100,7 +100,7 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
     let interruption: string | undefined;
     const note = (signal: string): void => void (interruption = signal);
     for (const signal of SIGNALS) process.on(signal, note);
-    // Standard output belongs to the program, whether or not the setup runs.
+    // Redirect the setup command's output to standard error, because standard output belongs to the user's program.
     const code = await context.runProgram('/bin/sh', ['-c', `exec >&2; ${command}`], environmentFor(context, url));
     for (const signal of SIGNALS) process.off(signal, note);
     // Some migration tools stop early at a signal, and still report success.
@@ -114,6 +114,6 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
 
 function environmentFor(context: CliContext, url: string): NodeJS.ProcessEnv {
   const { PGSSLMODE: sslMode, ...environment } = psqlEnvironment(url, context.environment);
-  // `prefer` is the default of libpq, but node-postgres takes it as a request to verify the certificate.
+  // Omit `sslmode=prefer`. It is libpq's default, and node-postgres takes it as a request to verify the certificate.
   return { ...environment, ...(sslMode !== 'prefer' && { PGSSLMODE: sslMode }), DATABASE_URL: url };
 }

@@ -92,7 +92,7 @@ export function passwordOf({ password, passfile, host, port, user, database }: C
 
 async function tryConnection(config: ClientConfig): Promise<Client> {
   const client = new ExplicitClient(config);
-  client.on('error', () => {}); // The next query reports the error.
+  client.on('error', () => {}); // Ignore connection errors here, because the next query reports them.
   await client.connect();
   return client;
 }
