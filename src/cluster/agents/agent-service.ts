@@ -108,7 +108,7 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint missing from the list has started since the list was built. At worst it loses its cache.
+    // An endpoint that is missing from `owners` started after the directories were listed. At worst it loses its cache.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

@@ -49,7 +49,7 @@ export class AgentStorage {
       throw new StrataError('unavailable', `control has sent no route for timeline ${timelineId}`);
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
-      this.#link.sendHeartbeat(); // The heartbeat's reply has the new safekeeper group.
+      this.#link.sendHeartbeat(); // The reply to a heartbeat includes the new safekeeper group.
       const limit = {
         step: `waiting for the addresses of safekeeper group ${route.safekeeperGroup}`,
         limitMs: NEW_GROUP_TIMEOUT_MS,
@@ -82,7 +82,7 @@ export class AgentStorage {
 
   #point(timelineId: string, tenantId: string): void {
     const route = this.#routes.get(tenantId);
-    if (route === undefined) return; // The agent is stopping.
+    if (route === undefined) return; // The route is missing only while the agent is stopping.
     const safekeepers = addressesOf(this.#link.safekeeperGroups[route.safekeeperGroup - 1]!.current);
     const targets = [secondAddress('pageserver', route.pageserver), ...safekeepers];
     this.#relay.point(

@@ -247,7 +247,7 @@ export class ComputeTable {
     });
   }
 
-  /** Runs a call during which the agent stops the compute by itself. */
+  /** Runs `call`, during which the agent stops the compute, and then records the compute as stopped. */
   stopBy<Result>(endpointId: string, call: () => Promise<Result>): Promise<Result> {
     return this.#lanes.run(endpointId, () =>
       call().finally(() => this.#stop(endpointId, (host) => host.suspend(endpointId))),
@@ -292,7 +292,7 @@ export class ComputeTable {
     try {
       await this.#change(endpointId, entry, stop(hostOf(entry.node)));
     } catch (error) {
-      // The agent is down, so the endpoint has no compute that the control plane would use.
+      // Ignore the error if the agent is down, because the control plane then no longer uses that agent's compute.
       if (entry.node.state === 'up') throw error;
     } finally {
       this.#leaveSealer(entry);

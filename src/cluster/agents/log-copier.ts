@@ -19,6 +19,7 @@ export function logCopier(logsDir: string, until: AbortSignal): (endpointId: str
   return (endpointId) => {
     if (followed.has(endpointId)) return;
     followed.add(endpointId);
-    copy(endpointId).catch(() => followed.delete(endpointId)); // The start failed before Postgres ran.
+    // There is no log to copy if the compute's start failed before Postgres ran.
+    copy(endpointId).catch(() => followed.delete(endpointId));
   };
 }

@@ -197,7 +197,8 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      // A mismatch means that the metadata database was restored to a time before the claim.
+      // If the pod's label names another project than its row, the metadata database was restored to a time before the
+      // claim.
       if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
       const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);
@@ -233,8 +234,8 @@ export class ComputePods implements AgentPool {
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
       if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
       if (projectId === null) return [];
-      // Delay the takeover, because starting the next spare would compete with the wake for CPU. An outdated pod cannot
-      // wait: a rollout deletes the old spares that the Deployment still owns.
+      // Delay taking the pod out of the Deployment, because starting the next spare would compete with the wake for
+      // CPU. An outdated pod cannot wait: a rollout deletes the old spares that the Deployment still owns.
       if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);

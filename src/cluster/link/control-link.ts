@@ -99,7 +99,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (options.file === undefined) writeNodeFile(options.directory, this.#file);
     if (this.#file.member !== undefined) this.#identity = new Identity(this.#file.member.credentials);
     this.welcome = this.#first.promise;
-    this.welcome.catch(() => {}); // A safekeeper that has joined before never awaits this promise.
+    // Avoid an unhandled rejection: a safekeeper that has joined before never awaits `welcome`.
+    this.welcome.catch(() => {});
     void this.#run();
   }
 
@@ -137,7 +138,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    // A safekeeper that started without the control plane has not printed a rejection yet.
+    // Allow the last failure to be reported again. A safekeeper that started without the control plane has not printed
+    // a rejection yet.
     this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
@@ -175,7 +177,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async close(): Promise<void> {
     this.#closing.abort();
     const connection = this.#connection;
-    // The control plane closes the connection in response.
+    // The control plane responds to `leave` by closing the connection.
     await connection?.call('leave', {}, { timeoutMs: LEAVE_TIMEOUT_MS }).catch(() => {});
     connection?.close();
   }
@@ -201,7 +203,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       try {
         return await connect();
       } catch (error) {
-        // The node's own token expires when it has been offline for a week.
+        // Enroll again if the node's own token has expired, which happens after a week offline.
         if (toStrataError(error).code !== 'unauthorized' || joinToken === undefined) throw error;
       }
     }
@@ -230,7 +232,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      if (successor !== undefined && isSilent()) connection.close(); // Two addresses can lead to one control plane.
+      // Check for silence again, because the other address may lead to the same control plane.
+      if (successor !== undefined && isSilent()) connection.close();
     }
   }
 
@@ -268,7 +271,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async #beat(connection: RpcConnection): Promise<void> {
     const offer = this.#offer;
     const report = await offer?.report?.();
-    if (offer !== this.#offer) return; // The change of `#offer` has sent its own heartbeat.
+    // Drop the outdated report. The call that changed `#offer` has sent its own heartbeat.
+    if (offer !== this.#offer) return;
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;

@@ -193,7 +193,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     checkCompatible(request, { host, clusterVersion: clusterVersion(state), nowMs: Date.now() });
     const rows = this.nodes().map(({ row }) => row);
     const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
-    // This read also fences a deposed leader, which must not accept a node.
+    // Reading the metadata database also fences a deposed leader, which must not accept a node.
     const [unusedSafekeeperId] = new Settings(state).newSafekeeperIds(1);
     const applicant = { ...request, pod, secretHash: hashOf(request.secret) };
     const row = decideEnrollment(rows, applicant, {

@@ -69,7 +69,7 @@ export function decideEnrollment(
   if (resident !== undefined && (known !== undefined || resident.role !== role)) {
     throw new StrataError('conflict', `${address} is the address of ${resident.id}: choose another --host or --port`);
   }
-  // The safekeeper's WAL belongs to its old ID.
+  // A safekeeper that has enrolled before cannot get a new name, because its WAL belongs to its old ID.
   if (role === 'safekeeper' && applicant.name !== undefined) throw unknownNode(role);
   const predecessor = known ?? resident;
   if (predecessor !== undefined) {

@@ -14,7 +14,8 @@ export class AttachmentTable {
   constructor(state: State) {
     this.#state = state;
     this.#rows = new Map(state.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
-    // A project without a row comes from a backup or an earlier release, or has no WAL yet.
+    // Add the missing `attachments` rows. A project lacks one if it comes from a backup or an earlier release, or has
+    // no WAL yet.
     const missing = [...this.projectIds().keys()].filter((tenantId) => !this.#rows.has(tenantId));
     if (missing.length > 0) state.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
   }

@@ -215,7 +215,8 @@ export class Attachments {
     const { table, routes, announce, log } = this.#options;
     const row = table.rows.get(tenantId)!;
     const owner = this.#ownerOf(row);
-    const from = owner?.state === 'up' ? owner : undefined; // A stopping pageserver accepts no calls.
+    // Hand over only from a pageserver that is up, because a stopping pageserver accepts no calls.
+    const from = owner?.state === 'up' ? owner : undefined;
     const handover = await from?.service.handOver({ tenantId, generation: row.generation! });
     const route = await this.#attach(tenantId, to, handover);
     routes.set(route);
@@ -283,7 +284,7 @@ export class Attachments {
       const row = this.#options.table.rows.get(tenantId);
       if (row?.node_id === node.name || this.#transfers.has(tenantId)) continue;
       if (row !== undefined && this.#ownerOf(row, nodes.get(row.node_id)) === undefined) continue;
-      held.delete(tenantId); // If the call fails, the next sweep lists the project again.
+      held.delete(tenantId); // If the detach call fails, the next periodic sweep finds the attachment again.
       this.#inBackground(node.service.detach({ tenantId, generation }));
     }
   }

@@ -1,4 +1,7 @@
-/** Pure functions that place projects on pageservers. Generations make every choice safe. */
+/**
+ * Pure functions that place projects on pageservers. Any placement is safe, because generation numbers fence earlier
+ * attachments.
+ */
 
 export interface PlacedProject {
   readonly tenantId: string;
@@ -56,7 +59,7 @@ export function planMoves(pageservers: readonly KnownPageserver[], projects: rea
 
 function chooseFor(project: PlacedProject, up: readonly KnownPageserver[], loads: Loads): string {
   const candidates = narrow(up, ({ name }) => name !== project.failedOn);
-  // A pageserver that has restarted still has the project's layers.
+  // Prefer the project's previous pageserver, which still has the project's layers after a restart.
   return loads.least(narrow(candidates, ({ name }) => name === project.node));
 }
 

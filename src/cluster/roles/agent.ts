@@ -99,7 +99,7 @@ async function startLocalAgent(
   const isInPod = options.podIdentityDir !== undefined;
   const { adminPassword, domain } = orders.agent!;
   const domains = [domain];
-  // A new leader may have a different domain.
+  // Update the domain at each join, because a new leader may have a different one.
   link.on('join', (welcome) => (domains[0] = welcome.orders.agent!.domain));
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
@@ -115,7 +115,7 @@ async function startLocalAgent(
   const environment = {
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
     ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
-    safekeepers: safekeeperGroups[0]!, // A placeholder: each compute uses its project's group.
+    safekeepers: safekeeperGroups[0]!, // This safekeeper group is a placeholder: each compute uses its project's group.
     allowedExtensions: options.allowedExtensions,
     backpressure: backpressureLimits(options.walLimitBytes),
     tokens: new TimelineCredentials({ fetch, identity, log }),

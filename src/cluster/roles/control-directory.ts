@@ -73,7 +73,8 @@ export function openMetadata(
   const state = openState({
     dataDirectory,
     place,
-    // No checks are needed: a cluster's control plane sends no WAL, so no commit waits for the metadata database.
+    // Metadata in Postgres needs no restrictions here: a cluster's control plane sends no WAL, so no commit waits for
+    // the metadata database.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,
     platformSecret,

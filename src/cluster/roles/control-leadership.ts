@@ -74,7 +74,7 @@ export function decideLeadership(facts: {
   readonly hasStandby: boolean;
 }): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
   const { silentTicks, hadMajority, hasStandby } = facts;
-  // One tick before the leader would declare the agents behind the same partition down.
+  // Count a safekeeper as unreachable one tick before the agents behind the same partition would be declared down.
   const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
   const hasMajority = reachedCount > silentTicks.length / 2;
   return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };

@@ -193,7 +193,8 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
     computeCertificate: allow(['agent'], async ({ names }: { names: readonly string[] }, context) => {
       const node = link.nodeOf(context);
       const given = table.givenTo(node);
-      // A compute of a replica set also has the name of the set's endpoint.
+      // A compute of a load-balanced endpoint also needs that endpoint's name, so accept any endpoint of the same
+      // project.
       const isGiven = (id: string): boolean =>
         given.some(({ endpointId }) => endpointId === id) ||
         given.some(({ projectId }) => projectId === state.byId('endpoints', id)?.project_id);

@@ -80,7 +80,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     kubernetes && new ControlPods({ ...kubernetes, link, state, attachments, dataDirectory: directory.path, log });
   cleanup.add(() => pods?.close());
   const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
-  failed.catch(() => {}); // `failed` is awaited below.
+  failed.catch(() => {}); // Avoid an unhandled rejection until `failed` is awaited.
   // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
   await notifyReady(); // Report readiness now: the other roles must start, and this role waits for them.
@@ -99,7 +99,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
 
 interface ServingParts extends ControlParts {
   readonly config: ControlConfig;
-  /** The operator's certificate. Its key must not reach a compute, so TLS then ends in the proxies. */
+  /** The operator's certificate. Its key must not reach a compute, so the proxies terminate TLS when it is set. */
   readonly provided: Certificates | undefined;
   readonly logsDir: string;
   readonly pods: ControlPods | undefined;
@@ -128,7 +128,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
     ...link.nodes('agent').flatMap(({ name, state: its }) => (its === 'unreachable' ? [name] : [])),
     ...(link.nodes('pageserver').some(({ state: its }) => its === 'up') ? [] : ['a pageserver']),
   ];
-  // Recovery creates the first project, and starts its endpoint.
+  // A new cluster must wait for an agent, because recovery creates the first project and starts its endpoint.
   const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
   const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
@@ -140,7 +140,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const doors = control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: provided === undefined });
   provided?.watch(() => doors.renew());
   serveDoors(link, doors);
-  // Gateways and the API also wait for calls over the link, and a standby waits for their shutdown.
+  // Close the link before the gateways and the API. Their shutdown waits for calls over the link, and would delay a
+  // standby.
   cleanup.add(() => link.close());
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
   control.start();
@@ -192,7 +193,7 @@ function ordersOf(role: NodeRole, link: LinkServer, keys: ClusterKeys): Orders {
   return { safekeeperGroups, agent: { adminPassword: secrets.adminPassword, domain } };
 }
 
-/** Connection strings name a proxy that is up, if there is one. */
+/** Builds the control plane's configuration. Connection strings name a proxy that is up, if there is one. */
 function controlConfig(options: ControlRunOptions, link: LinkServer, domain: string | undefined): ControlConfig {
   const proxy = () => {
     if (options.proxyAddress !== undefined) return options.proxyAddress;

@@ -44,7 +44,7 @@ export async function openNode(options: NodeRunOptions, context: RoleContext): P
   await assertCanListen(listening);
   if (role !== 'safekeeper') await assertCanListen(secondAddress(role, listening));
   const { directory, log } = claimed;
-  const file = readNodeFile(dataDir, role); // Read the file again now that the directory is locked.
+  const file = readNodeFile(dataDir, role); // Read `node.json` again now that the directory is locked.
   const link = new ControlLink({ ...options, directory: directory.path, file, joinToken, version, progress, log });
   cleanup.add(() => link.close());
   return {

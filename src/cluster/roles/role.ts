@@ -26,7 +26,7 @@ export interface RunningRole {
   /** Rejects when the role cannot continue. */
   readonly failed?: Promise<never>;
   readonly resting?: Resting;
-  /** If absent, the role is always ready once it has started. */
+  /** The role's readiness check. If absent, the role is always ready once it has started. */
   readonly isReady?: () => boolean;
   /** Runs when the role is asked to stop, before its cleanup. */
   readonly drain?: () => Promise<void>;

@@ -15,7 +15,7 @@ import { decideRepair, type KnownSafekeeper, withoutMember } from './replacement
 export interface SafekeeperGroupOptions extends MembershipOptions {
   /** The group's number, starting at 1. */
   readonly number: number;
-  /** Whether the safekeeper is in no group, and may join this one. */
+  /** Returns true if the safekeeper is in no group, and may join this group. */
   readonly isSpare: (node: ClusterNode) => boolean;
   readonly link: LinkServer;
   /** How long a member may be down before a spare replaces it. */

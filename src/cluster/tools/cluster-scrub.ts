@@ -57,7 +57,7 @@ export async function scrubCluster(options: ClusterScrubOptions, request: ScrubR
     try {
       if (attachments.rows.has(tenantId)) reports.push(await scrubProject(options, request, tenantId));
     } catch (error) {
-      if (attachments.rows.has(tenantId)) throw error; // Otherwise the project was deleted meanwhile.
+      if (attachments.rows.has(tenantId)) throw error; // Ignore the error if the project was deleted during the scrub.
     }
   }
   const unfinishedRemoved = request.deleteOrphans ? await store.removeUnfinished(ORPHAN_AGE_MS) : 0;
@@ -86,8 +86,8 @@ function scrubProject(options: ClusterScrubOptions, request: ScrubRequest, tenan
     try {
       return await scrubOn(options, request, { tenantId, generation, node, call });
     } finally {
-      // The result is valid only if the attachment is still current. If it is not, this call makes the router retry on
-      // the next attachment.
+      // The scrub's result is valid only if the attachment is still current. This extra call fails otherwise, so the
+      // scrub is retried on the next attachment.
       await call('objectStoreStatus', {}).catch((error: unknown) => {
         throw toStrataError(error).code === 'unavailable' ? notAttached() : error;
       });
@@ -123,7 +123,7 @@ async function scrubOn(
     call: async (method, params, timeoutMs) =>
       toStorageReply(await call(method, params, timeoutMs === undefined ? {} : { timeoutMs })),
     confirmDeletion: async () => {
-      // During a move, the previous pageserver still reads its layers.
+      // Wait for any move of the project to finish, because the previous pageserver still reads its layers until then.
       while (pageservers.attachments.isMoving(tenantId))
         await sleep(MOVE_POLL_MS, undefined, { signal: request.signal });
       if (!attachments.isLatest(generation, tenantId)) throw notAttached();
