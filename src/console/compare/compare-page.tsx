@@ -95,7 +95,7 @@ interface ComparisonProps {
 
 function Comparison({ project, branch, branches, base, database, connectionString }: ComparisonProps) {
   const [isRestoring, setIsRestoring] = useState(false);
-  // Do not cache either result, because each is only valid for the time of its request.
+  // Do not cache the schema or table comparison, because each is only valid for the time of its request.
   const schema = useQuery({
     queryKey: ['compare schemas', branch.id, keyOf(base), database],
     queryFn: ({ signal }) => compareSchemas(project.id, branch, base, database, signal),

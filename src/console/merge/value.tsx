@@ -6,7 +6,7 @@ const SHORT_CHARACTERS = 200;
 
 interface ValueProps {
   readonly value: string | null;
-  /** If given, the parts that differ from this other value are highlighted. */
+  /** A value to compare with. If given, the parts of `value` that differ from it are highlighted. */
   readonly other?: string | null | undefined;
 }
 

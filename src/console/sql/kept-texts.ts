@@ -13,7 +13,7 @@ function write(name: string, value: unknown): void {
   try {
     localStorage.setItem(name, JSON.stringify(value));
   } catch {
-    // Storage is full, so the previous value remains.
+    // `localStorage` is full, so the previous value remains.
   }
 }
 
