@@ -70,7 +70,7 @@ async function provideTemplate(session: Session, options: TemplateOptions): Prom
     } catch (error) {
       // Under Jest, errors of Node's own modules are not instances of this realm's Error.
       const message = String((error as Error | undefined)?.message ?? error);
-      // Ignore this failure, so that it does not mask the setup's error.
+      // Ignore an error from `failTemplate`, so that it does not mask the setup's error.
       await session.failTemplate(claim.id, message).catch(() => {});
       throw error;
     }
@@ -96,8 +96,8 @@ function diffOf(difference: RowDifference, ownDatabase: string): Diff {
       rows: table.rows,
     })),
   );
-  // The text names the databases if there are several, which here means that another database has changed. Sequences
-  // are omitted: the WAL logs them up to 32 values ahead, which would look like rows that the test inserted.
+  // List other databases only if they changed, so that the text normally needs no database names. Sequences are
+  // omitted: the WAL logs them up to 32 values ahead, which would look like rows that the test inserted.
   const databases = difference.databases
     .filter((database) => database.name === ownDatabase || database.tables.length + database.notes.length > 0)
     .map((database) => ({ ...database, sequences: [] }));

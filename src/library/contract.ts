@@ -39,7 +39,7 @@ export interface TemplateOptions {
    * A pattern that starts with `!` excludes files. A change to a name or to the contents causes a new build.
    */
   readonly files?: readonly string[] | undefined;
-  /** Anything else that `setup` depends on. A change causes a new build. */
+  /** A string for any input of `setup` other than files. A change causes a new build. */
   readonly key?: string | undefined;
   /** Runs migrations and loads rows. It must close its connections. A change to its source text causes a new build. */
   readonly setup?: ((url: string) => unknown) | undefined;
@@ -85,8 +85,8 @@ export interface TableDiff {
 /** Values are in Postgres' text format, by column name. */
 export interface RowChange {
   readonly change: 'insert' | 'update' | 'delete';
-  /** Absent for an insert. */
+  /** The row before the change. Absent for an insert. */
   readonly before?: Readonly<Record<string, string | null>>;
-  /** Absent for a delete. */
+  /** The row after the change. Absent for a delete. */
   readonly after?: Readonly<Record<string, string | null>>;
 }

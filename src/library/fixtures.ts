@@ -27,7 +27,8 @@ export async function leaseForTest(context: NodeTestContext, template: TemplateS
     if (context.passed === false) {
       for (const line of (await failureReport(lease)).split('\n')) context.diagnostic(line);
     }
-    // The test's own hooks, which close its connections, run after this one. The signal is aborted after them.
+    // Release the lease only when the test's signal aborts. The test's own hooks, which close its connections, run
+    // between this hook and that abort.
     const release = (): void => void lease.release().catch(() => {}); // If the release fails, the lease expires.
     if (context.signal.aborted) release();
     else context.signal.addEventListener('abort', release);

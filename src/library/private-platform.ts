@@ -63,7 +63,7 @@ function assertOwnDirectory(dataDir: string): void {
   throw new StrataError('conflict', `the test platform in ${dataDir} belongs to user ID ${ownerId}: ${next}`);
 }
 
-/** The default is under `node_modules`, which file watchers and version control ignore. */
+/** Returns the default data directory. It is under `node_modules`, which file watchers and version control ignore. */
 function defaultDataDirectory(): string {
   let root = process.cwd();
   while (!existsSync(join(root, 'package.json')) && root !== '/') root = dirname(root);
@@ -76,7 +76,7 @@ function launch(request: JoinRequest): Promise<void> {
     // Detach the platform: it serves other processes too, so signals for this process group must not reach it.
     detached: true,
     stdio: ['ignore', 'pipe', 'pipe'],
-    // The runner's loaders, debugger and coverage do not apply to Strata's own Node.
+    // Clear the test runner's loader, debugger and coverage settings, which do not apply to Strata's own Node.
     env: { ...process.env, NODE_OPTIONS: '', NODE_V8_COVERAGE: '', npm_lifecycle_event: '' },
   });
   return new Promise((listening, failed) => {

@@ -105,7 +105,7 @@ export function remoteMethods(socket: Socket, lost: StrataError): PlatformMethod
     diff: remote('diff'),
     keep: remote('keep'),
     release: remote('release'),
-    // A platform that has no other user exits instead of responding.
+    // Ignore an error from `close`: a platform that has no other user exits instead of responding.
     close: () => remote('close')().then(destroy, destroy),
   };
 
@@ -122,7 +122,8 @@ function send(socket: Socket, message: object): void {
 
 function onMessages<Message>(socket: Socket, handle: (message: Message) => void): void {
   const lines = createInterface({ input: socket });
-  for (const emitter of [socket, lines]) emitter.on('error', () => {}); // A `close` event follows every error.
+  // Ignore socket errors, because a `close` event follows each one.
+  for (const emitter of [socket, lines]) emitter.on('error', () => {});
   lines.on('line', (line) => {
     try {
       handle(JSON.parse(line) as Message);

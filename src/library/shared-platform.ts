@@ -22,7 +22,7 @@ export function sharedHost(origin: string, projectId: string): BrokerHost {
     describeKept({ name, url }) {
       // Omit the password: test output is often public, and the parent branch accepts the same password.
       const shown = Object.assign(new URL(url), { password: '' });
-      // The command line runs only on Linux.
+      // Strata's CLI runs only on Linux.
       const run = process.platform === 'linux' ? 'run:\n  npx strata' : "run on the platform's host:\n  strata";
       return `  ${shown.href}\nTo get the password, ${run} connection-string ${name} --project ${projectId}`;
     },

@@ -85,7 +85,7 @@ export async function finishTemplate(branches: TestBranches, build: Database): P
 
 export async function failTemplate(branches: TestBranches, build: Database, message: string): Promise<void> {
   const name = `${build.name.replace(BUILD_PREFIX, FAILURE_PREFIX)}-${build.id}`;
-  // Mask the password, because read-only API keys can read the note.
+  // Mask the password, because read-only API keys can read the stored error message.
   const note = message.replaceAll(new URL(build.url).password, '***').slice(0, NOTE_LENGTH_MAX);
   await branches.leaveNote(name, note, FAILURE_LIFETIME_MS).finally(() => branches.delete(build.id));
 }
