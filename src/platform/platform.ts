@@ -113,7 +113,7 @@ async function bringUp(
   );
   const foundation: Foundation = { ...metadata, options, version, host, services, shim: await host.shim };
   const proxy = startProxy(options, host, services);
-  proxy.catch(() => {}); // awaited below
+  proxy.catch(() => {}); // Avoid an unhandled rejection until `proxy` is awaited.
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
   const store = await openObjectStore(metadata.objectStoreUrl);
@@ -121,9 +121,10 @@ async function bringUp(
 
   const agent = await startAgent(agentConfig(foundation), cleanup);
   walRepair.onRebuilt((timelineId) => agent.computes.endReplicas(timelineId));
-  host.disk.reserve.makeRoom(); // Storage may have used up the space that startup released.
+  // Free disk space again, because the storage services may have used up what startup released from the reserve.
+  host.disk.reserve.makeRoom();
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
-  // Runs before the control plane stops, because that waits for starting computes.
+  // At shutdown, abort compute starts before the control plane stops, because the control plane waits for them.
   cleanup.add(() => agent.computes.endStarts());
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
@@ -147,7 +148,7 @@ async function bringUp(
   await publishPlatformFile(foundation, cleanup);
   safekeepers.resume();
   cleanup.add(() => safekeepers.close());
-  cleanup.add(() => databaseImports.close()); // Runs first at shutdown, because imports use the API.
+  cleanup.add(() => databaseImports.close()); // At shutdown, cancel the imports first, because they use the API.
   cleanup.add(() => host.disk.reserve.makeRoom());
   if (host.disk.level !== 'ok') progress(host.disk.error().message);
   if (options.safekeeperCount !== undefined) void changeCount(safekeepers, options.safekeeperCount, progress);
@@ -320,7 +321,7 @@ async function serveApi(
   forwardSql(api.server, proxySocketPath(directory));
   const tls = new TlsServer(certificateFor);
   await listenForApi(api, { host, port: options.httpPort }, tls).catch((error: unknown) => {
-    // Another service has taken the port since it was checked.
+    // Another service may have taken the API port since it was checked.
     throw portRefused(options.httpPort, '--http-port', error);
   });
   if (host !== LOOPBACK) {

@@ -97,7 +97,7 @@ test("each pageserver method checks the scope of the connection's or the call's 
   const table = { issuer, operations: PAGESERVER_METHODS, expected };
   const { rpcPort } = pageserver;
   const { identity } = await as('control');
-  // Garbage collection is not available so soon after a start.
+  // Ignore the error that garbage collection returns shortly after the pageserver's start.
   const unlessTooSoon = (error: Error): void => {
     if (!error.message.startsWith('cannot collect garbage')) throw error;
   };
@@ -116,7 +116,8 @@ test('the page service accepts only the permitted token scopes', async () => {
     issuer,
     operations: ['pages'],
     expected: { pages: READERS },
-    // The page protocol has a single status for all rejections, and the timeline does not exist.
+    // Classify the error by its message. The page protocol has a single status for all rejections, and even an accepted
+    // token fails because the timeline does not exist.
     attempt: (_, { token }) =>
       PageClient.connect({ ...relay.pageAddress, token, timelineId: TARGET.timelineId }).catch((error: Error) => {
         if (/needs scope|not for timeline/.test(error.message)) throw new StrataError('forbidden', error.message);

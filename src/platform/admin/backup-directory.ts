@@ -39,7 +39,7 @@ export interface BackupFile {
   readonly platform: string;
   readonly strataVersion: string;
   readonly startedAtMs: number;
-  /** Absent if the directory has no complete backup yet. */
+  /** When the backup finished. Absent if the directory has no complete backup yet. */
   readonly finishedAtMs?: number;
 }
 
@@ -167,7 +167,8 @@ function unfinished(path: string): StrataError {
  */
 function ownState(dataDirectory: string): void {
   const path = join(dataDirectory, STATE_FILE_NAME);
-  if (!existsSync(path) || statSync(path).nlink === 1) return; // The metadata may have moved to Postgres.
+  // The metadata file does not exist if the metadata has moved to Postgres.
+  if (!existsSync(path) || statSync(path).nlink === 1) return;
   copyFileSync(path, `${path}.partial`);
   renameSync(`${path}.partial`, path);
 }

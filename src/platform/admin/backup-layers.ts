@@ -131,7 +131,7 @@ export class BackupLayers {
     for await (const { name } of listAll(this.#store, INDEXES_PREFIX)) {
       const index = await this.#store.get(name).then(
         (bytes) => decodeRemoteIndex(bytes, name),
-        () => undefined, // If this index is corrupt, its layers are checksummed instead.
+        () => undefined, // Skip a corrupt index. Its layers are checksummed instead.
       );
       for (const layer of index?.layers ?? []) this.#checksums.set(objectNameOf(index!.timeline, layer), layer.crc32);
     }

@@ -243,7 +243,7 @@ export class BackupRun {
         );
       } catch (error) {
         if (!isObjectError(error, 'not-found')) throw error;
-        // A newer index has replaced the listed one.
+        // A newer index has replaced the listed one, so list the indexes again.
         indexes = await indexesInStore(store, newest.tenantId, timelineId);
       }
     }

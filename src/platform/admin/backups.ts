@@ -98,7 +98,7 @@ export class Backups implements BackupAdmin {
       const finishedAtMs = Date.now();
       target.commit({ ...file, finishedAtMs });
       end = { state: 'finished', finishedAtMs, ...content };
-      // The backup is complete even if this cleanup fails.
+      // The new backup is complete even if deleting the older backup's layers fails.
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
       log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
     } catch (error) {

@@ -208,7 +208,7 @@ function openTarget(wanted: string, user: UnixUser | undefined): { path: string;
   } catch (error) {
     throw new StrataError('bad-request', `could not create ${path}: ${toStrataError(error).message}`, { cause: error });
   }
-  // Postgres runs as this user to set up the superuser.
+  // Give the directory to the Postgres user, because Postgres runs in it to set up the superuser.
   if (user !== undefined) chownSync(path, user.uid, user.gid);
   return { path: realpathSync(path), isNew: status === undefined };
 }

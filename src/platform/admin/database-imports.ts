@@ -172,7 +172,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
       cwd: started.folder,
       env: { ...withoutPgVariables(process.env), ...apiEnvironment?.(), HOME: started.folder },
     });
-    child.stdin.on('error', () => {}); // The child has exited, and reports its own error.
+    child.stdin.on('error', () => {}); // Ignore write errors: the child process has exited, and reports its own error.
     child.stdin.end(input);
     started.child = child;
     let lastLine = '';

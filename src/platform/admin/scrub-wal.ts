@@ -102,7 +102,8 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
   for (const { tenantId, timelineId } of wanted) {
     for (const endpoint of safekeepers) {
       const client = new SafekeeperClient(endpoint);
-      await client.offloadAgain(tenantId, timelineId).catch(() => {}); // One successful safekeeper is enough.
+      // Ignore failures, because one safekeeper that offloads the WAL again is enough.
+      await client.offloadAgain(tenantId, timelineId).catch(() => {});
       client.close();
     }
   }
@@ -156,7 +157,7 @@ async function look(
     await decodeOffloaded(name, bytes);
     return undefined;
   } catch (error) {
-    // The object was superseded, or the check for gaps will report it.
+    // Ignore a missing object. Either a newer object superseded it, or the check for gaps will report it.
     if (isObjectError(error, 'not-found')) return undefined;
     if (isObjectError(error, 'transient') || isObjectError(error, 'denied')) throw error;
     const reason = toStrataError(error).message;

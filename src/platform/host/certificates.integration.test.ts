@@ -123,7 +123,7 @@ test('a renewed certificate is loaded once it is complete, however its files are
   await shown(certificates, third!);
 
   rmSync(files.certFile);
-  symlinkSync('cert.pem', files.certFile); // a symlink loop
+  symlinkSync('cert.pem', files.certFile); // Replace the certificate file with a symlink loop.
   while (said.length === 1) await sleep(50);
   assert.deepEqual(await certificates.for(['any']), third);
   archive(4, fourth!);

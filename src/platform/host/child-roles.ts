@@ -20,9 +20,9 @@ export interface ChildRolesOptions {
 }
 
 interface ChildOptions {
-  /** Distinguishes the processes of one role. */
+  /** A number that distinguishes several processes of the same role. */
   readonly id?: number;
-  /** If present, it is called when the first start fails, and the start is retried. If absent, `start` rejects. */
+  /** Called when the first start fails, after which the start is retried. Without this callback, `start` rejects. */
   readonly onFailure?: ((error: StrataError) => void) | undefined;
 }
 

@@ -104,7 +104,7 @@ export async function prepareHost(
   const shim = ShimLibrary.open(directory.libraryDirs, { installation, user });
   const shimSettled = shim.then(
     () => {},
-    () => {}, // the caller awaits `shim`
+    () => {}, // Ignore a failure here, because the caller awaits `shim`.
   );
   cleanup.add(() => shimSettled); // Finish compiling before the directory's lock is released.
   const secrets = loadOrMakeSecrets(directory, undefined, options.kind);
@@ -117,7 +117,8 @@ export async function prepareHost(
   const certificates = await openCertificates({ dataDirectory: directory.path, files: options.tls, progress, log });
   cleanup.add(() => certificates.close());
   const certificateFor = (names: readonly string[]) => certificates.for(withLocalNames(names));
-  const { state: _state, ...loggable } = options; // The connection string may hold a password.
+  // Do not log the metadata database's connection string, which may hold a password.
+  const { state: _state, ...loggable } = options;
   log.info({ ...loggable, version, postgres: defaultInstallation.fullVersion }, 'starting');
   const proxyPlace = await chooseProxyPlace(options, directory, log);
   const pooledPort = await choosePooledPort(options, proxyPlace, progress);

@@ -35,7 +35,7 @@ const OF_ANOTHER =
 
 /** Each method throws if the platform's configuration does not allow the metadata to be in Postgres. */
 export interface PostgresCheck {
-  /** Called before anything is changed. */
+  /** Checks the platform's options, before the metadata is changed. */
   assertOptions(): void;
   assertSettings(settings: Settings): void;
 }
@@ -140,7 +140,7 @@ function refusalToGoOn(
   commitCountPath: string,
 ): string | undefined {
   if (found.schema_version === 0) {
-    if (before === undefined) return undefined; // A new platform.
+    if (before === undefined) return undefined; // An empty database is valid for a new platform.
     return 'holds no metadata: restore it there from a backup, or start without --state to use the previous location';
   }
   if (found.platform !== '' && found.is_in_use === 0 && place !== before) {
@@ -175,7 +175,7 @@ function readLocation(dataDirectory: string): string | undefined {
     const { version, postgres } = JSON.parse(readFileSync(file, 'utf8')) as { version: number; postgres: unknown };
     if (version === 1 && typeof postgres === 'string') return postgres;
   } catch {
-    // Reported as corrupt below.
+    // Fall through, and report the file as corrupt.
   }
   throw new StrataError(
     'conflict',

@@ -71,7 +71,8 @@ async function run(request: JoinRequest): Promise<void> {
   await once(server, 'listening');
   console.log('listening');
   const starting = import('./private-platform.ts').then((module) => module.startPrivatePlatform(request));
-  const started = starting.catch(() => undefined); // A startup error is reported to each session instead.
+  // Ignore a startup error here, because it is reported to each session.
+  const started = starting.catch(() => undefined);
   await Promise.race([serveUntilUnused(server, starting), onceAskedToStop(), onceDeleted(path)]);
   server.close();
   const platform = await started;

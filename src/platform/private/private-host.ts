@@ -41,7 +41,8 @@ export function privateHost(dataDir: string, pgBinDir: string | undefined): Brok
       await admin.query(statements.join('; ')).finally(() => admin.end());
     },
     async verify(database) {
-      const admin = await connect(database).catch(() => undefined); // A suspended compute has no connections.
+      // If connecting fails, skip the check: a suspended compute has no open connections.
+      const admin = await connect(database).catch(() => undefined);
       if (admin !== undefined) await assertDisconnected(admin).finally(() => admin.end());
     },
     describeKept: ({ url }) => `  ${url}\nTo connect after the tests have ended, first run:\n  ${command}`,

@@ -149,7 +149,8 @@ test('a retried change cancels its timeline moves without waiting for a hung new
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  assert.equal(askedCount, 3); // Twice in the first round: alone, then together with the members.
+  // The first round lists the new member's timelines twice: alone, then together with the old members.
+  assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);
   assert.equal(pollCount, 3, 'nobody waits for the newcomer any more');

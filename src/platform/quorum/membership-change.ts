@@ -230,7 +230,7 @@ async function newLog(
     reachable.map(async (nodeId) => {
       try {
         const client = clients.of(nodeId);
-        // Opens the timeline, so that the safekeeper knows where its WAL ends.
+        // Request the status first. That opens the timeline, so that the safekeeper knows where its WAL ends.
         await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
         // Read the term history after the resume point, so that it covers all WAL before that point.

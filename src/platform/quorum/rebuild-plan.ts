@@ -89,7 +89,8 @@ export function planRebuild(
   const lostCount = absent.length + voteless;
   if (lostCount === 0 || lostCount + silent.length < quorum) return { kind: 'none' };
   if (silent.length > 0) return { kind: 'wait', silent };
-  // If so, all safekeepers receive the rebuilt WAL, so that they can vote again.
+  // True if the lost majority includes safekeepers that cannot vote. All safekeepers then receive the rebuilt WAL, so
+  // that they can vote again.
   const isVoteless = absent.length < quorum;
   const history = offloaded?.history ?? [{ term: 0, startLsn }];
   const offloadedLsn = offloaded?.endLsn ?? startLsn;
@@ -105,7 +106,7 @@ export function planRebuild(
     NO_CONFIGURATION,
   );
   const stored = { lastLogTerm: history.at(-1)!.term, flushLsn: offloadedLsn };
-  // The offloaded WAL is committed, but its term is no longer known.
+  // True if the term history of the offloaded WAL was pruned. That WAL is committed, but its term is no longer known.
   const isStoredPruned = stored.lastLogTerm === 0 && offloadedLsn > startLsn;
   const isSurvivorBest =
     best !== undefined &&
@@ -116,7 +117,7 @@ export function planRebuild(
   // A safekeeper whose WAL was recreated or is corrupt reports in `votesFrom` what it had acknowledged.
   const acknowledged = survivors.flatMap(({ votesFrom, commitLsn }) => [votesFrom?.flushLsn ?? 0, commitLsn]);
   const wasLsn = Math.max(...acknowledged, isCut ? best.flushLsn : 0);
-  // In this case, all safekeepers start a new term at the end of the rebuilt WAL, and the survivors' old files are
+  // If `isEnded`, all safekeepers start a new term at the end of the rebuilt WAL, and the survivors' old files are
   // moved aside.
   const isEnded = isVoteless || wasLsn > bestLsn;
   const planned = (plan: PlannedLog): RebuildPlan => ({

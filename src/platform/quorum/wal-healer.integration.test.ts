@@ -194,7 +194,7 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
     intervalMs: 1 << 30,
   });
   context.after(() => healer.close());
-  // The first pass does not verify the WAL on disk.
+  // Run two repair passes, because the first does not verify the WAL on disk.
   for (let look = 0; look < 2; look++) {
     await healer.heal();
     await healer.mended();

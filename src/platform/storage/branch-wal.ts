@@ -31,7 +31,7 @@ export interface BranchWalOptions {
   readonly dataDirectory: string;
   readonly file: PlatformFile;
   readonly timelineId: string;
-  /** Defaults to the start of the branch's own WAL. */
+  /** The LSN to start reading at. Defaults to the start of the branch's own WAL. */
   readonly startLsn?: Lsn | undefined;
 }
 

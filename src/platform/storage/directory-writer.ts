@@ -30,7 +30,7 @@ export interface DirectoryJob {
   readonly signal: AbortSignal;
 }
 
-/** Large enough to amortize the cost of a request, and small enough not to delay the pageserver's other clients. */
+/** Pages per request: enough to amortize the cost of a request, but too few to delay the pageserver's other clients. */
 export const PAGES_PER_REQUEST = 128;
 /** Number of files written concurrently. */
 export const FILES_AT_ONCE = 8;
@@ -87,7 +87,8 @@ export async function writeRelationFile(
   const file = files.create(path);
   const request = (at: number): Promise<Buffer> => {
     const pages = readPages(job, relation, firstBlk + at, Math.min(PAGES_PER_REQUEST, blocks - at));
-    pages.catch(() => {}); // The promise is awaited in order, or never if an earlier request fails.
+    // Avoid an unhandled rejection. Requests are awaited in order, and this one never is if an earlier one fails.
+    pages.catch(() => {});
     return pages;
   };
   try {

@@ -236,11 +236,12 @@ export class ClusterStorage implements Storage {
     const signal = electionLimit(ELECTION_TIMEOUT_MS);
     let bound: Lsn | undefined;
     for (;;) {
-      // A majority of these members has all WAL that was acknowledged under this configuration or the previous one.
+      // A majority of the current members has all WAL that was acknowledged under the current configuration or the
+      // previous one.
       const { members } = safekeepers.current.configuration;
       const { known, unknownCount } = await this.#positions(identity.tenantId, timelineId);
       const quorum = Math.floor(members.length / 2) + 1;
-      // The timeline has never had a compute.
+      // A timeline that has never had a compute ends at its start LSN.
       if (known.length === 0 && unknownCount >= quorum && !identity.hasWal) return identity.startLsn;
       bound ??= acknowledgedBound(
         known.filter((status) => status.isVoter),
@@ -264,7 +265,10 @@ export class ClusterStorage implements Storage {
     }
   }
 
-  /** The clients of these groups' safekeepers, by node id. Closes those of safekeepers that have left. */
+  /**
+   * Returns clients for the safekeepers of `groups`, by node ID. Closes the clients of safekeepers that are no longer
+   * in any group.
+   */
   #clientsOf(...groups: readonly SafekeeperDirectory[]): Map<number, SafekeeperClient> {
     const { token, safekeepers } = this.#options;
     for (const [nodeId, client] of this.#safekeepers) {

@@ -14,7 +14,9 @@ const PREFIX = 'outdated-indexes-';
 const NAMES_MAX = 10;
 const FIXED_MINORS: Readonly<Record<number, number>> = { 15: 20, 16: 16, 17: 12, 18: 7 };
 
-/** An index with INCLUDE columns never uses deduplication. */
+/**
+ * Lists the B-tree indexes on bpchar. Indexes with INCLUDE columns are skipped, because they never use deduplication.
+ */
 const INDEXES = `SELECT format('%I.%s', current_database(), indexrelid::regclass)
   FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam
   WHERE amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indnatts = indnkeyatts

@@ -44,7 +44,7 @@ export async function writeSparseDirectory(job: DirectoryJob, basebackup: Baseba
     const mapPath = `${databasePath(spc, db, pgVersion)}/pg_filenode.map`;
     const map = basebackup.files.find(({ path }) => path === mapPath)?.bytes;
     const relations = basebackup.relations.filter((relation) => relation.db === db);
-    // A database that is still being created may have no map yet.
+    // A database that is still being created may have no `pg_filenode.map` yet.
     if (map !== undefined) needed.set(db, await neededFiles(job, decodeFilenodeMap(map), relations));
   }
   await forEachLimited(relationFiles(basebackup.relations), FILES_AT_ONCE, async ({ relation, segment, blocks }) => {

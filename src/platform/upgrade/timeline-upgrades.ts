@@ -71,7 +71,7 @@ const BASEBACKUP_TIMEOUT_MS = 60_000;
 export class LocalUpgrades implements TimelineUpgrades {
   readonly #options: LocalUpgradesOptions;
   readonly #closing = new AbortController();
-  /** One upgrade at a time for each project. */
+  /** Serializes the upgrades of each project. */
   readonly #lanes = new Lanes();
   #cleanups: Promise<void> = Promise.resolve();
 
