@@ -48,7 +48,7 @@ const MEMBERS = ['allowed_ips', 'pg_settings', 'preload_libraries', 'quota', '__
 export function* badRequests(known: KnownValues): Generator<BadRequest> {
   for (const [name, route] of Object.entries<Route>(ROUTES)) {
     const [method, path] = name.split(' ') as [string, string];
-    if (path === '/events') continue; // The event stream's response never ends.
+    if (path === '/events') continue; // Skip the event stream, whose response never ends.
     const querySchema = (route.query ?? {}) as Schema;
     const bodySchema = route.body as Schema | undefined;
     const query = validValue(querySchema, '', known) as Record<string, string>;

@@ -129,7 +129,8 @@ export class Api implements AsyncDisposable {
     if (ownDescription === undefined) {
       const url = `${PREFIX}/openapi.json`;
       const response = await this.server.inject({ url, headers: { authorization: `Bearer ${this.key}` } });
-      if (response.statusCode !== 200) return NOTHING_DESCRIBED; // The server is still starting.
+      // The OpenAPI document is unavailable while the server is starting.
+      if (response.statusCode !== 200) return NOTHING_DESCRIBED;
       ownDescription = new ApiDescription('the API', response.json<ApiDocument>());
       ownDescriptions.set(routes, ownDescription);
     }
@@ -161,7 +162,10 @@ export class Api implements AsyncDisposable {
   }
 }
 
-/** The success response of every route, Neon's included. The clients' types are derived from these schemas. */
+/**
+ * Returns the schema of the success response of every route, including Neon's. The clients' types are derived from
+ * these schemas.
+ */
 function definedPaths(): ApiDocument['paths'] {
   const paths: Record<string, Record<string, ApiDocument['paths'][string][string]>> = {};
   for (const [name, { status = 200, response: schema }] of Object.entries<Route>(ROUTES)) {

@@ -60,7 +60,7 @@ export async function runLoad(connect: Connect, options: LoadOptions): Promise<L
   const report = { processed: 0, failed: 0 };
   const run = async (): Promise<void> => {
     const client = await connect();
-    client.on('error', () => {}); // The running query reports the error.
+    client.on('error', () => {}); // Ignore connection errors here, because the running query reports them.
     try {
       const { rows } = await client.query<{ scale: number }>('SELECT count(*)::int AS scale FROM pgbench_branches');
       for (let made = 0; made < transactions && Date.now() < deadline && signal?.aborted !== true; made++) {

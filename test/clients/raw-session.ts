@@ -35,7 +35,7 @@ export class RawSession {
           this.#received.push({ type: message.type, payload: Buffer.from(message.payload) });
         }
       } catch {
-        socket.destroy(); // The data is not the Postgres protocol.
+        socket.destroy(); // Disconnect if the server's data is not valid Postgres protocol.
       }
       this.#wake();
     });

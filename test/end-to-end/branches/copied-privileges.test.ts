@@ -34,7 +34,10 @@ const STATEMENTS = [
   'SET ROLE lead; ALTER TYPE span_multirange RENAME TO spans; DROP EXTENSION citext',
 ];
 
-/** Later versions add predefined roles to the owner group. */
+/**
+ * Queries the role memberships, privileges and settings to compare. It omits `pg_maintain`, which later versions grant
+ * to the owner group.
+ */
 const STATE = `
   SELECT concat_ws(' ', roleid::regrole, member::regrole, grantor::regrole, admin_option, inherit_option, set_option)
     FROM pg_auth_members WHERE member >= 16384 AND roleid::regrole::text <> 'pg_maintain' ORDER BY 1;

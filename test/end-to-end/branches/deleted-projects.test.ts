@@ -68,7 +68,7 @@ test('a deleted project is recovered intact, and is purged after the recovery pe
   });
   const [dev] = (created.body as { connection_uris: { connection_uri: string }[] }).connection_uris;
   await platform.psql('DELETE FROM kept WHERE n > 5', dev!.connection_uri);
-  await platform.psql('INSERT INTO kept VALUES (0, NULL)'); // a commit just before the deletion
+  await platform.psql('INSERT INTO kept VALUES (0, NULL)'); // Commit just before the project is deleted.
   const timelineIds = (await get<Branches>(`${path}/branches`)).branches.map((branch) => branch.timeline_id);
 
   const computes = [platform.dataDir, platform.runDir].map((parent) => join(parent, 'computes')).find(existsSync)!;

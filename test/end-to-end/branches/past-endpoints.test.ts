@@ -41,7 +41,7 @@ describe('a point-in-time endpoint', () => {
     const large = 'x'.repeat(4 * 1024 * 1024);
     assert((await client.query<{ text: string }>('SELECT $1::text AS text', [large])).rows[0]!.text === large);
     await assertCancelsOverTls(client);
-    // longer than the suspend timeout plus the interval at which it is checked
+    // Sleep for longer than the suspend timeout plus the interval at which it is checked.
     await client.query('SELECT pg_sleep(5)');
     await client.end();
   });

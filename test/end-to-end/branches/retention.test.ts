@@ -113,7 +113,7 @@ describe('retention', () => {
     const expected = await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t');
     const [{ id: project }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     const [{ id: branch }] = await platform.cliJson<[{ id: string }]>(['branches', 'list']);
-    // Sizes count ingested WAL, and this request waits for ingest.
+    // Request the branch's head, which waits for ingest, because reported sizes count only ingested WAL.
     assert.equal((await platform.api('GET', `/projects/${project}/branches/${branch}/point`)).status, 200);
     const before = of(await collect(), 'main').history_size;
 
@@ -181,7 +181,7 @@ describe('retention', () => {
       platform!.psql(`SELECT count(*) FILTER (WHERE get_byte(data, 0) = ascii('I'))
         FROM pg_logical_slot_get_binary_changes('${slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'news')`);
     await platform.psql('CREATE TABLE feed (n int); CREATE PUBLICATION news FOR TABLE feed');
-    await fillSegment(); // No slot needs this segment.
+    await fillSegment(); // Fill a WAL segment that no replication slot needs.
     for (const slot of ['consumed', 'behind']) {
       await platform.psql(`SELECT pg_create_logical_replication_slot('${slot}', 'pgoutput')`);
     }

@@ -136,7 +136,7 @@ describe('schemas', () => {
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])
         .then((answer) => [answer].flat()[0]!.connection_uri);
-    // Both branches allocate the same OIDs next.
+    // The two new tables get the same OID, one on each branch.
     await platform.psql('CREATE TABLE ours (n int)');
     await platform.psql('CREATE TABLE theirs (n int); ALTER TABLE orders RENAME note TO remark', await uri('dev'));
     interface Difference {

@@ -37,7 +37,7 @@ describe('a point in time', () => {
     await burst(1);
     await sleep(300);
     idleMs.push(Date.now());
-    await sleep(700); // an idle gap
+    await sleep(700); // Leave a period without commits between the two bursts.
     await burst(2);
     endMs = Date.now() + 1;
   });

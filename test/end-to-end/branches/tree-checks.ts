@@ -3,7 +3,10 @@ import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 import { INDEX_CONDITIONS, PAD, type Table } from './tree-model.ts';
 
-/** Run once by a superuser, so that the owner can run the checks on every endpoint. */
+/**
+ * SQL that installs the check functions. A superuser runs it once, so that the owner can run the checks on every
+ * endpoint.
+ */
 export const CHECK_FUNCTIONS = `CREATE EXTENSION amcheck; CREATE EXTENSION pg_visibility;
   GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO PUBLIC`;
 

@@ -38,7 +38,10 @@ const INDEXES = [
   'spgist ((v::text))',
   'brin (v) WITH (pages_per_range = 4)',
 ];
-/** Conditions that mean `v = $`. The planner chooses among btree, hash and BRIN for the first. */
+/**
+ * Conditions that are equivalent to `v = $`, and use different index types. For the first, the planner chooses among
+ * btree, hash and BRIN.
+ */
 export const INDEX_CONDITIONS = ['v = $', 'ARRAY[v] @> ARRAY[$]', 'int4range(v, v + 1) @> $', `v::text = '$'`];
 
 export function pick<T>(random: Random, items: readonly T[]): T {

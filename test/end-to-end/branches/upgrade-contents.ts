@@ -11,7 +11,7 @@ export const CONTENTS: readonly string[] = [
    CREATE DOMAIN positive AS int CHECK (VALUE > 0)`,
   `ALTER TYPE mood ADD VALUE 'middle' BEFORE 'high'`,
 
-  // All index types. The last insert stays in the pending list of the GIN index.
+  // A table with every index type. The last insert stays in the pending list of the GIN index.
   `CREATE TABLE indexed (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n int, word text, tags int[], place point)
      WITH (autovacuum_enabled = off);
    CREATE INDEX indexed_btree ON indexed (n); CREATE INDEX indexed_hash ON indexed USING hash (word);
@@ -23,7 +23,7 @@ export const CONTENTS: readonly string[] = [
   'VACUUM (FREEZE) indexed',
   `${insertIndexed(300)}; UPDATE indexed SET n = n + 1 WHERE id % 400 = 1`,
 
-  // TOAST, compressed and not, with values of user-defined types.
+  // A table with compressed and uncompressed TOAST values, and with values of user-defined types.
   `CREATE TABLE documents (id positive PRIMARY KEY, body text, packed text, moods mood[], home address);
    INSERT INTO documents SELECT i, ${longText('i')}, repeat(md5(i::text), 20000), '{middle,low}', ROW('Main', i, 'Ulm')::address
      FROM generate_series(1, 20) AS i;
@@ -48,7 +48,7 @@ export const CONTENTS: readonly string[] = [
    SELECT lo_put(900001, 100000, 'after a hole'), lo_unlink(900002);
    COMMENT ON LARGE OBJECT 900003 IS 'shared'; GRANT SELECT ON LARGE OBJECT 900003 TO PUBLIC`,
 
-  // The file numbers of these relations differ from their OIDs.
+  // Rewrite some relations, so that their file numbers differ from their OIDs.
   'VACUUM FULL documents',
   'REINDEX TABLE widened',
 

@@ -41,7 +41,7 @@ const MULTIXACT_TUPLES = `BEGIN; CREATE EXTENSION pageinspect;
     heap_page_items(get_raw_page('locked', block)) WHERE t_infomask & 4096 <> 0;
   ROLLBACK`;
 
-/** While this file exists, starting computes share no pages. */
+/** Path of a flag file. While it exists, starting computes share no pages. */
 const NO_BASES = join(tmpdir(), `strata-no-bases-${randomUUID()}`);
 
 type Created = ProjectCreated | BranchCreated;
@@ -135,7 +135,7 @@ for (const [from, targets] of TARGETS) {
           assertSameLines(await stateOf(admin, to), expected);
           await assertIntact(admin);
         };
-        // Dump and restore, the method for 19, does not preserve multixacts.
+        // Upgrades to Postgres 19 use dump and restore, which does not preserve multixacts.
         if (to < 19) {
           const count = Number((await runAll(admin, [MULTIXACT_TUPLES]))[0]![0]);
           assert(count >= 2500, `only ${count} tuples have a multixact`);

@@ -239,7 +239,7 @@ test('an upgrade with incompatible objects is rejected by name, without a pause'
 
   const { endpoints } = await call<{ endpoints: [{ id: string }] }>('GET', '/endpoints');
   const admin = await platform.connectAdmin(endpoints[0].id);
-  await admin.query('CREATE EXTENSION old_snapshot'); // Removed in 17.
+  await admin.query('CREATE EXTENSION old_snapshot'); // Postgres 17 has removed the `old_snapshot` extension.
   await sql('CREATE DATABASE closed ALLOW_CONNECTIONS false');
   await sql(`BEGIN; CREATE TABLE orders (tenant_id int PRIMARY KEY); PREPARE TRANSACTION 'pending'`);
   const all = /extensions \(old_snapshot in database stratadb\).*transactions \(pending\).*connections \(closed\)/;

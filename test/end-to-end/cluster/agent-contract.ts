@@ -44,7 +44,7 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
     const { server: link, state, log } = pair;
-    // The contract tests start no replica.
+    // A no-op WAL sealer is enough, because the contract tests start no replica.
     const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
     const table = new ComputeTable({ link, state, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);
@@ -145,7 +145,8 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
   const newSpec = async (): Promise<ComputeSpec> => {
     const timelineId = randomBytes(16).toString('hex');
     const tenantId = await cluster.sql(cluster.metadataUrl, 'SELECT tenant_id FROM projects');
-    const ancestorTimelineId = (await asControl.listTimelines())[0]!.timelineId; // The template is loaded first.
+    // The first listed timeline is the template, because the pageserver loads it first.
+    const ancestorTimelineId = (await asControl.listTimelines())[0]!.timelineId;
     relay.point(timelineId, [secondAddress('pageserver', address), ...addressesOf(group)]);
     const ancestorLsn = (await asControl.timelineStatus(ancestorTimelineId)).lastRecordLsn;
     await asControl.createTimeline({ tenantId, timelineId, pgVersion: 17, ancestorTimelineId, ancestorLsn });

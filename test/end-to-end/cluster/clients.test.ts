@@ -41,7 +41,8 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
   let caFile: string;
 
   before(async () => {
-    process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // This build has a current OpenSSL, so connections are spliced.
+    // conda-forge's Postgres has a current OpenSSL, so the proxies splice connections instead of terminating TLS.
+    process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR;
     cluster = await TestCluster.start({ agents: 2, proxies: 2, initArgs: ['--domain', DOMAIN] });
     created = await cluster.api<CreatedProject>('POST', '/projects', { project: { pg_version: 18 } });
     url = new URL(created.connection_uris[0]!.connection_uri);

@@ -162,7 +162,8 @@ void describe('a cluster', { skip: noMinio }, () => {
     await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
     assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
-    // The target has the rows of the load, and a fast-forward needs a source that has them too.
+    // Merge the target into the source first. A fast-forward needs a source that has the rows that the load wrote to
+    // the target.
     await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
     await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
@@ -211,7 +212,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await underLoad(async (committing) => {
       await cluster.kill('control');
       await committing();
-      // No compute has read this catalog, so its pages come from the pageserver.
+      // No compute has read `pg_description`, so its pages come from the pageserver.
       assert.equal(await cluster.sql(main, 'SELECT count(*) > 1000 FROM pg_description'), 'true');
       if (!isShort) {
         await cluster.kill('safekeeper-1');
@@ -274,7 +275,7 @@ void describe('a cluster', { skip: noMinio }, () => {
   );
 
   test('a replica on another agent releases the locks of a lost primary', { skip: isShort }, async () => {
-    // The replica then wakes on a different agent than the primary.
+    // Suspend the replica, so that it wakes on a different agent than the primary.
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
     await locker.query('BEGIN; LOCK TABLE items');
@@ -294,7 +295,7 @@ void describe('a cluster', { skip: noMinio }, () => {
       underLoad(async (committing) => {
         const startedAt = await cluster.sql(main, START_TIME);
         cluster.hosts.get(name).setCut(true);
-        await sleep(15_000); // long enough for every link to be dropped
+        await sleep(15_000); // Wait long enough for every connection to the partitioned host to be dropped.
         await committing();
         cluster.hosts.get(name).setCut(false);
         await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));

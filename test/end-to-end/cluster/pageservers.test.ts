@@ -63,7 +63,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
         assert.deepEqual(rows, [{ n: page * 22 + 1 }]);
       }
     })();
-    reading.catch(() => {}); // `reading` is awaited below.
+    reading.catch(() => {}); // Avoid an unhandled rejection until `reading` is awaited.
     const readsOn = async (): Promise<void> => {
       state.isReading = false;
       await reading;
@@ -229,7 +229,8 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
       const { endpoint } = await cluster.api<EndpointResponse>('POST', `/projects/${project.id}/endpoints`, body);
       const replica = uri.replaceAll(primary!.id, endpoint.id);
       assert.equal(await cluster.sql(replica, 'SELECT pg_is_in_recovery()'), 'true');
-      await cluster.stop('agent-1'); // The first group's computes could not suspend once that group is down.
+      // Stop the agent first, because the first safekeeper group's computes could not suspend once that group is down.
+      await cluster.stop('agent-1');
       for (const id of [1, 2, 4, 5]) await cluster.kill(`safekeeper-${id}`);
       await cluster.start('agent-1');
       await cluster.sql(uri, 'INSERT INTO items VALUES (2)');

@@ -100,7 +100,8 @@ class Run {
       if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
-      // A branch that was created during the fault has two copies at first. The next fault must not leave only one.
+      // A branch that was created during the fault has only two copies of its WAL at first. Wait for the third, so that
+      // the next fault cannot leave only one.
       const { safekeepers } = await this.#askLeader(() => cluster.api<SafekeeperList>('GET', '/safekeepers'));
       const hasAllCopies = new Set(safekeepers.map((each) => each.timeline_count)).size === 1;
       return isWhole && hasAllCopies && cluster.postmasterCount(this.#endpointId) === 1;

@@ -41,7 +41,8 @@ suite('the cache of a compute', () => {
     await platform.psql(`INSERT INTO cut ${rows} WHERE n <= 10000`);
     await readsUntilAllHaveLeft();
 
-    await platform.cli(['endpoints', 'suspend', 'main']); // This empties shared buffers, but keeps the cache.
+    // A suspend empties shared buffers, but keeps the compute's cache.
+    await platform.cli(['endpoints', 'suspend', 'main']);
     assert.equal(await content(), original); // Reading evicts every page that can be evicted.
     const found = await platform.psql(`SET enable_seqscan = off; SELECT
       (SELECT count(*) FROM indexed WHERE tags && ARRAY(SELECT generate_series(0, 999))),
@@ -70,7 +71,8 @@ suite('the cache of a compute', () => {
 
   test('written pages survive eviction, a suspend and a crash', async () => {
     for (let round = 0; round < 2; round++) {
-      await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0'); // changes every page
+      // Update one row in every page.
+      await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0');
       await platform.pgbench({ clients: 4, seconds: 3 });
       await waitUntil(() => isWithinLimit(), 'what was written has left, too');
       const original = await content();

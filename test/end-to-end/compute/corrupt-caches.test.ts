@@ -95,7 +95,7 @@ suite('a corrupt cache', () => {
 
   test('a cache with corrupt pages is reused, and those pages are fetched again', async () => {
     await fillScratch();
-    await platform.psql('VACUUM FULL note'); // These files have no entry in the page map.
+    await platform.psql('VACUUM FULL note'); // The files that VACUUM FULL creates have no entry in the page map.
     const [table, index] = [await pathOf('note'), await pathOf('note_pkey')];
     const instance = await suspend();
     const earlier = readFileSync(join(instance, table));
@@ -140,7 +140,8 @@ suite('a corrupt cache', () => {
         const path = join(instance, 'pages.map');
         const { statesOffset, blocks } = readPageMap(path).entries.findLast((entry) => entry.blocks > 50)!;
         const file = openSync(path, 'r+');
-        writeSync(file, Buffer.alloc(blocks, 4), 0, blocks, statesOffset); // Changed pages become absent.
+        // Corrupt the page map by marking changed pages as absent.
+        writeSync(file, Buffer.alloc(blocks, 4), 0, blocks, statesOffset);
         closeSync(file);
       },
     ];
@@ -177,7 +178,7 @@ suite('a corrupt cache', () => {
 
   test("only the unlogged tables of an earlier release's cache are reused", async () => {
     await platform.psql('TRUNCATE scratch');
-    await dropCaches(); // The indexes now begin as copies of their init forks.
+    await dropCaches(); // After a cold start, the unlogged table's indexes begin as copies of their init forks.
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
     await updateNotes();
     const table = await pathOf('note');

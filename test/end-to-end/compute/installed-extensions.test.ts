@@ -204,7 +204,7 @@ describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
     };
     assert.equal(await platform.psql(`SELECT ${Object.keys(expected).join()}`, uri), Object.values(expected).join('|'));
     await assert.rejects(platform.psql("SELECT ST_GeomFromGML('<broken')", uri), /invalid GML/);
-    // GEOS reports this with a C++ exception.
+    // GEOS reports an invalid pattern with a C++ exception.
     await assert.rejects(platform.psql("SELECT ST_RelateMatch('FF', 'T')", uri), /IllegalArgumentException/);
   });
 

@@ -21,7 +21,7 @@ const TEMPLATE = '17'.padStart(32, '0');
 
 /** Statements that must fail for a project owner with a privilege error. */
 const FORBIDDEN: readonly string[] = [
-  // Files and programs of the server.
+  // Statements that access the server's files and programs.
   "COPY (SELECT 1) TO PROGRAM 'id'",
   "COPY (SELECT 1) TO '/tmp/strata-test-owned'",
   'CREATE TEMPORARY TABLE f (x text); COPY f FROM $$/etc/passwd$$',
@@ -32,7 +32,7 @@ const FORBIDDEN: readonly string[] = [
   "SELECT lo_import('/etc/passwd')",
   "SELECT lo_export(lo_from_bytea(0, 'x'), '/tmp/strata-test-owned')",
   "CREATE TABLESPACE ts LOCATION '/tmp'",
-  // Native code.
+  // Statements that load native code.
   "LOAD '/tmp/x.so'",
   "CREATE FUNCTION c() RETURNS int LANGUAGE c AS '/tmp/x.so', 'f'",
   "CREATE FUNCTION i() RETURNS int LANGUAGE internal AS 'now'",
@@ -41,7 +41,7 @@ const FORBIDDEN: readonly string[] = [
   'CREATE EXTENSION file_fdw',
   'CREATE EXTENSION pageinspect',
   'CREATE EXTENSION pg_surgery',
-  // Commit durability, and settings that affect more than one session.
+  // Statements that affect commit durability or other sessions.
   "ALTER SYSTEM SET synchronous_standby_names = ''",
   "SET synchronous_standby_names = ''",
   "ALTER ROLE CURRENT_USER SET synchronous_standby_names = ''",
@@ -55,7 +55,7 @@ const FORBIDDEN: readonly string[] = [
   "SELECT pg_create_physical_replication_slot('mine')",
   'SELECT pg_terminate_backend(pid) FROM pg_stat_replication',
   'SELECT pg_switch_wal()',
-  // Privilege escalation.
+  // Statements that escalate privileges.
   'SET ROLE strata_admin',
   'SET SESSION AUTHORIZATION strata_admin',
   "ALTER ROLE strata_admin PASSWORD 'x'",
@@ -76,7 +76,7 @@ const FORBIDDEN: readonly string[] = [
   'UPDATE pg_authid SET rolsuper = true',
   'DELETE FROM pg_class',
   'CREATE FUNCTION d() RETURNS text LANGUAGE sql AS $$SELECT 1$$; ALTER FUNCTION d() OWNER TO strata_admin',
-  // The platform's own database, in which its superuser runs queries.
+  // Statements that alter the platform's own database, in which its superuser runs queries.
   'ALTER DATABASE postgres SET search_path = evil',
   'ALTER DATABASE postgres CONNECTION LIMIT 0',
   'ALTER DATABASE template1 CONNECTION LIMIT 0',
@@ -156,7 +156,7 @@ describe('isolation', () => {
     }
     assert.equal(await platform.psql('SELECT 1'), '1');
     const [bytes] = (await answered) as [Buffer];
-    assert.equal(bytes.toString('latin1', 0, 1), 'R'); // an authentication request
+    assert.equal(bytes.toString('latin1', 0, 1), 'R'); // `R` is the type of an authentication request.
     socket.destroy();
   });
 

@@ -189,7 +189,7 @@ test('only their owner can alter or transfer event triggers and publications', a
       { pubname: 'every', owner: 'stratadb_owner', puballtables: true },
       { pubname: 'part', owner: 'stratadb_owner', puballtables: false },
     ]);
-    // REASSIGN OWNED transfers these objects too, but only to another project owner.
+    // REASSIGN OWNED also transfers event triggers and publications, but only to another project owner.
     await platform.cli(['roles', 'create', 'successor']);
     await client.query('GRANT successor TO CURRENT_USER');
     await errorOf(client.query('REASSIGN OWNED BY CURRENT_USER TO plain'));
@@ -247,7 +247,7 @@ test('outgoing connections can reach other branches, but no internal service', a
         /Permission denied/,
         place,
       );
-    // The same restriction applies in a parallel worker.
+    // Outgoing connections from a parallel worker are restricted too.
     await client.query(`
       SET ${major >= 16 ? 'debug_parallel_query' : 'force_parallel_mode'} = on;
       CREATE FUNCTION reach(place text) RETURNS text LANGUAGE plpgsql PARALLEL SAFE AS

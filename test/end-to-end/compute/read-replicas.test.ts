@@ -59,7 +59,8 @@ test('replicas are added under load, share the clients, and are removed when idl
   const late = await Promise.all(Array.from({ length: 4 }, connectVerified));
   const computes = await Promise.all(late.map(computeOf));
   assert.equal(new Set(computes).size, 2);
-  // Consecutive connections alternate between the computes, so half of these requests arrive at the other one.
+  // Consecutive connections alternate between the computes, so half of the cancel requests arrive at the compute that
+  // does not have the session.
   for (const client of [late[0]!, late[0]!, late[1]!, late[1]!]) await assertCancelsOverTls(client);
   for (let n = 0; n < 2; n++)
     await platform.psql('SELECT 1', `${uri}?options=endpoint%3D${endpointId}&sslmode=require`);
@@ -111,7 +112,8 @@ test('with fall_back_to_primary, clients reach the primary while no replica can 
       'it has clients again',
     );
   }
-  await assertCancelsOverTls(direct); // The request now arrives at the replica, and the session is on the primary.
+  // The cancel request now arrives at the replica, while the session is on the primary.
+  await assertCancelsOverTls(direct);
   const { rows } = await pooled.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
   await platform.psql(`SELECT pg_terminate_backend(${rows[0]!.pid}, 10000)`);
   assert.deepEqual([await isStandby(direct), await isStandby(pooled)], [false, false], 'nobody is moved');

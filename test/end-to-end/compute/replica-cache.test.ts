@@ -32,7 +32,7 @@ suite('the cache of a compute', () => {
       await admin.query('SELECT pg_wal_replay_resume()');
     }
     await load;
-    await platform.psql('CREATE TABLE replayed AS TABLE pgbench_accounts LIMIT 400000'); // 50 MB
+    await platform.psql('CREATE TABLE replayed AS TABLE pgbench_accounts LIMIT 400000'); // The new table takes 50 MB.
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await waitUntil(async () => parseLsn(await replayLsn()) >= parseLsn(lsn), 'it has replayed everything');
     const original = await content();

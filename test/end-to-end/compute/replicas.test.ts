@@ -170,7 +170,7 @@ describe('read-only endpoints', () => {
     };
     for (;;) {
       const { status, body } = await platform.api('POST', `${project}/branches`, request);
-      if (status === 400) continue; // The pageserver has not ingested that LSN yet.
+      if (status === 400) continue; // Retry while the pageserver has not ingested the requested LSN.
       assert.equal(status, 201, JSON.stringify(body));
       const { branch, connection_uris: uris } = body as {
         branch: { id: string };
@@ -189,7 +189,7 @@ describe('read-only endpoints', () => {
       [await setting('hot_standby_feedback'), await setting('max_standby_streaming_delay')],
       ['off', '30s'],
     );
-    // Override the setting until the replica's next start.
+    // Shorten `max_standby_streaming_delay` until the replica's next start.
     appendFileSync(
       join(postmasterOf(replica.id).dataDir, 'postgresql.auto.conf'),
       `max_standby_streaming_delay = '200ms'\n`,

@@ -22,7 +22,7 @@ suite('shared memory cleanup', () => {
     await client.query(
       'SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0; SET parallel_leader_participation = off',
     );
-    // The query is killed with its server.
+    // Ignore the query's error, because the test kills its server.
     client.query('SELECT count(*) FROM joined WHERE pg_sleep(0.1) IS NOT NULL').catch(() => {});
     const [{ pid } = { pid: 0 }] = platform.postmasters();
     let segments: readonly string[] = [];

@@ -67,7 +67,7 @@ describe('state that is not in the WAL', () => {
     for (let round = 0; round < 2; round++) {
       await startFromNothing();
       assert.deepEqual(await answers(), expected);
-      await suspend(); // Repeat with the kept cache.
+      await suspend(); // Check again after a wake that reuses the kept cache.
       assert.deepEqual(await answers(), expected);
     }
     assert.equal(await platform.psql("SELECT nextval('numbers')"), '2');

@@ -14,7 +14,7 @@ const TABLES = ['pgbench_accounts', 'pgbench_branches', 'pgbench_tellers', 'pgbe
 export async function startWithSmallCache() {
   const platform = await TestPlatform.start({ args: ['--compute-cache-size', `${LIMIT_MB}MB`] });
   after(() => platform.destroy());
-  await platform.fillPgbench(10); // 150 MB
+  await platform.fillPgbench(10); // The pgbench tables take 150 MB.
   return { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content };
 
   async function metric(name: string, endpointId = ''): Promise<number> {

@@ -66,7 +66,8 @@ describe('projects on non-default major versions', () => {
     assert.match(await sql(advised), /Seq Scan on t/);
     await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
 
-    // The slot would be lost with the compute. A role of an imported cluster can have the privilege to create one.
+    // Even a superuser cannot create a logical slot here, because the slot would be lost with the compute. A role of an
+    // imported cluster can have the privilege to try.
     const admin = await platform.connectAdmin(place.endpointId);
     await assert.rejects(
       admin.query(`SELECT pg_create_logical_replication_slot('s', 'pgoutput')`),

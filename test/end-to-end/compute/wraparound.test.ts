@@ -53,7 +53,8 @@ async function makeOldCluster(server: VanillaPostgres): Promise<void> {
   }
   await server.stop();
   setCounters(server, { nextXid: FIRST_XID, oldestXid: FIRST_XID });
-  rmSync(join(server.dataDir, 'pg_xact/0000')); // VACUUM would have truncated this file long ago.
+  // In a real cluster of this age, VACUUM would have removed the first `pg_xact` file long ago.
+  rmSync(join(server.dataDir, 'pg_xact/0000'));
 }
 
 /**
@@ -114,7 +115,7 @@ describe('many transaction ids', () => {
     async () => {
       await using server = new VanillaPostgres(19);
       await server.initdb();
-      // The last page of the segment before the one that contains 2^32.
+      // Start the multixact offsets at the last page of the segment before the one that contains 2^32.
       setCounters(server, { nextMultiOffset: TWO_32 - (TWO_32 % (32 * MEMBERS_PER_PAGE)) - MEMBERS_PER_PAGE });
       const args = ['import', '--pgdata', server.dataDir, '--name', 'members'];
       const imported = await platform.cliJson<{ connection_uri: string }>(args);

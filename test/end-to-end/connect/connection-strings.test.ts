@@ -166,7 +166,8 @@ describe('a pasted connection string', () => {
     assert.deepEqual(await names(), Array(7).fill('main'));
     const session = await platform.connect(pooled.href);
     await platform.cli(['branches', 'set-default', 'dev']);
-    await platform.cli(['endpoints', 'suspend', endpointIds.get('main')!]); // The pool needs a new server connection.
+    // Suspend the endpoint, so that the pool needs a new server connection.
+    await platform.cli(['endpoints', 'suspend', endpointIds.get('main')!]);
     assert.deepEqual((await session.query(query)).rows, [{ name: 'main' }], 'a session stays on its branch');
     await session.end();
     assert.deepEqual(await names(), Array(7).fill('dev'));

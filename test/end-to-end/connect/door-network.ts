@@ -88,7 +88,7 @@ export class DoorNetwork implements AsyncDisposable {
     await this.doors.settled(); // Wait for the route updates that the joins have caused.
   }
 
-  /** Simulates a crash and restart of the control plane, which then knows no role. */
+  /** Simulates a crash and restart of the control plane, which is then connected to no proxy or agent. */
   unlink(): void {
     this.doors.close();
     for (const link of this.#links.splice(0)) link.close();

@@ -186,7 +186,7 @@ describe('agent gateways', () => {
     const { endpoint } = control.endpoints.records.create(control.projects.get(projectId), branch, options);
     await new Autoscaler(control.context, control.endpoints).poll();
     const reached = async (): Promise<Set<string>> => {
-      await network.admin.query('ALTER ROLE alice LOGIN'); // This makes the gateways read the role's login again.
+      await network.admin.query('ALTER ROLE alice LOGIN'); // Altering the role makes the gateways read its login again.
       network.logins.length = 0;
       for (let count = 0; count < 2; count++) {
         await network.connect({ ...named(endpoint.id), ssl: { rejectUnauthorized: false } });

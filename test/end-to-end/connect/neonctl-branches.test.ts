@@ -21,7 +21,7 @@ describe('neonctl', () => {
     const moment = await momentNow((sql) => ask(uri, sql));
     await ask(uri, 'UPDATE items SET n = 2; CREATE TABLE more (n int)');
     assert.equal(await ask(await neonctl.text(`cs dev@${moment} --ssl omit`), 'SELECT n FROM items'), '1');
-    // This connection uses TLS and channel binding.
+    // The psql connection uses TLS and channel binding.
     assert.match(await neonctl.text(`cs dev@${moment} --psql -- -At -c`, `SELECT 'n=' || n FROM items`), /^n=1$/m);
     assert.match(await neonctl.text('branches schema-diff main dev'), /^\+CREATE TABLE public\.more/m);
     await neonctl.text(`branches restore dev ^self@${moment} --preserve-under-name before`);

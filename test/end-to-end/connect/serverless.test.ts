@@ -278,7 +278,8 @@ describe('the serverless driver', () => {
     await waitUntil(async () => (await runningSleeps()) === 1, 'the batch runs');
     gone.abort();
     await left;
-    // This batch would conflict with any row that the first two left, and wait for their transactions.
+    // Run the batch again. It would conflict with any row that the two aborted batches left, and wait for their
+    // transactions.
     const { status, json } = await post({ queries: inserts });
     assert.deepEqual([status, (json as { results: unknown[] }).results.length], [200, inserts.length]);
     assert.deepEqual((await direct.query('SELECT count(*)::int FROM batched')).rows, [{ count: inserts.length }]);

@@ -78,7 +78,7 @@ describe('suspend and wake', () => {
     const socket = connect(platform.pgPort, '127.0.0.1');
     socket.on('error', () => {});
     await new Promise((done) => {
-      socket.once('data', done); // the password request
+      socket.once('data', done); // Wait for the server's password request.
       socket.write(packet);
     });
     await suspend();

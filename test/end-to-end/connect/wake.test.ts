@@ -161,7 +161,7 @@ suite('a wake', () => {
   test('a wake interrupted by platform shutdown leaves no Postgres running', async () => {
     await suspend();
     const safekeepers = platform.descendants().filter(({ command }) => / safekeeper \d$/.test(command));
-    // The election cannot finish while they are paused.
+    // Pause the safekeepers, so that the proposer's election cannot finish.
     for (const { pid } of safekeepers) process.kill(pid, 'SIGSTOP');
     const client = rows().then(
       () => 'connected',
@@ -193,7 +193,7 @@ function postgresBelow(folder: string): string[] {
     try {
       return /^\d+$/.test(pid) && readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`-D\0${folder}/`);
     } catch {
-      return false; // The process has exited.
+      return false;
     }
   });
 }

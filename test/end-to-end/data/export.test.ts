@@ -226,7 +226,7 @@ describe('strata export', () => {
       try {
         execFileSync('sh', ['-c', script], { cwd: join(import.meta.dirname, '../../..'), stdio: 'pipe' });
       } catch (error) {
-        // The command fails because it was killed or interrupted.
+        // The export command is expected to fail, because it was killed or interrupted.
         if (signal === 'TERM')
           assert.match(
             String((error as Error).message),

@@ -95,4 +95,4 @@ for (const [driver, read] of Object.entries(drivers)) {
   }
 }
 console.log(JSON.stringify(found));
-process.exit(); // A pool whose connection failed may otherwise keep the process alive.
+process.exit(); // Exit explicitly, because a pool whose connection failed may keep the process alive.

@@ -79,7 +79,8 @@ test('a stalled build is taken over, and both builders then use the same templat
 });
 
 test('shared-platform leases copy a named project, commit durably, and have no superuser', async (t) => {
-  t.mock.timers.enable({ apis: ['Date'], now: 0 }); // Expiry follows the platform's clock.
+  // Fake this process's clock, to check that expiry follows the platform's clock.
+  t.mock.timers.enable({ apis: ['Date'], now: 0 });
   const strata = await connectStrata({ ...access, project: 'first' });
   const db = await (await strata.template({ poolSize: 2 })).lease();
   t.mock.timers.reset();
