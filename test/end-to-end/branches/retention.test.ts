@@ -26,7 +26,7 @@ interface Stored {
   readonly oldest_timestamp?: string;
 }
 
-describe('retention', () => {
+describe('history retention', () => {
   let scratch: string;
   let platform: TestPlatform | undefined;
   let disk: FaultyDisk | undefined;

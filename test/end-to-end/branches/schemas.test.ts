@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('schemas', () => {
+describe('schema dumps and diffs', () => {
   let platform: TestPlatform;
   let project: string;
   let main: string;

@@ -20,7 +20,7 @@ interface Noted {
 const CLIENTS = 6;
 const BURST_MS = 1500;
 
-describe('a point in time', () => {
+describe('branching at a point in time', () => {
   let platform: TestPlatform;
   let base: string;
   const noted: Noted[] = [];

@@ -85,7 +85,7 @@ const FORBIDDEN: readonly string[] = [
 const REFUSALS =
   /permission denied|must be owner|must be superuser|must be able to SET ROLE|cannot be changed|not allowed/;
 
-describe('isolation', () => {
+describe('project isolation', () => {
   let platform: TestPlatform;
 
   before(async () => {

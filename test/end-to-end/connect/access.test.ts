@@ -18,7 +18,7 @@ interface Way {
 
 const TLS = { ssl: { rejectUnauthorized: false } };
 
-describe('access', () => {
+describe('client access control', () => {
   let platform: TestPlatform;
   let ways: readonly Way[];
   let project: string;

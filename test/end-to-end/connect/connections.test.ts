@@ -17,7 +17,7 @@ interface EndpointRow {
   readonly current_state: string;
 }
 
-describe('connections', () => {
+describe('client connections', () => {
   let platform: TestPlatform;
 
   before(async () => {

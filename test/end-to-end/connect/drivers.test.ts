@@ -31,7 +31,7 @@ interface Created {
 }
 type DriverTests = Readonly<Record<string, (uri: string) => Promise<void>>>;
 
-describe('drivers', () => {
+describe('Postgres drivers', () => {
   let platform: TestPlatform;
   let project: string;
   const api = async <T>(method: string, path: string, body?: unknown): Promise<T> => {
