@@ -24,11 +24,11 @@ export interface PointOfBranch extends PointOptions {
    */
   readonly timelineId?: string;
   /**
-   * Set if the hidden branch must exclude all parts of the merge that commits at this point, including the merge's
+   * Set if the internal branch must exclude all parts of the merge that commits at this point, including the merge's
    * prepared transactions.
    */
   readonly isBeforeMerge?: true;
-  /** Set if the caller writes to the hidden branch. Other callers must not see those writes. */
+  /** Set if the caller writes to the internal branch. Other callers must not see those writes. */
   readonly isWritten?: true;
 }
 

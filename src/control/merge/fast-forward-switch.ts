@@ -89,7 +89,7 @@ async function prepare(
   const { state, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = state.byId('branches', staged.parent_id)!;
-  // Note which roles can log in before the hidden branch first starts, because that start revokes LOGIN from roles
+  // Note which roles can log in before the internal branch first starts, because that start revokes LOGIN from roles
   // without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {

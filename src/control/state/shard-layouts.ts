@@ -2,8 +2,8 @@
  * The layouts of sharded branches (docs/internals/sharding.md). A layout belongs to the timeline of the home shard, so
  * it follows the data when a restore swaps timelines. The layout with the highest version is the current one.
  *
- * Every other shard is an internal branch whose `kept_for` names that timeline. It is marked as deleted while it serves
- * no clients: after an undo, in a snapshot, and while its home branch is deleted.
+ * Every other shard is a hidden branch whose `kept_for` names that timeline. It is marked as deleted while it serves no
+ * clients: after an undo, in a snapshot, and while its home branch is deleted.
  */
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -14,7 +14,7 @@ export const HOME_SHARD = 's1';
 
 export interface Shard extends BucketRange {
   readonly name: string;
-  /** The shard's internal branch. Null for the home shard. */
+  /** The ID of the shard's hidden branch. Null for the home shard. */
   readonly branchId: string | null;
 }
 
