@@ -84,7 +84,8 @@ class LockWatch implements Watch {
     this.#waitedMs = this.#watcher
       .query(watching(pids, this.#key, this.#limitMs))
       .then((results) => (results as unknown as QueryResult<{ ms: number }>[]).at(-1)!.rows[0]!.ms);
-    this.#waitedMs.catch(() => {}); // The error is reported when the promise is awaited.
+    // Avoid an unhandled rejection. An error of the watch is thrown when `#waitedMs` is awaited.
+    this.#waitedMs.catch(() => {});
   }
 
   async end(): Promise<readonly string[]> {

@@ -19,7 +19,7 @@ interface Case {
 }
 
 interface MergedCase extends Case {
-  /** A query, and in `then` its expected rows: one per line, with `|` between columns. */
+  /** A query to run after the merge. `then` has its expected rows, one per line, with `|` between columns. */
   readonly sees?: string;
   readonly then: string;
   /** Matches the case's notes. If absent, there must be none. */

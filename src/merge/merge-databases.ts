@@ -44,7 +44,7 @@ export async function mergeDatabases(
   }
 }
 
-/** The lock watch of a real merge, as opposed to a preview. */
+/** The watch for clients that wait for the merge's locks. A preview has none. */
 interface LiveTarget {
   readonly watch: Watch;
   /** The session that runs the watch. It is free for other work once the watch has ended. */
@@ -69,7 +69,7 @@ async function tryMerge(
     const leftOut = merges.map((merge) => withoutSide({ ...merge, ours }, merge.database));
     const sessions = merges.map(({ database }, at) => (leftOut[at] === undefined ? open(ours, database) : undefined));
     const watched = Promise.all(sessions.filter((each) => each !== undefined)).then((all) => live?.watch.begin(all));
-    watched.catch(() => {}); // The error is reported when the promise is awaited.
+    watched.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `watched` is awaited.
     const merged: Merged[] = [];
     for (const [at, { base, theirs, alone, ...merge }] of merges.entries()) {
       const { database } = merge;
@@ -85,7 +85,7 @@ async function tryMerge(
       }
       // Open the observer session in the background now, so that connecting does not delay clients later.
       const observer = open(ours, database);
-      observer.catch(() => {}); // Awaited below.
+      observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
       const merging = await mergeRows(sides, { ...merge, isPreview }, ours.rights, alone);

@@ -131,10 +131,13 @@ class HashedRows {
   #rows: readonly Cells[] = [];
   #hashes: readonly bigint[] = [];
   #at = 0;
-  /** For every row before this index, all rows with the same hash are in the buffer. */
+  /**
+   * The end of the complete groups in the buffer: for every row before this index, all rows with the same hash have
+   * been fetched.
+   */
   #end = 0;
 
-  /** `rows` is a subquery from `rowsOf()`. */
+  /** `rows` is the subquery, built by `rowsOf()`, that the cursor reads. */
   constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
     const text = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
@@ -156,7 +159,8 @@ class HashedRows {
       const rows = await (this.#next ?? this.#fetch());
       const isLast = rows.length < FETCHED_ROWS;
       this.#next = isLast ? undefined : this.#fetch();
-      this.#next?.catch(() => {}); // The error is reported when the promise is awaited.
+      // Avoid an unhandled rejection. An error of the prefetch is thrown when `#next` is awaited.
+      this.#next?.catch(() => {});
       this.#rows = [...this.#rows.slice(this.#at), ...rows];
       this.#hashes = [...this.#hashes.slice(this.#at), ...rows.map((row) => BigInt(row.at(-1)!))];
       this.#at = 0;

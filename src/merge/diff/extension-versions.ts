@@ -32,7 +32,8 @@ export async function extensionUpdates({ base, theirs, ours }: MergedSides, conf
       `SELECT source FROM pg_extension_update_paths(${literal(name)})
        WHERE path IS NOT NULL AND (source, target) IN ((${literal(own)}, ${literal(version)}), (${literal(version)}, ${literal(own)}))`,
     );
-    // Prefer the path from the target's version, because a path may also exist in the opposite direction.
+    // Look first for an update path from the target's version to the source's, because a path may also exist in the
+    // opposite direction.
     if (rows.some(({ source }) => source === own)) {
       statements.push(`ALTER EXTENSION ${quoteName(name)} UPDATE TO ${literal(version)}`);
     } else if (rows.length === 0) {

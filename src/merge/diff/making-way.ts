@@ -20,9 +20,9 @@ const NAME_BYTES_MAX = 63;
 export const INDEXED = 'indexed';
 
 /**
- * Returns `places` with temporary names for the objects that are in the way. `taken` has all existing names, and
- * `created` the objects that only one side has. A dropped type is renamed for those too, because columns need it until
- * they have their new type.
+ * Returns `places` with temporary names for the dropped objects whose names other objects need. `taken` has all
+ * existing names, and `created` the objects that only one side has. A dropped type also gives up its name for a created
+ * object, because columns still use that type until they get their new one.
  */
 export function makeWay(places: readonly Place[], taken: ReadonlySet<string>, created: readonly Place[]): Place[] {
   const rivals = Map.groupBy(

@@ -11,7 +11,7 @@ export type SchemaFacts = Pick<ExtractResult, 'factBase' | 'diagnostics'>;
 
 interface WithOptions {
   readonly id: StableId;
-  /** The options, each as `key=value`. */
+  /** The options of a foreign-data wrapper, server, foreign table or user mapping, each as `key=value`. */
   readonly options: readonly string[];
 }
 

@@ -16,7 +16,10 @@ export interface Replaced {
   readonly name: string;
 }
 
-/** `paired` maps each object of the base to the side's object. `placed` is keyed by the object's ID in the base. */
+/**
+ * Returns the tables and columns that the side renamed and replaced with new ones. `paired` maps each object of the
+ * base to the side's object. `placed` is keyed by the object's ID in the base.
+ */
 export function findReplaced(
   side: MergeSide,
   objects: readonly Named[],

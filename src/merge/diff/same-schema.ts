@@ -6,7 +6,7 @@ import type { Client } from 'pg';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
 import { differingDatabaseProperties } from './read-database.ts';
 
-/** These catalogs hold data or statistics. */
+/** The system catalogs that hold data or statistics rather than schema. */
 export const DATA_CATALOGS: readonly string[] = [
   'pg_largeobject',
   'pg_largeobject_metadata',

@@ -29,7 +29,10 @@ export interface TakenNames {
 /** Matches the temporary name of an object that was renamed aside. It never needs quoting. */
 const ASIDE = /strata_aside_(\d+)_/g;
 
-/** `isCommon` returns true if the objects with this ID in the two databases are the same object. */
+/**
+ * Renames the objects of `before` to their names in `after`. `isCommon` returns true if an ID denotes the same object
+ * in both databases.
+ */
 export async function takeNames(
   { before, after }: { readonly before: Client; readonly after: Client },
   isCommon: (id: string) => boolean,

@@ -15,9 +15,9 @@ import { findMoves } from './moved-rows.ts';
 
 /** Describes the compared columns. Each array is indexed by column position. */
 export interface ComparedColumns {
-  /** The column in the target, if it has one. */
+  /** For each compared column, the target's column, if the target has it. */
   readonly inTarget: readonly (Column | undefined)[];
-  /** The side that has the column, if only one does. */
+  /** For each compared column, the side that has it, if only one side does. */
   readonly onlyIn: readonly (MergeSide | undefined)[];
   readonly rules: Settling['rules'];
 }
@@ -82,7 +82,7 @@ export class AmbiguousChanges {
     });
   }
 
-  /** Must be called with all of the source's changes. */
+  /** Looks for updates of columns that both sides added. Must be called with all of the source's changes. */
   seeChanges(changes: readonly RowChange[]): void {
     for (const at of this.#addedByBoth) {
       const written = changes.find((change) => change.kind === 'update' && change.before[at] !== change.after[at]);

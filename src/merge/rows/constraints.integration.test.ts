@@ -23,7 +23,7 @@ interface Case {
 const FAMILY =
   'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent); INSERT INTO parent VALUES (1), (2)';
 
-/** Each room is open during two adjacent ranges. */
+/** A schema with a temporal foreign key. Each room is open during two adjacent ranges. */
 const STAYS = `CREATE TABLE rooms (id int4range, open int4range, PRIMARY KEY (id, open WITHOUT OVERLAPS));
   CREATE TABLE stays (id int PRIMARY KEY, room int4range, during int4range, FOREIGN KEY (room, PERIOD during) REFERENCES rooms (id, PERIOD open));
   INSERT INTO rooms VALUES ('[1,2)', '[10,20)'), ('[1,2)', '[20,30)'), ('[2,3)', '[10,20)'), ('[2,3)', '[20,30)')`;

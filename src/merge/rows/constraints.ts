@@ -206,7 +206,8 @@ function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] 
       child.updated.get(row)?.some(({ name }) => key.columns.includes(name)) ?? true;
     return writtenRows({ ...child, written: child.written.filter(refersAnew) });
   }
-  // In a table without a key, an update appears as a delete and an insert.
+  // In a table without a key, an update appears as a delete and an insert. Skip the inserted rows whose reference
+  // equals that of a deleted row.
   const old = child.gone.map((row) => places.map((place) => row[place]!));
   return [`${WRITTEN_SINCE} AND (${hasKeyIn(referringColumns(key), old)}) IS NOT TRUE`];
 }

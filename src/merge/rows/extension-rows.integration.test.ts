@@ -53,7 +53,7 @@ test(
     await branch('created', 'base', 'CREATE EXTENSION postgis SCHEMA public', insert(990_000));
     assert.deepEqual(await diff('base', 'created'), ['insert 990000']);
 
-    // The target has created the extension too, and has changed one of its rows.
+    // The target has created PostGIS too, and has changed one row of `spatial_ref_sys`.
     await branch('target', 'created', 'DELETE FROM public.spatial_ref_sys WHERE srid = 990000', EDIT);
     const merge = {
       ...{ database: 'all', comparison: COMPARISON, isTargetOfBase: true, settled: new Map(), rules: new Map() },
@@ -65,7 +65,7 @@ test(
       { schema: 'public', name: 'spatial_ref_sys', inserted: 1, updated: 0, deleted: 0 },
     ]);
 
-    // No extension script ran between these two states, so a user changed that row.
+    // No extension script ran between `created` and `target`, so the differing row counts as a user's change.
     assert.deepEqual(await diff('created', 'target'), ['update 4326']);
 
     // Simulate an extension update, because Debian has only one version of PostGIS.

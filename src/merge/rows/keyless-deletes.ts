@@ -11,7 +11,7 @@ import { readCells, type Table } from '../core/tables.ts';
 
 const FETCHED_ROWS = 5000;
 
-/** `T` is the caller's data for a row. */
+/** Collects the rows to delete from a table without a key. `T` is the caller's data for each row. */
 export class KeylessDeletes<T> {
   readonly #table: string;
   readonly #columns: readonly string[];

@@ -96,7 +96,7 @@ export interface ChangesToMerge {
 interface Batch {
   readonly pair: TablePair;
   readonly merging: TableMerge;
-  /** Undefined marks the end of the table's changes. */
+  /** The changes in this batch. Undefined marks the end of the table's changes. */
   readonly changes: readonly MergedChange[] | undefined;
 }
 
@@ -111,7 +111,7 @@ interface NewRows {
   readonly ids: Map<string, string>;
   /** True if this merge has the `renumber` rule for the table. */
   readonly isRuled: boolean;
-  /** True if it is unknown which of the rows were already merged. */
+  /** True if it is unknown which of the inserted rows an earlier merge has already copied. */
   readonly isUnsure: boolean;
   /** If true, rows that the target also inserted get the target's keys (same-rows.ts). */
   readonly pairsRows: boolean;
@@ -148,7 +148,8 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // Record these renumberings again, because the next merge base does not precede the merge that made them.
+    // Record again the target's renumberings of rows that came from a later state than the source has (`isOfLater`),
+    // because the next merge base does not precede the merge that made them.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -303,7 +304,8 @@ export class ChangeMerge {
     const found = await this.#compare(pair);
     const isIdle = target !== undefined && picks === undefined && come === undefined;
     const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
-    fetched?.catch(() => {}); // The `await` below reports the error.
+    // Avoid an unhandled rejection. An error of the prefetch is thrown when `fetched` is awaited.
+    fetched?.catch(() => {});
     // Use large batches when counting equal rows, because each batch scans the table in the base and the target.
     const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
@@ -531,8 +533,8 @@ export class ChangeMerge {
 }
 
 /**
- * Covers the columns that the target had before the merge (`own`) and still has. Maps the SQL for each to the SQL for
- * its value in an unwritten row of the base.
+ * Maps each column that the target had before the merge (`own`), and still has, to SQL for its value in an unchanged
+ * row of the base. The keys are quoted column names.
  */
 function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
   const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);

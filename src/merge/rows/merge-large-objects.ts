@@ -89,7 +89,7 @@ function oidOf(change: RowChange): string {
   return (change.kind === 'insert' ? change.after : change.before)[0]!;
 }
 
-/** `present` has the objects as they currently are in the target. */
+/** Applies changes of large objects to the target. `present` has the objects as they currently are in the target. */
 async function applyChanges(
   changes: readonly RowChange[],
   present: ReadonlyMap<string, Cells>,
@@ -118,7 +118,10 @@ async function applyChanges(
   await refuseMissingRoles(ours, [...wanted.values()], conflicts);
   if (conflicts.all.length > 0) return;
 
-  /** An object that the target lacks has undefined cells, so all its columns count as different. */
+  /**
+   * Returns the large objects that differ from the target's in any of `columns`. An object that the target lacks
+   * differs in all columns.
+   */
   const withOther = (...columns: readonly number[]): string[] =>
     [...wanted].flatMap(([oid, cells]) => (columns.some((at) => cells[at] !== present.get(oid)?.[at]) ? [oid] : []));
   const [owned, commented] = [withOther(OWNER, GRANTS), withOther(COMMENT)];

@@ -41,7 +41,10 @@ const NEW_BOUNDS = new RegExp(
 const LOGGED_IN_ADVANCE = 32;
 const NUMBERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint', 'numeric']);
 
-/** `statements` are the statements that will change the target's schema. */
+/**
+ * Reads the columns that have sequences on each side, and the states of the target's sequences that may be dropped.
+ * `statements` will change the target's schema.
+ */
 export async function readNumbered(
   sides: MergedSides,
   baseTables: readonly Table[],

@@ -71,7 +71,7 @@ const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
 /** A row change, with its IDs translated to the target's. */
 export type MergedChange = RowChange & {
-  /** The untranslated change, if it differs. */
+  /** The change with the source's own IDs, if they differ from the target's. */
   readonly source?: RowChange;
   /** True if the change is relative to an earlier cherry-pick rather than to the base (picked-before.ts). */
   readonly isPicked?: boolean;
@@ -123,7 +123,7 @@ export class TableMerge {
   readonly #secondDiff: SecondDiff;
   readonly #listed: ListedRows;
   readonly #told: TableConflicts;
-  /** Undefined for a migration tool's table, which has its own hints. */
+  /** Collects notes on ambiguous changes. Undefined for a migration tool's table, which has its own hints. */
   readonly #ambiguous: AmbiguousChanges | undefined;
   readonly #backfills: Backfills;
   /** Sets the owner's search path for statements that can run the table's user code. */
@@ -254,7 +254,7 @@ export class TableMerge {
       }));
       let found: ReadonlySet<number> = new Set();
       await this.#client.query('SAVEPOINT merged');
-      // After a violation, the rows take the general path, which identifies the offending row.
+      // If the fast update violates a constraint, its rows take the general path, which identifies the offending row.
       await this.#tryToEnd(async () => {
         found = await this.#withPath(() => updateUntouched(this.#client, { ...this.#keyed, columns, rows }));
         await this.#client.query('RELEASE merged');
@@ -287,7 +287,7 @@ export class TableMerge {
       if (found === undefined && this.#isOnlyFilled(change)) continue;
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
-      // A column that the target did not have counts as unchanged there.
+      // A column that the target did not have before the merge counts as unchanged in the target.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
       const { action, conflicts } = this.#decide(change, ours);
       for (const conflict of conflicts) {
@@ -396,7 +396,8 @@ export class TableMerge {
     let rows: readonly Statement[] = this.#placed;
     if (rows.some(({ left }) => left !== undefined)) {
       if (await this.#placeAtOnce(rows)) return rows;
-      // Lock the table. A client that waited to reference a deleted and reinserted row would not find the new version.
+      // Lock a referenced table. A client that waited to reference a row would otherwise not find it once the row is
+      // deleted and reinserted.
       if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
     }
     for (let direction = 1; ; direction = -direction) {
@@ -637,7 +638,10 @@ export class TableMerge {
 interface Statement {
   readonly sql: RowSql;
   readonly counted: 'inserted' | 'updated' | 'deleted';
-  /** Set for an update that changes a unique value, which the target's row may have to vacate first. */
+  /**
+   * Set for an update that changes a value in a unique index. The row may have to be deleted and reinserted, so that
+   * another row can take its old value.
+   */
   readonly left?: {
     readonly leave: RowSql;
     readonly comeBack: RowSql;

@@ -18,8 +18,8 @@ export interface AddedRows {
 
 export interface ToolTable {
   /**
-   * A pattern for `schema.table`. A matching table may have extra columns. If absent, the table must have exactly
-   * `columns`.
+   * A pattern for the table's name, as `schema.table`. A table that matches it may have extra columns. Without a
+   * pattern, the table must have exactly `columns`.
    */
   readonly name?: RegExp;
   /** The table's columns, of which the first is the primary key. */

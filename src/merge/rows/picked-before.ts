@@ -56,7 +56,10 @@ export class PickedBefore {
   /** The cherry-picked rows, keyed by `keyOfChange()`. */
   readonly #rows = new Map<string, PickedRow>();
 
-  /** `isKeyTranslated` means that the recorded keys may be those of the other branch (tool-tables.ts). */
+  /**
+   * `isKeyTranslated` is true for a migration tool's table, whose cherry-picked rows may be recorded under the other
+   * branch's keys (tool-tables.ts).
+   */
   constructor(
     pair: TablePair,
     target: Table,
@@ -135,7 +138,10 @@ export class PickedBefore {
     yield [...left].flatMap((key) => this.#changeOf(key, byKey.get(key), byKey.get(key)));
   }
 
-  /** `base` supplies the cells that no cherry-pick recorded, such as those of a column that was added later. */
+  /**
+   * Returns the source's change to one row since it was cherry-picked. `base` supplies the cells that no cherry-pick
+   * recorded, such as those of a column that was added later.
+   */
   #changeOf(row: string, base: Cells | undefined, after: Cells | undefined): RowChange[] {
     const picked = this.#rows.get(row)!;
     if (picked === null) return after === undefined ? [] : [{ kind: 'insert', after }];

@@ -49,7 +49,7 @@ const DRAWS_MAX = 20;
 export class Numbering {
   readonly #columns = new Map<string, Ids>();
 
-  /** Follows the foreign keys of the databases in `clients`. */
+  /** Finds all columns that contain the renumbered IDs, by following the foreign keys of the databases in `clients`. */
   static async of(keys: readonly RenumberedTable[], clients: readonly Client[]): Promise<Numbering> {
     const numbering = new Numbering();
     if (keys.length === 0) return numbering;

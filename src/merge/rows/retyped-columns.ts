@@ -79,7 +79,10 @@ const IN_WRITTEN_ROWS =
   "one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: the other branch's values get a plain cast, so check them if the type was changed with USING";
 const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
 
-/** `pairs` matches the tables of the base and the source. */
+/**
+ * Checks each column whose type one side changed, and reports conflicts. `pairs` matches the tables of the base and the
+ * source.
+ */
 export async function checkRetyped(
   sides: RetypedSides,
   pairs: readonly TablePair[],
@@ -145,11 +148,12 @@ class RetypedCheck implements RetypedColumns {
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
     if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
-    // Whether values fit a user-defined type is unknown until the target has that type.
+    // A cast to a user-defined type may fail too. That cannot be tested until the target has the type.
     const mayNotCast = theirs?.size !== 0 || columns.theirs.bareType.includes('.');
     if (mayNotCast && (await this.#isUnwritten(retyped)))
       this.unwritten.set(columnKey(schema, table, name), retyped.isIdentity ? 'table' : 'column');
-    // Both sides ran the same migration, so there is no conflict.
+    // There is no conflict if both sides converted the values in the same way, because they then ran the same
+    // migration.
     if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
       return;
     for (const [side, other, conversions] of [
@@ -199,7 +203,7 @@ class RetypedCheck implements RetypedColumns {
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
     const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
-    // All of the source's rows are read only if it rewrote the table or recreated the column.
+    // The merge reads all of the source's rows only if the source rewrote the table or recreated the column.
     const isReadWhole = remadeIn.includes('theirs') || !hasOldFile(tables.base, tables.theirs);
     if (!isOnlyTheirs || !isReadWhole) return false;
     await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
@@ -328,7 +332,10 @@ class RetypedCheck implements RetypedColumns {
     );
   }
 
-  /** Pairs two tables. The column `as` is read in the type of `as`, and the others in the second table's types. */
+  /**
+   * Pairs two tables for a comparison. The column named like `as` is read in that column's type, and the other columns
+   * in the second table's types.
+   */
   #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
     const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {
       if (name === as.name) return as;
@@ -357,7 +364,7 @@ class RetypedCheck implements RetypedColumns {
   }
 }
 
-/** A wider integer or a longer varchar needs no USING. */
+/** Returns true if the new type is a wider integer or a longer varchar. Such a change needs no USING clause. */
 function isWidened(from: string, to: string): boolean {
   const lengthOf = (type: string): number =>
     type === 'text' || type === 'character varying' ? Infinity : Number(/^character varying\((\d+)\)$/.exec(type)?.[1]);

@@ -68,7 +68,10 @@ export async function findKeysInTheWay(
   return found.map(({ at, other }) => [at, other]);
 }
 
-/** `shown` is the SQL expression that identifies the conflicting row. */
+/**
+ * Finds the existing rows that collide with `rows` in a unique index. `shown` is the SQL expression that identifies
+ * such a row.
+ */
 async function findCollisions(client: Client, keyed: KeyedTable, rows: readonly PlacedCells[], shown: string) {
   const found: { at: number; other: string; index: string }[] = [];
   for (const index of await readJson<UniqueIndex>(client, uniqueIndexes(keyed.table.oid))) {
@@ -78,7 +81,8 @@ async function findCollisions(client: Client, keyed: KeyedTable, rows: readonly 
       const others = await client.query<[number, string]>({ text, rowMode: 'array' });
       for (const [at, other] of others.rows) found.push({ at, other, index: index.name });
     } catch {
-      // The index covers a generated column, whose value is unknown until the row is written.
+      // The query fails if the index covers a generated column, whose value is unknown until the row is written. Skip
+      // that index.
     }
     await client.query('ROLLBACK TO looking; RELEASE looking');
   }

@@ -48,8 +48,8 @@ export class TableConflicts {
   }
 
   /**
-   * `change` must have the source's own IDs. Renumbered IDs differ in each attempt, and the conflict's ID must be
-   * stable.
+   * Builds the conflict for a row change. `change` must have the source's own IDs, because renumbered IDs differ in
+   * each attempt and the conflict's ID must be stable.
    */
   describe(
     kind: MergeConflictKind,

@@ -48,7 +48,10 @@ export class ToolTables {
   /** The matched tool tables, keyed by the source's table. */
   readonly #matched = new Map<Table, MatchedTable>();
   readonly #keys: RenumberedTable[] = [];
-  /** Maps each table's ID mapping for the source to its ID mapping for the base. */
+  /**
+   * For each tool table, the translation of the base's IDs to the target's, keyed by the translation of the source's
+   * IDs.
+   */
   readonly #baseIds = new Map<Ids, Ids>();
   #numbering = new Numbering();
 
@@ -239,7 +242,10 @@ interface IdOptions {
    * True if both branches count IDs up from the same value. Other IDs, such as UUIDs, identify a row in all branches.
    */
   readonly isCounted: boolean;
-  /** Whether the side descends from the base, so that a row with the same ID is the same row under a new name. */
+  /**
+   * For each side, whether it descends from the base. If so, a row that has the same ID under a new name is the same
+   * row, renamed.
+   */
   readonly followsRenames: Readonly<Record<'theirs' | 'ours', boolean>>;
   readonly isReferenced: boolean;
 }

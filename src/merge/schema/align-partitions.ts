@@ -51,7 +51,10 @@ const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname,
 const REFUSED = /^(?:0A|2[23B]|38|42|55000)/;
 const CHECK_VIOLATION = '23514';
 
-/** `roles` belong to the sessions of the base, the source and the target, in that order. */
+/**
+ * Attaches and detaches partitions so that the three databases agree. `roles` belong to the sessions of the base, the
+ * source and the target, in that order.
+ */
 export async function alignPartitions(
   { base, theirs, ours }: MergedSides,
   roles: readonly (MergeRole | undefined)[],

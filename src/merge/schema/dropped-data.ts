@@ -112,6 +112,6 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   const narrow = pairOf(before && withoutOthers(before, column), withoutOthers(now, column)!);
   const { isAnyNew, isAnyInserted } = await valuesIn(narrow);
   if (isAnyNew || !isAnyInserted || narrow.table.key.length === 0) return isAnyNew;
-  // The other columns, which can be large, are read only to confirm that rows have moved to new keys.
+  // Read the other columns, which can be large, only now, to confirm that the inserted rows are old rows with new keys.
   return (await valuesIn(pairOf(before, now))).isAnyNew;
 }

@@ -84,7 +84,8 @@ function withEarlyIdentity(
   const index = indexNamed(table.payload['replicaIdentityIndex']);
   if (index === undefined || !isLate(index)) return table;
   const { replicaIdentity = 'd', replicaIdentityIndex = null } = was?.payload ?? {};
-  // FULL keeps a published table writable while it has neither the old index nor the new one.
+  // Use REPLICA IDENTITY FULL while the table has neither its old identity index nor the new one, so that a published
+  // table stays writable.
   const isGone = replicaIdentityIndex !== null && indexNamed(replicaIdentityIndex) === undefined;
   const early = isGone
     ? { replicaIdentity: 'f', replicaIdentityIndex: null }

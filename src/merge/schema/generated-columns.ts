@@ -24,7 +24,7 @@ export function dropExpressions(
   const facts = ours.facts().map((fact): Fact => {
     const { id } = fact;
     if (id.kind !== 'column' || !isGenerated(fact) || !merged.has(id) || isGenerated(merged.get(id))) return fact;
-    // A column that was dropped and added again does not keep its values.
+    // Skip a column that the source dropped and added again, because it does not keep its values.
     if (base.get(id)?.payload['_position'] !== theirs.get(id)?.payload['_position']) return fact;
     statements.push(`ALTER TABLE ${quoteName(id.schema, id.table)} ALTER COLUMN ${quoteName(id.name)} DROP EXPRESSION`);
     plain.add(core.encodeId(id));

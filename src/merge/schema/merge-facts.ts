@@ -26,7 +26,7 @@ const NOT_MERGED: ReadonlySet<string> = new Set(['membership', 'role', 'subscrip
 /** Kinds of facts that are dropped together with the object that they describe. */
 const SATELLITES: ReadonlySet<string> = new Set(['acl', 'comment', 'default', 'securityLabel']);
 
-/** `isWritten` returns true if the target has new values in the given table or column. */
+/** Returns the merged schema. `isWritten` returns true if the target has new values in the given table or column. */
 export function mergeFacts(
   core: Core,
   sides: Sides,
@@ -221,7 +221,7 @@ class FactMerge {
   #partOf({ parent, payload }: Fact): StableId[] {
     const of = payload['parentTable'] as { readonly schema: string; readonly name: string } | null | undefined;
     const table: StableId[] = of ? [{ kind: 'table', ...of }] : [];
-    // A parent table that belongs to an extension is not a fact.
+    // Skip a parent table that belongs to an extension, because pg-delta has no fact for it.
     const known = table.filter((id) => this.#sides.ours.has(id) || this.#sides.theirs.has(id));
     return [...(parent === undefined ? [] : [parent]), ...known];
   }

@@ -33,7 +33,7 @@ const IS_ALTERED = `c.oid IN (
   SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
 /** Matches a REVOKE on a relation. It takes no lock, and also revokes the privileges on the relation's columns. */
 const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FROM /;
-/** Properties that are facts, like grants, as long as the column is not inherited. */
+/** The properties that pg-delta covers as facts unless the column is inherited. The same is true of grants. */
 const OF_OWN_COLUMNS: ReadonlySet<string> = new Set(['comment', 'default', 'not_null']);
 
 export async function mergeProperties(
@@ -110,7 +110,8 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // The table was merged as a standalone table and has been attached since (align-partitions.ts).
+  // Detect a table that was merged as a standalone table and has been attached as a partition since
+  // (align-partitions.ts).
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);

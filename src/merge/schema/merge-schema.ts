@@ -87,14 +87,15 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     try {
       return between(plain.ours, withColumnOrder(core, plain.ours, early));
     } catch {
-      // The source's column order is impossible, because a column depends on a later one through a function.
+      // Plan without the source's column order. That order is impossible if a column depends on a later one through a
+      // function.
       return between(plain.ours, early);
     }
   };
   try {
     actions.push(inOrder(), between(early, merged));
   } catch (error) {
-    // pg-delta's error names the dependency that it cannot satisfy.
+    // Report pg-delta's error as a conflict. Its message names the dependency that it cannot satisfy.
     conflicts.add({ kind: 'schema', schema: '', table: '', message: redacted((error as Error).message) });
     return { ...NO_STEP, notes: database.notes };
   }

@@ -15,7 +15,10 @@ import { typeChangeStatements } from './type-changes.ts';
 
 export type Action = ReturnType<typeof plan>['actions'][number];
 
-/** `early` has the actions to run before the rows are merged, and `late` those to run after. */
+/**
+ * Converts pg-delta's actions to statements. `early` has the actions to run before the rows are merged, and `late`
+ * those to run after.
+ */
 export async function statementsOf(
   sides: Pick<SchemaSides, 'theirs' | 'ours'>,
   merged: FactBase,

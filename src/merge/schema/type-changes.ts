@@ -16,11 +16,11 @@ const PLANNED = new RegExp(
 );
 
 /**
- * Postgres rejects a type change, or cannot cast the default, while an object of these kinds or a generated column
- * depends on the column.
+ * The kinds of dependent objects that obstruct a column's type change: Postgres rejects the change, or cannot cast the
+ * default. Generated columns obstruct it too.
  */
 const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
-/** For objects of these kinds, a new definition may be valid only with the new type. */
+/** The kinds of dependent objects whose new definition may be valid only with the column's new type. */
 const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
 
 /**
@@ -93,7 +93,7 @@ export async function typeChangeStatements(
 
 const TYPE_OF_COLUMN = `(SELECT atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = (parse_ident($2))[1])`;
 
-/** Both fields are null if the type does not exist. */
+/** Describes a type. Both fields are null if the type does not exist. */
 interface TypeDescription {
   readonly bareType: string | null;
   /** True for an enum or an array of an enum. */

@@ -8,7 +8,7 @@ import { DATA_CATALOGS } from '../diff/same-schema.ts';
 export interface ChangedObjects {
   /** For each of the two databases, the objects whose catalog rows or files were written. */
   readonly objects: readonly (readonly ObjectAddress[])[];
-  /** If false, only rows and sequence values were written. */
+  /** True if a catalog row was written. If false, only table rows and sequence values were written. */
   readonly hasCatalogChanges: boolean;
   /** The OIDs of the database's catalogs. */
   readonly catalogs: readonly number[];
@@ -61,7 +61,10 @@ const ROLES = 'SELECT oid, rolname AS name FROM pg_roles';
 const WRITTEN = `SELECT 'pg_class'::regclass::oid AS catalog, oid::oid, false AS "isInCatalog" FROM unnest($1::oid[]) AS file, pg_filenode_relation(0, file) AS oid
   WHERE oid::oid >= 16384`;
 
-/** Requires superuser sessions. Returns undefined if the changes cannot be attributed to objects. */
+/**
+ * Returns the objects that the changed pages belong to, or undefined if the changes cannot be attributed to objects.
+ * Requires superuser sessions.
+ */
 export async function findChangedObjects(
   clients: readonly [Client, Client],
   changed: ChangedPages,
@@ -71,7 +74,7 @@ export async function findChangedObjects(
     clients.map(async (client) => (await client.query<Catalog>(CATALOGS)).rows),
   );
   const catalogs = after!.filter(({ name }) => !DATA_CATALOGS.includes(name));
-  // A catalog was rewritten, for example by VACUUM FULL, so its changed rows are unknown.
+  // If a catalog was rewritten, for example by VACUUM FULL, its changed rows are unknown.
   if (catalogs.some(({ oid, file }) => before!.find((each) => each.oid === oid)?.file !== file)) return undefined;
   if (await hasRenamedRole(clients)) return undefined;
   const queries = await Promise.all(

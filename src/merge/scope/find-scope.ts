@@ -23,13 +23,19 @@ import { findChangedObjects } from './changed-objects.ts';
 import { readReferencingKeys, readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
 
 export interface ScopeRequest {
-  /** All sessions must be superuser sessions, in transactions that have not changed any catalog. */
+  /**
+   * The session of the merge base. All sessions must be superuser sessions, in transactions that have not changed any
+   * catalog.
+   */
   readonly base: Client;
-  /** The other databases. The first is the source, which `changed` compares with the base. */
+  /** The databases other than the base. The first is the source, which `changed` compares with the base. */
   readonly sides: readonly { readonly client: Client; readonly known: Correspondence }[];
   readonly changed: RowComparison['changed'];
   readonly databaseOids: readonly [number, number];
-  /** These tables are in scope even if they are unchanged. A name may be qualified, and followed by a column. */
+  /**
+   * The names of tables that are in scope even if they are unchanged. A name may be qualified, and followed by a
+   * column.
+   */
   readonly tables: readonly string[];
 }
 
@@ -178,7 +184,7 @@ class GrowingRoots {
     this.#schemas.add(schema!);
   }
 
-  /** Whether anything was added since the last call. */
+  /** Returns true if any object, name or schema was added to the roots since the last call. */
   takeGrowth(): boolean {
     const hasGrown = this.#hasGrown;
     this.#hasGrown = false;

@@ -28,7 +28,7 @@ const NAMED_CATALOGS = [
 ];
 const OID_MAX = `SELECT GREATEST(${NAMED_CATALOGS.map((catalog) => `(SELECT max(oid) FROM ${catalog})`).join(', ')})`;
 
-/** Returns undefined if the merge reads the whole schema. */
+/** Computes the scope of a merge. Returns undefined if the merge must read the whole schema. */
 export async function findMergeScope(
   { base, theirs, ours }: MergedSides,
   merge: RowMerge,

@@ -27,7 +27,8 @@ export interface RelatedObject extends Root {
 export interface Roots {
   readonly objects: readonly Root[];
   /**
-   * Each name selects the schema of that name, and the objects of that name in `schemas`. The value is `isAffected`.
+   * Names to start from. Each selects the schema of that name, and the objects of that name in `schemas`. The value
+   * says whether those objects are affected or only context.
    */
   readonly names: ReadonlyMap<string, boolean>;
   readonly schemas: ReadonlySet<string>;

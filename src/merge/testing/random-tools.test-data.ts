@@ -16,7 +16,7 @@ type Migrations = Readonly<Record<string, readonly string[]>>;
 interface Tool {
   /** The type of `id` columns. */
   readonly id: string;
-  /** The SQL that follows REFERENCES. */
+  /** The SQL that this tool writes after REFERENCES in a foreign key. */
   readonly foreignKey: string;
   /** SQL that gives `links` its only key, which is named `links_key`. */
   readonly linkKey: string;
@@ -193,7 +193,7 @@ const ALEMBIC: Migrations = {
   ],
 };
 
-/** Flyway runs handwritten SQL. */
+/** Flyway's migrations, which are handwritten SQL. */
 const FLYWAY: Migrations = {
   name: [`CREATE DOMAIN label AS text CHECK (VALUE <> '') DEFAULT 'none'; ALTER TABLE users ALTER name TYPE label`],
   address: [`CREATE TYPE address AS (city text, zip int); ALTER TABLE users ADD address address DEFAULT ROW('x', 1)`],

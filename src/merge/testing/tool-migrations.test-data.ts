@@ -244,7 +244,7 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
   },
 };
 
-/** Target changes that touch none of the columns that the conversions below change. */
+/** Target changes that touch none of the columns that the cases in `CONVERSIONS` change. */
 const OTHER_CELLS = `UPDATE users SET name = 'ours' WHERE id = 1; UPDATE posts SET title = 'ours' WHERE id = 1`;
 const TOTAL = 'ALTER TABLE users ADD total numeric GENERATED ALWAYS AS (price * 2) STORED';
 const ENUM_PROPERTIES = `COMMENT ON TYPE status IS 'of a user'; REVOKE ALL ON TYPE status FROM PUBLIC`;

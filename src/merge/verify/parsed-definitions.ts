@@ -16,7 +16,7 @@ export interface VerifiedTarget {
   readonly role: MergeRole | undefined;
 }
 
-/** `unknown` means that an expression cannot be parsed outside its object. */
+/** The result of comparing two definitions. `unknown` means that an expression cannot be parsed outside its object. */
 export type Equivalence = 'same' | 'different' | 'unknown';
 
 type Printed = string | typeof NO_EXPRESSION | typeof REJECTED;
@@ -29,14 +29,18 @@ const RELATIONS: ReadonlySet<string> = new Set(['table', 'foreignTable', 'view',
 /** Deadlocks, lock timeouts and cancellations, which say nothing about the expression. */
 const INTERRUPTED = /^(?:40|5)/;
 
-/** `definitions` are two texts of one attribute of `fact`, which is among the target's `facts`. */
+/**
+ * Compares two definitions by parsing their expressions in the target. `definitions` are two texts of one attribute of
+ * `fact`, which is among the target's `facts`.
+ */
 export async function compareParsed(
   target: VerifiedTarget,
   facts: FactBase,
   fact: Fact,
   definitions: readonly [string, string],
 ): Promise<Equivalence> {
-  // The expressions of rules and routines depend on the statements and parameters around them.
+  // The expressions of rules and routines cannot be parsed alone, because they depend on the statements and parameters
+  // around them.
   if (fact.id.kind === 'rule' || 'args' in fact.id) return 'unknown';
   const view = quoteName(('schema' in fact.id ? fact.id.schema : null) ?? 'public', 'strata_merge_expression');
   const from = fromClauseOf(facts, fact);

@@ -61,7 +61,7 @@ test('an unexpected merged schema is rolled back unless each difference is accep
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const state = `SELECT to_regclass('i'), to_regclass('u'), count(*)::int FROM t`;
-  // A rehearsal of other statements does not replace the verification.
+  // The merge still verifies its schema, because the rehearsed statements (`verifiedStatements`) differ from its own.
   const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours', verifiedStatements: ['SELECT 1'] });
   assert.deepEqual(
     conflicts.map(({ message }) => /^schema verification failed: (.*?): .*merge again/.exec(message!)![1]!).sort(),
@@ -89,7 +89,8 @@ test('a cast that changes the meaning is a conflict, but one that a new type nee
      CREATE TRIGGER g BEFORE UPDATE ON public.t FOR EACH ROW WHEN (${half('new.n')} > 1) EXECUTE FUNCTION suppress_redundant_updates_trigger();
      CREATE FUNCTION public.f(x int) RETURNS bool RETURN ${half('x')} > 1`;
   await create('plain', 'template0', 'CREATE DOMAIN amount int; CREATE TABLE t (id int PRIMARY KEY, n int, d numeric)');
-  // Statistics targets are set after all other statements.
+  // The source also sets a statistics target, because a merge runs that statement last. The event trigger below waits
+  // for it.
   await create('halves', 'plain', `${objects((value) => `${value} / 2`)}; ALTER TABLE t ALTER id SET STATISTICS 7`);
   await create('retyped', 'plain', 'ALTER TABLE t ALTER n TYPE numeric');
   const retyped = await merge('plain', 'halves', 'retyped');

@@ -116,7 +116,8 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
     const mismatch = { id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) };
     if (similar.length < attributes.length) return [mismatch];
     const inCasts = similar.length > 0 ? [{ ...mismatch, similar }] : [];
-    // The facts have no owner for an object of a predefined role. catalogs.ts reports such an owner.
+    // Skip the owner check if the facts name no owner, as for an object of a predefined role. catalogs.ts reports such
+    // an owner.
     if (owners.length === 0 || owners.join() === actualOwners.join()) return inCasts;
     return [...inCasts, { id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
   });

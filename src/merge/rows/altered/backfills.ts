@@ -46,7 +46,10 @@ export class Backfills {
     }
   }
 
-  /** Must be called with all of the source's changes, before they are written. */
+  /**
+   * Counts the rows in which the source filled a new column. Must be called with all of the source's changes, before
+   * they are written.
+   */
   async see(changes: readonly RowChange[]): Promise<void> {
     this.#deletedCount += changes.filter(({ kind }) => kind === 'delete').length;
     for (const column of this.#ofSource) {

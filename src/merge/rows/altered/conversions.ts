@@ -23,7 +23,7 @@ type Attempt = (statement: string) => Promise<DatabaseError | undefined>;
 
 interface Target {
   readonly client: Client;
-  /** The session acts as the merge role, with user functions disallowed. */
+  /** The merge role. The session acts as this role, with user functions disallowed. */
   readonly role: MergeRole | undefined;
   readonly attempt: Attempt;
   readonly retyped: RetypedColumns;
@@ -82,8 +82,8 @@ export class Conversions {
   }
 
   /**
-   * Makes the pair read the base's rows as the target has them after the conversions. The source has rewritten every
-   * row.
+   * Returns the table pair, changed to read the base's rows as the target has them after the fallback conversions. The
+   * source has rewritten every row.
    */
   applyTo(pair: TablePair): TablePair {
     const { schema, name: table, columns } = pair.afterTable;

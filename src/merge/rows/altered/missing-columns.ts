@@ -23,7 +23,7 @@ export class MissingColumns {
     );
   }
 
-  /** Must be called with all of the source's changes. */
+  /** Looks for new values in the columns that the target dropped. Must be called with all of the source's changes. */
   async see(changes: readonly RowChange[]): Promise<void> {
     for (const column of this.#dropped) {
       const { name } = column;

@@ -19,7 +19,10 @@ export interface NewNumbers {
   readonly xmin: string;
 }
 
-/** Call this before any row is merged. `newColumns` is `SchemaStep.newColumns`. */
+/**
+ * Finds the serial and identity columns that the merge added to existing tables. Call it before any row is merged.
+ * `newColumns` is `SchemaStep.newColumns`.
+ */
 export async function readNewNumbers(
   { ours }: MergedSides,
   newColumns: ReadonlySet<string>,
