@@ -44,7 +44,7 @@ export interface PropertyStatement {
   /** The kind of property, in pg_restore's terms. */
   readonly kind: string;
   readonly name: string;
-  /** The SQL may contain a secret, because settings can. */
+  /** The statement's SQL. It may contain a secret, because a setting's value can be one. */
   readonly sql: string;
 }
 
@@ -88,12 +88,12 @@ interface PropertiesAnswer extends Pick<
     readonly datctype: string;
     readonly datconnlimit: number;
     readonly datistemplate: boolean;
-    /** Present since Postgres 15. Earlier versions have only libc. */
+    /** The locale provider. Present since Postgres 15; earlier versions have only libc. */
     readonly datlocprovider?: string;
-    /** Present in Postgres 15 and 16. Later versions call it `datlocale`. */
+    /** The ICU locale in Postgres 15 and 16. Later versions call it `datlocale`. */
     readonly daticulocale?: string | null;
     readonly datlocale?: string | null;
-    /** Present since Postgres 16. */
+    /** The ICU collation rules. Present since Postgres 16. */
     readonly daticurules?: string | null;
   };
 }

@@ -73,7 +73,8 @@ export async function makeLike(source: DatabaseProperties, database: EmptyDataba
         await replace(form);
       } catch (error) {
         if (!(error instanceof DatabaseError)) throw error;
-        refusal = error; // The server lacks this locale or provider, or does not support it with this encoding.
+        // Try the next fallback. The server lacks this locale or provider, or does not support it with this encoding.
+        refusal = error;
         continue;
       }
       const made = await inspect();

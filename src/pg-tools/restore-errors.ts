@@ -37,11 +37,17 @@ const REMOVAL =
 /** Statements whose failure is not fatal in any script. */
 const OPTIONAL =
   /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|COMMENT|SECURITY LABEL|CREATE EXTENSION|CREATE EVENT TRIGGER|CREATE PUBLICATION)(?=\s)/i;
-/** Statements whose failure is not fatal if pg_dump wrote them, like the storage settings and statistics below. */
+/**
+ * Definitions, whose failure is not fatal if pg_dump wrote them. The same applies to `STORAGE_SETTING` and
+ * `STATISTICS`.
+ */
 const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOGGED|MATERIALIZED|FOREIGN))* \w+/i;
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;
 const STATISTICS = /^SELECT \* FROM pg_catalog\.pg_restore_\w+_stats\(/;
-/** If these statements failed, the rows that follow would be added to old rows, or be changed by triggers. */
+/**
+ * Statements that prepare a table for its data. If one failed, the dump's rows would be added to old rows, or be
+ * changed by triggers.
+ */
 const PREPARES_FOR_DATA = /^(?:DROP TABLE\s|ALTER TABLE .* (?:DIS|EN)ABLE TRIGGER ALL$)/i;
 const PUBLIC_SCHEMA = /^CREATE SCHEMA "?public"?$/i;
 const SETTING = /^SET\s+(?!transaction_(?:isolation|read_only|deferrable)\b)\w+\s*(?:=|TO\b)/i;
@@ -147,7 +153,8 @@ function causesOf(error: RestoreError, earlier: readonly RestoreError[]): Restor
   const missing = missingName(error);
   if (missing === undefined) return [];
   const index = earlier.findIndex(({ name }) => name.split(/[\s."(]+/).includes(missing));
-  // Blame the failed extensions, because the name of a type or function does not tell which extension provides it.
+  // If no failed statement names the missing object, blame the failed extensions. The name of a type or function does
+  // not tell which extension provides it.
   if (index < 0) return earlier.filter(({ kind }) => kind.endsWith('EXTENSION')).slice(0, CAUSES_MAX);
   return [...causesOf(earlier[index]!, earlier.slice(0, index)), earlier[index]!];
 }

@@ -4,12 +4,14 @@
 export interface DumpEntry {
   readonly kind: string;
   readonly name: string;
-  /** Empty if the object has no owner or the dump omits it. */
+  /** The object's owner. Empty if the object has no owner or the dump omits it. */
   readonly owner: string;
 }
 
 export type RestoreItem =
-  /** The items that follow belong to this entry. A script that pg_dump did not write has no entries. */
+  /**
+   * The start of a dump entry, to which the following items belong. A script that pg_dump did not write has no entries.
+   */
   | { readonly kind: 'entry'; readonly entry: DumpEntry }
   /** The end of pg_dump's output. Anything that follows was appended to the dump. */
   | { readonly kind: 'end' }
@@ -17,5 +19,5 @@ export type RestoreItem =
   | { readonly kind: 'statement'; readonly sql: Buffer }
   /** A `COPY … FROM stdin` with its data. Data that the caller does not read is skipped. */
   | { readonly kind: 'copy'; readonly sql: Buffer; readonly data: AsyncIterable<Buffer> }
-  /** The items that follow belong to this database. */
+  /** A switch to another database, to which the following items belong. */
   | { readonly kind: 'connect'; readonly database: string };

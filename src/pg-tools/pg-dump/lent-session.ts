@@ -23,7 +23,7 @@ const REPORTED_SETTINGS = [
 
 /** Relays between pg_dump and the session until either side closes. */
 export async function lendSession(client: Client, program: Duplex): Promise<void> {
-  program.on('error', () => {}); // pg_dump reports its own errors.
+  program.on('error', () => {}); // Ignore errors on the stream to pg_dump, which reports its own errors.
   const greeting = await greetingOf(client);
   if (!(await startupOf(program))) {
     await client.end();

@@ -10,7 +10,7 @@ import { CliError } from '../../base/cli-error.ts';
 
 export interface PgDumpProgram {
   readonly major: number;
-  /** Absent for the bundled pg_dump (wasm-program.ts). */
+  /** The path of an installed pg_dump. Absent for the bundled pg_dump (wasm-program.ts). */
   readonly path?: string;
 }
 
@@ -26,7 +26,10 @@ const VERSION_FOLDERS = [
 ];
 const run = promisify(execFile);
 
-/** `named` is the path of a pg_dump or of its directory. If it is given, no other pg_dump is considered. */
+/**
+ * Finds the pg_dump for a server's major version. `named` is the path of a pg_dump or of its directory. If it is given,
+ * no other pg_dump is considered.
+ */
 export async function findPgDump(
   named: string | undefined,
   path: string | undefined,
@@ -35,7 +38,10 @@ export async function findPgDump(
   return choosePgDump(await installedPgDumps(named, path), serverMajor, named === undefined ? OWN : undefined);
 }
 
-/** `own` is the bundled pg_dump, or undefined if it cannot be used. */
+/**
+ * Chooses a pg_dump of the server's version, or else the bundled one, or else the oldest newer one. `own` is the
+ * bundled pg_dump, or undefined if it cannot be used.
+ */
 export function choosePgDump(
   installed: readonly PgDumpProgram[],
   serverMajor: number,

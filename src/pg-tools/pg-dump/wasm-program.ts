@@ -187,7 +187,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
         memory.grow(Math.ceil(((size >>> 0) - memory.buffer.byteLength) / PAGE_SIZE));
         return 1;
       } catch {
-        return 0; // malloc then reports the failure.
+        return 0; // The memory cannot grow, so pg_dump's malloc reports a failure.
       }
     },
     environ_sizes_get: (count: number, size: number) => {

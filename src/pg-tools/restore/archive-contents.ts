@@ -46,7 +46,10 @@ export interface ArchiveContents {
   readonly readNumber: () => Promise<number>;
 }
 
-/** `head` has the first bytes of a file that starts with `ARCHIVE_MAGIC`. */
+/**
+ * Returns true if the archive has pg_dump's custom format. `head` has the first bytes of a file that starts with
+ * `ARCHIVE_MAGIC`.
+ */
 export function isCustomArchive(head: Buffer): boolean {
   return head[10] === CUSTOM;
 }

@@ -63,7 +63,8 @@ export function filesData(open: OpenFile): ArchiveData {
   return {
     read: ({ fileName }) => read(fileName),
     async *readLargeObjects({ id, fileName }): AsyncGenerator<LargeObject> {
-      // In a tar archive, the entry's file name does not match the file that lists the large objects.
+      // Try the standard names for the list of large objects first, because in a tar archive the entry's own file name
+      // does not match that file.
       const name = [`blobs_${id}.toc`, 'blobs.toc'].find((each) => open(each)?.destroy() !== undefined) ?? fileName;
       const list: Buffer[] = [];
       for await (const chunk of read(name)) list.push(chunk);
@@ -122,10 +123,11 @@ export async function* decompressed(
     }
     isEmpty = readBytes === 0;
   };
-  pipeline(counted(), decompressor, () => {}); // The loop below receives any error.
+  // Ignore the pipeline's error, because reading from the decompressor throws it too.
+  pipeline(counted(), decompressor, () => {});
   try {
     for await (const chunk of decompressor) yield chunk as Buffer;
-    // Node stops after the first zstd frame, without an error.
+    // Detect unread input, because Node's decompressor stops after the first zstd frame without an error.
     if (decompressor instanceof ZstdDecompress && decompressor.bytesWritten < readBytes) {
       throw new CliError('the dump has several zstd frames, which is not supported: decompress it first with unzstd');
     }

@@ -17,7 +17,7 @@ export interface LargeObject {
   readonly data: AsyncIterable<Buffer>;
 }
 
-/** These entries configure the session, and are emitted before all others. */
+/** The kinds of archive entries that configure the session. They are emitted before all others. */
 const SESSION_KINDS = new Set(['ENCODING', 'STDSTRINGS', 'SEARCHPATH']);
 const SESSION_SETTINGS =
   'SET lock_timeout = 0;\nSET check_function_bodies = false;\nSET xmloption = content;\nSET client_min_messages = warning;\nSET row_security = off;\n';
@@ -93,7 +93,7 @@ function passOf({ kind, name }: ArchiveEntry): number {
 }
 
 function definitionOf({ kind, name, definition }: ArchiveEntry, entries: readonly ArchiveEntry[]): string {
-  // Every database already has this schema.
+  // Do not create the schema `public`, because every database already has it.
   if (kind === 'SCHEMA' && name === 'public' && definition.startsWith('CREATE')) return '';
   // Since Postgres 17, one entry covers many large objects. It lists their OIDs, and has the grants of only the first.
   const numbers = (of: string): string[] => of.match(/\d+/g) ?? [];
@@ -125,7 +125,9 @@ async function* largeObjectsScript(objects: AsyncIterable<LargeObject>): AsyncGe
   yield toBytes('COMMIT;\n');
 }
 
-/** Strings from an archive are decoded as latin1, with one character per byte. */
+/**
+ * Converts a string from an archive back to its bytes. Such strings are decoded as latin1, with one character per byte.
+ */
 function toBytes(text: string): Buffer {
   return Buffer.from(text, 'latin1');
 }

@@ -31,7 +31,10 @@ export class DumpBounds {
     if (name === 'restrict' || name === 'unrestrict') this.#isRestricted = name === 'restrict';
   }
 
-  /** `isTerminated` says whether the statement ends with a semicolon. pg_dump always writes one. */
+  /**
+   * Records a statement, and throws if the dump is cut off inside it. `isTerminated` says whether the statement ends
+   * with a semicolon, which pg_dump always writes.
+   */
   noteStatement(beginning: string, isTerminated: boolean, line: number): void {
     // If the dump has a header, leave the error to `assertComplete`, which has the clearer message.
     if (!isTerminated && this.#isInDump && !this.#isHeaderOpen)

@@ -89,7 +89,7 @@ async function openDump(path: string): Promise<DumpScript> {
   const other = OTHERS.find(([start]) => beginning.startsWith(start));
   if (other !== undefined) throw new CliError(`${path} is ${other[1]}: ${other[2]}`);
   if (beginning.startsWith(ARCHIVE_MAGIC)) {
-    // The path may be the toc.dat file of a directory archive.
+    // An archive file that is not in the custom format is the toc.dat of a directory archive.
     return isCustomArchive(head) ? openCustom(chunks) : openDirectory(dirname(path));
   }
   if (beginning.slice(257, 262) === 'ustar') return openFiles(tarFiles(isCompressed ? await unpacked(chunks()) : path));

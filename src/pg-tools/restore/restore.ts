@@ -161,7 +161,8 @@ class Restoration {
   }
 
   #noteError(statement: RestoredStatement, error: unknown): void {
-    if (error instanceof CliError || !(error instanceof Error)) throw error; // An error in reading the dump itself.
+    // Rethrow an error that comes from reading the dump rather than from running a statement.
+    if (error instanceof CliError || !(error instanceof Error)) throw error;
     const failure = restoreError(statement, error);
     if (failure === undefined) return;
     this.#errors.push(failure);

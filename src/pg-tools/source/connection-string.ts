@@ -176,7 +176,7 @@ function decode(text: string, what: string): string {
   try {
     if (!isPassword || !/[@/?#]/.test(text)) return decodeURIComponent(text);
   } catch {
-    // The text has a lone %, or escapes that are not valid UTF-8.
+    // The text has a lone %, or escapes that are not valid UTF-8, so reject it as ambiguous.
   }
   throw new CliError(
     `${what} in the connection string is ambiguous, because only some of its special characters are percent-encoded: write % as %25, @ as %40, / as %2F, ? as %3F and # as %23${isPassword ? ', or use PGPASSWORD' : ''}`,

@@ -33,8 +33,8 @@ export function parameterForLibpq(parameters: ConnectionParameters): string | un
 }
 
 /**
- * `parameters` must have all defaults (connection-defaults.ts) except the database. Returns undefined if no pg_dump is
- * installed.
+ * Accesses the source server through the installed psql and pg_dump. Returns undefined if no pg_dump is installed.
+ * `parameters` must have all defaults (connection-defaults.ts) except the database.
  */
 export async function openLibpq(
   parameters: ConnectionParameters,

@@ -34,7 +34,7 @@ const SOURCE_QUERY = `
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
     'properties', (${PROPERTIES_QUERY}))`;
-/** The router of a sharded database rejects SOURCE_QUERY. */
+/** Matches the error with which the router of a sharded database rejects `SOURCE_QUERY`. */
 const ROUTER_REJECTION = /\bST-S\d{3}: /;
 const DATABASES_QUERY = `
   SELECT coalesce(json_agg(d), '[]') FROM (SELECT datname AS name, CASE WHEN has_database_privilege(oid, 'CONNECT') THEN pg_database_size(oid)::float8 END AS bytes

@@ -37,7 +37,10 @@ interface Server {
   readonly address?: string;
 }
 
-/** `parameters` must have all defaults (connection-defaults.ts) except the database. */
+/**
+ * Accesses the source server through the `pg` package. `parameters` must have all defaults (connection-defaults.ts)
+ * except the database.
+ */
 export function openSessions(parameters: ConnectionParameters, { environment, pgDump }: SourceOptions): SourceAccess {
   return {
     ask: async (database, query) => {
@@ -88,7 +91,8 @@ function readError(error: unknown): CliError {
   const message = `could not read from the source server: ${connectionErrorMessage(error)}`;
   const { code } = error as { code?: string };
   if (error instanceof DatabaseError && code === NO_DATABASE) return new NoSuchDatabase(message, 1, { cause: error });
-  // The server may accept a Kerberos connection, which only libpq supports.
+  // If the server did not authorize the connection, try libpq: the server may accept Kerberos, which only libpq
+  // supports.
   if (error instanceof DatabaseError && code === NOT_LET_IN) return new LibpqWanted(message, 1, { cause: error });
   return new CliError(message, 1, { cause: error });
 }
@@ -144,7 +148,7 @@ async function connectOnce(
     port: Number(server.port),
     user: parameters['user'],
     database,
-    // Called only if the server requests a password.
+    // The `pg` package calls this function only if the server requests a password.
     password: () => {
       if (mustBind && !isBound) {
         throw new CliError(
@@ -168,7 +172,7 @@ async function connectOnce(
   connection.on('authenticationSASL', ({ mechanisms }: { mechanisms: readonly string[] }) => {
     isBound = ssl !== undefined && mechanisms.includes('SCRAM-SHA-256-PLUS');
   });
-  // Ignore the event: the pending query reports the error that ended the session.
+  // Ignore the client's `error` event, because the pending query reports the error that ended the session.
   client.on('error', () => {});
   try {
     await client.connect();
