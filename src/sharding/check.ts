@@ -16,7 +16,10 @@ export interface ShardCheck {
   readonly problems: readonly SchemaProblem[];
   /** The checked statements, most frequent first. */
   readonly statements: readonly CheckedStatement[];
-  /** Total number of calls. The totals exclude transaction control and settings. */
+  /**
+   * The total number of calls of the checked statements. This and `routable_calls` exclude transaction control and
+   * settings.
+   */
   readonly calls: number;
   readonly routable_calls: number;
 }
@@ -88,12 +91,13 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
 function parsable(query: string): string {
   return (
     query
-      // Postgres 17 and later also replace the names of savepoints and prepared statements.
+      // In Postgres 17 and later, pg_stat_statements also replaces the names of savepoints and prepared statements.
       .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
-      // Postgres 18 and later also squash lists of constants, and replace the values of settings.
+      // In Postgres 18 and later, pg_stat_statements also squashes lists of constants, and replaces the values of
+      // settings.
       .replaceAll('/*, ... */', ', NULL    ')
       .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
-      // Postgres 19 and later also replace the counts of FETCH and MOVE.
+      // In Postgres 19 and later, pg_stat_statements also replaces the counts of FETCH and MOVE.
       .replaceAll(/\b((?:fetch|move)\s+(?:(?:absolute|relative|forward|backward)\s+)?)\$1\b/gi, '$1 1')
   );
 }
@@ -122,7 +126,8 @@ async function liveStatements(client: Client): Promise<CountedStatement[]> {
       'this role cannot read the statements of other roles: use the owner with --role',
     );
   } catch (error) {
-    // object_not_in_prerequisite_state: the extension exists, but its library is not loaded.
+    // SQLSTATE 55000 (object_not_in_prerequisite_state) means that pg_stat_statements exists, but its library is not
+    // loaded.
     throw (error as { code?: string }).code === '55000' ? noStatistics() : error;
   }
 }

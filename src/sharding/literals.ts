@@ -127,7 +127,10 @@ function integerText(bytes: Buffer, at: number, end: number): string {
   return String(value);
 }
 
-/** This function and the following ones return -1 for an unsafe token. */
+/**
+ * Returns the end offset of a string literal. Like the other scanning functions below, it returns -1 for a token that
+ * is unsafe to scan.
+ */
 function stringEnd(bytes: Buffer, start: number, to: number): number {
   for (let at = start + 1; at < to; at++) {
     const byte = bytes[at];
@@ -179,7 +182,10 @@ function numberEnd(bytes: Buffer, at: number, to: number): number {
   return length === NUMBER_BYTES_MAX ? -1 : wordEnd(bytes, at + length, to);
 }
 
-/** Versions of Postgres differ in how they read a word that directly follows a number. */
+/**
+ * Returns `at`, or -1 if a word or a period directly follows the number that ends there. Versions of Postgres differ in
+ * how they read such text.
+ */
 function wordEnd(bytes: Buffer, at: number, to: number): number {
   return at < to && (KINDS[bytes[at]!]! <= DOLLAR || bytes[at] === PERIOD) ? -1 : at;
 }

@@ -8,14 +8,14 @@ import { AmbiguousName, type SessionView, type ShardedSchema } from './schema/de
 /** A routing request. The search path is needed only after an `ambiguous` verdict. */
 export interface Question extends SessionView {
   readonly sql: string;
-  /** Plans the statement as a scatter read. */
+  /** If true, the statement is planned as a scatter read. */
   readonly isScatter?: boolean;
 }
 
 export type Verdict =
   | Plan
   | { readonly route: 'scatter'; readonly plan: ScatterPlan }
-  /** The text has several statements, at these byte ranges. */
+  /** The SQL text has several statements. `ranges` has their byte ranges. */
   | { readonly route: 'several'; readonly ranges: readonly (readonly [from: number, to: number])[] }
   | { readonly route: 'ambiguous' }
   | {

@@ -67,7 +67,8 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
     ? names(copy.attlist)
     : table.columns.filter(({ isGenerated }) => !isGenerated).map(({ name }) => name);
   if (!columns.includes(key)) throw new Rejection('ST-S003', `the COPY into ${table.name} has no column ${key}`);
-  // Before version 18, the end-of-data marker has priority over a quote that is part of it.
+  // Reject `\` and `.` as the quote character, because before Postgres 18 the end-of-data marker `\.` has priority over
+  // a quote that is part of it.
   const quote = character('quote', '"', '\r\n\\.');
   return {
     kind,

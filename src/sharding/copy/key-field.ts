@@ -34,7 +34,8 @@ export class KeyField {
       end = isCsv ? this.#csvEnd(data, start, lineEnd) : this.#textEnd(data, start, lineEnd);
     }
     if (end > lineEnd) {
-      // The data ends within quotes, which is an error, or with a backslash, which Postgres drops.
+      // The field is unterminated. In CSV, the data ends within quotes, which is an error. In the text format, it ends
+      // with a backslash, which Postgres drops.
       if (isCsv) return FIRST_SHARD;
       end = lineEnd - 1;
     }

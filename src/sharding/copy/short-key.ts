@@ -99,7 +99,7 @@ function bucketOfBlock(length: number): number {
   let b = 0xefcdab89 | 0;
   let c = 0x98badcfe | 0;
   let d = 0x10325476;
-  // The first word of the hash is final after 61 of the 64 steps, and is then in b.
+  // Only the first word of the MD5 hash is needed. It is final after 61 of the 64 steps, and is then in `b`.
   for (let step = 0; step < 61; step++) {
     const round = step >> 4;
     const mixed =

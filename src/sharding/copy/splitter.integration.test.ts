@@ -107,7 +107,8 @@ for (const version of testsAll ? [15, 16, 17, 18, 19] : [17]) {
 
       const whole = await load(client, copy, copy.data);
       if (parts instanceof Rejection) {
-        // The splitter also checks the keys of rows that WHERE discards.
+        // The splitter may reject an invalid key (ST-S010) in a row that Postgres would discard because of the WHERE
+        // clause.
         const isExpected =
           copy.isDoubtful || parts.code === 'ST-S011' || (parts.code === 'ST-S010' && sql.includes('WHERE'));
         assert.ok(whole instanceof Error || (isExpected && parts.code !== 'ST-S013'), `${parts.message}\n${context}`);

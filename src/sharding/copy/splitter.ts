@@ -23,7 +23,7 @@ export class CopySplitter {
   #pending: Buffer = EMPTY;
   #pendingBytes = 0;
 
-  /** `shards` are contiguous bucket ranges in order. */
+  /** `shards` has each shard's bucket range. The ranges must be contiguous and in order. */
   constructor(format: CopyFormat, keyType: KeyType, shards: readonly BucketRange[]) {
     const keys = new KeyShards(keyType, format.kind === 'binary', shards);
     this.#reader = format.kind === 'binary' ? new TupleReader(format, keys) : new LineReader(format, keys);

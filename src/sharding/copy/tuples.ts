@@ -44,7 +44,10 @@ export class TupleReader implements RowReader {
     return data.length;
   }
 
-  /** `#readHeader` and the next method return the end offset of what they have read, or -1 if more data is needed. */
+  /**
+   * Reads the header of the binary format. Returns its end offset, or -1 if more data is needed. The method that reads
+   * a tuple returns the same.
+   */
   #readHeader(data: Buffer, batch: Batch): number {
     if (data.length < HEADER_BYTES) return -1;
     const end = HEADER_BYTES + data.readInt32BE(HEADER_BYTES - 4);

@@ -47,7 +47,7 @@ export function planDefinition(statement: Node, schema: ShardedSchema): AllShard
   if ('IndexStmt' in statement) return planIndex(statement.IndexStmt, schema);
   if ('AlterTableStmt' in statement) return planAlterTable(statement.AlterTableStmt, schema);
   if ('DropStmt' in statement) return { ...DEFINITION, isSeparate: statement.DropStmt.concurrent === true };
-  // A new partition is checked against the rows of the default partition.
+  // Creating a partition reads rows, because Postgres checks its bounds against the rows of the default partition.
   const readsRows = kind === 'AlterDomainStmt' || contains(statement, 'partbound');
   return { ...DEFINITION, needsClean: readsRows };
 }
@@ -110,8 +110,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
     }
     if (column === undefined) continue;
-    // Each shard computes the new column for its existing rows, before a new sequence has been moved to the shard's
-    // block.
+    // Reject a column whose values would differ or collide between shards. Each shard computes the column for its
+    // existing rows, before a new sequence has been moved to the shard's block.
     const usage = new Usage(schema);
     new Statements(usage).queries.expressions(column, { from: NO_FROM });
     const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);

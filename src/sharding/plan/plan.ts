@@ -22,19 +22,25 @@ import { Usage } from './usage.ts';
 export type Plan = {
   /** The name of the cursor that the statement declares. */
   readonly declares?: string;
-  /** Set for COPY FROM STDIN. */
+  /** Set for COPY FROM STDIN, which reads data from the client. */
   readonly readsData?: true;
   /** Set for COPY from or to a table that is not sharded. */
   readonly copiesTable?: true;
 } &
-  /** Runs on the shard of the key. All sources must have the same value, which `resolveKey` checks. */
+  /**
+   * The statement runs on the shard of its key. All sources of the key must have the same value, which `resolveKey`
+   * checks.
+   */
   (
     | { readonly route: 'shard'; readonly key: readonly KeySource[]; readonly isRead: boolean }
-    /** Runs on any shard, because it uses only reference tables, or no table. */
+    /** The statement runs on any shard, because it uses only reference tables, or no table. */
     | { readonly route: 'any' }
-    /** Runs on the home shard, because it uses unsharded tables, system catalogs or the state of one server. */
+    /**
+     * The statement runs on the home shard, because it uses unsharded tables, system catalogs or the state of one
+     * server.
+     */
     | { readonly route: 'home'; readonly writes: boolean }
-    /** Writes a reference table, whose copies must all change. */
+    /** The statement writes a reference table, whose copies must all change. */
     | ReferencePlan
     /** COPY FROM, whose rows go to the shards of their keys. */
     | { readonly route: 'copy'; readonly format: CopyFormat }
@@ -82,7 +88,7 @@ function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
-    // The statement must be safe to repeat, because every shard of the transaction runs it.
+    // A statement that calls `set_config` must be safe to repeat, because every shard of the transaction runs it.
     const isRepeatable = !usage.usesUserTables && !usage.callsVolatile && confirmed === undefined;
     if (isRepeatable) return { route: 'session', action: 'set' };
     const message = 'set_config in a statement with tables or other volatile functions is not supported';
@@ -119,7 +125,8 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
   const reachesShards = (table: Relation) => schema.changedWith(table).some((each) => hasClass(each, 'sharded'));
   const changed = deletedFrom.filter(reachesShards).flatMap((table) => schema.changedWith(table));
   if (changed.length === 0) return { ...plan, access: 'noKey' };
-  // The other shards would see a row that is deleted and inserted again as an update.
+  // Reject a delete and an insert on the same reference table, because the other shards would see a row that is deleted
+  // and inserted again as an update.
   const replaced = insertedInto
     .flatMap((table) => schema.withDescendants(table))
     .find((table) => changed.includes(table) && reachesShards(table));

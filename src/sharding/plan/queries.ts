@@ -62,7 +62,7 @@ export class Queries {
     const parent = this.with(withClause, outer);
     const scope = { from: this.from(fromClause, parent), parent };
     applyCondition(select.whereClause, scope, scope.from.slots, this.#usage.lists);
-    // The ORDER BY of VALUES sees the columns of the rows.
+    // In a VALUES query, ORDER BY can refer to the columns of the rows.
     const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
     this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
     const isSetOperation = larg !== undefined && rarg !== undefined;
@@ -151,7 +151,8 @@ export class Queries {
     const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
     const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
     if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
-    // All references to this CTE see the same rows, so a condition on one reference binds nothing inside it.
+    // All references to a recursive or data-modifying CTE see the same rows, so a condition on one reference binds
+    // nothing inside the CTE.
     let columns: readonly Column[] | undefined;
     const expand = (): readonly Column[] => {
       if (columns === undefined) {
@@ -159,7 +160,7 @@ export class Queries {
         columns = named(
           'SelectStmt' in query ? this.select(query.SelectStmt, scope) : this.#analyzeWrite(query, scope),
         );
-        // SEARCH and CYCLE add columns.
+        // The SEARCH and CYCLE clauses add columns to a CTE.
         if (definition.search_clause ?? definition.cycle_clause) columns = [...columns, UNKNOWN_COLUMNS];
       }
       return copies(columns);
@@ -174,7 +175,7 @@ export class Queries {
     if ('RangeVar' in item) return fromRows(withAlias(this.#relation(item.RangeVar, parent), item.RangeVar.alias));
     if ('RangeTableSample' in item) {
       const { relation, ...expressions } = item.RangeTableSample;
-      // The seed selects rows by their positions, which differ between shards.
+      // With REPEATABLE, TABLESAMPLE selects rows by their physical positions, which differ between shards.
       if (expressions.repeatable) throw new Rejection('ST-S011', 'TABLESAMPLE with REPEATABLE is not supported');
       this.expressions(expressions, lateral);
       return this.#item(relation!, parent, before);
@@ -184,7 +185,7 @@ export class Queries {
       const columns = this.select((subquery as { SelectStmt: SelectStmt }).SelectStmt, isLateral ? lateral : parent);
       return fromRows(withAlias({ name: undefined, columns }, alias));
     }
-    // A function, XMLTABLE or JSON_TABLE.
+    // Any other FROM item is a function, XMLTABLE or JSON_TABLE, whose columns are unknown.
     this.expressions(item, lateral);
     const { alias } = Object.values(item)[0] as Pick<RangeVar, 'alias'>;
     return fromRows({ name: alias?.aliasname, columns: [UNKNOWN_COLUMNS] });
@@ -313,7 +314,7 @@ function isTransparent(select: SelectStmt): boolean {
   const { limitCount, limitOffset, lockingClause, distinctClause, groupClause, targetList, sortClause } = select;
   return (
     (limitCount ?? limitOffset ?? lockingClause) === undefined &&
-    // DISTINCT without ON is a list of one empty node.
+    // The parser represents DISTINCT without ON as a list of one empty node.
     (distinctClause ?? []).every((node) => Object.keys(node).length === 0) &&
     !contains(groupClause, 'GroupingSet') &&
     !contains([targetList, sortClause], 'over')

@@ -25,9 +25,9 @@ export interface NamedRows {
 
 /** The tables and columns that a FROM clause provides. */
 export interface From {
-  /** Used to resolve qualified names. */
+  /** The tables of the FROM clause, for resolving qualified names. */
   readonly tables: readonly NamedRows[];
-  /** Used to resolve unqualified names and `*`. */
+  /** The columns of the FROM clause, for resolving unqualified names and `*`. */
   readonly columns: readonly Column[];
   /** The columns whose rows a condition on this FROM clause removes. */
   readonly slots: readonly Slot[];
@@ -102,7 +102,10 @@ export function findTable(scope: Scope | undefined, qualifiers: readonly string[
   return tables.some((each) => each.name === undefined) ? [UNKNOWN_COLUMNS] : findTable(scope.parent, qualifiers);
 }
 
-/** The system column `tableoid` is not among a table's columns here, but it can be compared with an integer. */
+/**
+ * Resolves a column reference. Returns undefined for the system column `tableoid`: it is not listed among a table's
+ * columns, and it can be compared with an integer, so it must not resolve to another column.
+ */
 export function findColumn(scope: Scope | undefined, fields: readonly string[]): Column | undefined {
   if (scope === undefined || fields.at(-1) === 'tableoid') return undefined;
   const isQualified = fields.length > 1;

@@ -14,9 +14,9 @@ export interface SessionPlan {
     | 'discard';
   /** The cursor that FETCH, MOVE or CLOSE names. */
   readonly cursor?: string;
-  /** Set for CLOSE. Without `cursor`, it closes all cursors. */
+  /** Set for CLOSE. If `cursor` is absent, the statement closes all cursors. */
   readonly closes?: true;
-  /** Set to the statement's name if it fails outside a transaction block. */
+  /** The statement's name, if Postgres rejects the statement outside a transaction block. */
   readonly needsBlock?: string;
 }
 

@@ -45,7 +45,8 @@ export class Statements {
     if (key !== undefined) {
       const columns = insert.cols?.map(resTarget) ?? table.columns;
       const value = knownPrefix(values)[columns.findIndex(({ name }) => name === key.name)];
-      // OVERRIDING USER VALUE ignores the value of an identity column.
+      // With OVERRIDING USER VALUE, Postgres ignores the value given for an identity column, so that value cannot bind
+      // the shard key.
       if (insert.override !== 'OVERRIDING_USER_VALUE') key.slot.bindTo([value?.slot]);
       const message = `the INSERT into ${qualifiedName(table)} has no constant or parameter for ${key.name}`;
       this.#usage.keys.push({ slot: key.slot, rejection: () => new Rejection('ST-S003', message, location) });

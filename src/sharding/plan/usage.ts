@@ -29,16 +29,19 @@ export interface Use {
 export class Usage {
   /** The shard key columns that the statement uses. All must be bound to the same value. */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
-  /** IN lists. They bind only the columns that no equality binds. */
+  /** The statement's IN lists. They bind only the columns that no equality binds. */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
   /** A use that requires the home shard: an unsharded table, or a server-specific function. */
   home: Use | undefined;
   writtenReference: Use | undefined;
-  /** The targets of INSERT and of DELETE. */
+  /** The tables that the statement inserts into, and those that it deletes from. */
   readonly insertedInto: Relation[] = [];
   readonly deletedFrom: Relation[] = [];
-  /** A call of a confirmed function, which is correct only on the shard of the statement's key. */
+  /**
+   * A call of a function that the user has confirmed for sharding. Such a call is correct only on the shard of the
+   * statement's key.
+   */
   confirmed: Use | undefined;
   setsConfig: Use | undefined;
   /** True if the statement uses tables other than system catalogs and extension tables. */
@@ -131,7 +134,10 @@ export class Usage {
     this.home ??= { what: sequence === undefined ? 'a computed sequence' : `sequence ${sequence}`, location };
   }
 
-  /** `row.name` calls the function `name(row)` if the row has no such column. */
+  /**
+   * Records a possible function call in field notation: `row.name` calls the function `name(row)` if the row has no
+   * such column.
+   */
   callAsField(name: string, location: number | undefined): void {
     if (this.schema.findRoutines(undefined, name).some(isOpaque)) this.call([name], location);
   }

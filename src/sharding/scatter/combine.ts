@@ -10,7 +10,7 @@ export interface Combination {
   /** The shard query for an empty bucket range. It gives the partial rows their collations. */
   readonly empty: string;
   readonly merges: readonly Merge[];
-  /** The result is `${select} FROM (merged rows) m${tail}`. */
+  /** The SELECT list of the combining query, which is `${select} FROM (merged rows) m${tail}`. */
   readonly select: string;
   readonly tail: string;
 }
@@ -32,7 +32,8 @@ export function combinationSql(
   const unfit = typeNames.find((type) => NOT_PORTABLE.test(type));
   if (unfit !== undefined) throw notScatterable(`sorting, limiting or grouping rows with type ${unfit}`);
 
-  // The first row gives the others their types. Only `name` has a collation of its own, which could hide the column's.
+  // A first row of typed NULLs gives the VALUES list its column types. The type `name` gets the default collation,
+  // because its own could override the column's.
   const typed = typeNames.map((type) => `NULL::${type}${/^name(?:\[\])?$/.test(type) ? ' COLLATE "default"' : ''}`);
   const values = [typed, ...rows.map((row) => row.map(literal))].map((row) => `(${row.join(',')})`).join(',');
   const received = `WITH original AS (${original}) SELECT * FROM (VALUES ${values} OFFSET 1) v`;

@@ -96,7 +96,8 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const other = schemas.find((each) => each !== undefined && each !== 'pg_catalog');
   if (other !== undefined) throw notScatterable(`function ${other}.${name.at(-1)}`, location);
   if (aggregate === undefined || !isInSubquery) return;
-  // A sum of floats depends on the order of the rows. An aggregate of outer columns belongs to the outer query.
+  // Reject two kinds of aggregates in a subquery. A sum or average of floats depends on the order of the rows. An
+  // aggregate of outer columns belongs to the outer query.
   const mayBeOuter = isInOutput && (call.args ?? call.agg_filter) !== undefined;
   if (aggregate === 'sum' || aggregate === 'avg' || mayBeOuter)
     throw notScatterable(`${what} in this subquery`, location);

@@ -10,7 +10,7 @@ import { contains, names, parseStatements } from '../parse.ts';
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
-/** Keeps Postgres from moving the expressions of a subquery into the scan of the table that it refers to. */
+/** OFFSET 0 keeps Postgres from moving the expressions of a subquery into the scan of the table that it refers to. */
 const OFFSET_ZERO: SelectStmt = { limitOffset: { A_Const: { ival: {} } }, limitOption: 'LIMIT_OPTION_COUNT' };
 
 /** Wraps an expression so that it is evaluated only for rows that satisfy `isOwned`, the bucket condition. */

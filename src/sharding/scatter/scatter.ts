@@ -28,7 +28,7 @@ export interface ScatterPlan {
   readonly isCopy: boolean;
   /** Whether the first CopyData of each shard is a header line. */
   readonly hasHeader: boolean;
-  /** The pieces of the shard query. A condition on `bucket` goes between each two. */
+  /** The text of the shard query, split at each place where a condition on `bucket` must be inserted. */
   readonly pieces: readonly string[];
   readonly bucket: string;
   /** The read must be rejected if row security is active for this table (source.ts). */
@@ -36,7 +36,7 @@ export interface ScatterPlan {
   readonly combination?: Combination;
 }
 
-/** Throws a Rejection if the statement is not a scatter read. */
+/** Plans a scatter read. Throws a `Rejection` if the statement cannot run as one. */
 export function planScatter(statement: Node, schema: ShardedSchema): ScatterPlan {
   if ('SelectStmt' in statement) return planSelect(statement.SelectStmt, schema);
   if (!('CopyStmt' in statement)) throw notScatterable('statements other than SELECT and COPY TO');
@@ -55,8 +55,9 @@ export function shardQuery({ pieces, bucket }: ScatterPlan, { first, end }: Buck
 }
 
 /**
- * `typeNames` are `format_type(oid, -1)` of the shard query's columns. The result has the names and types of the
- * statement's columns, without type modifiers. Throws a Rejection for types that cannot be combined, whatever the rows.
+ * Builds the query that combines the shards' rows. `typeNames` are `format_type(oid, -1)` of the shard query's columns.
+ * The result has the names and types of the statement's columns, without type modifiers. Throws a `Rejection` for types
+ * that cannot be combined, whatever the rows.
  */
 export function combineQuery(plan: ScatterPlan, typeNames: readonly string[], rows: readonly TextRow[]): string {
   assert.ok(plan.combination !== undefined, 'the plan is not combined');

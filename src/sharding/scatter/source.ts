@@ -76,7 +76,9 @@ function readsOnlyColumns(select: SelectStmt, schema: ShardedSchema): boolean {
 }
 
 class ScatterUsage extends Usage {
-  /** `row.name` calls `name(row)` if the row has no such column, and that function may be an aggregate. */
+  /**
+   * The rejection for a field that is not a known column. `row.name` then calls `name(row)`, which may be an aggregate.
+   */
   field: Rejection | undefined;
 
   override callAsField(name: string, location: number | undefined): void {

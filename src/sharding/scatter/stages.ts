@@ -4,7 +4,10 @@
  */
 import type { Aggregate } from './functions.ts';
 
-/** How a column of `m` derives from the column of `p` with the same name. `avg` is a `sum` and a `count`. */
+/**
+ * How a column of the merged rows `m` derives from the same column of the shards' partial rows `p`. `avg` is a `sum`
+ * and a `count`.
+ */
 export type Merge = 'keep' | 'group' | Exclude<Aggregate, 'avg'>;
 
 export interface Stages {
@@ -12,7 +15,9 @@ export interface Stages {
   readonly shardSelect: string;
   readonly shardTail: string;
   readonly merges: readonly Merge[];
-  /** One expression of `m` for each output, and for each sort key. */
+  /**
+   * SQL expressions over the merged rows `m`: one for each output column, and in `sortValues` one for each sort key.
+   */
   readonly values: readonly string[];
   readonly sortValues: readonly string[];
   readonly having?: string;

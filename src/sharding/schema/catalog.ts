@@ -14,7 +14,7 @@ export interface Relation {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
-  /** `pg_class.relkind`. */
+  /** The kind of relation, as in `pg_class.relkind`. */
   readonly kind: string;
   /** True for a system catalog, or a member of an extension. */
   readonly isSystem: boolean;
@@ -73,7 +73,7 @@ export interface Routine {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
-  /** `pg_proc.provolatile`. */
+  /** The routine's volatility, as in `pg_proc.provolatile`. */
   readonly volatility: 'i' | 's' | 'v';
   /** True if the routine is part of Postgres, or is written in C. */
   readonly isSystem: boolean;

@@ -29,7 +29,10 @@ export interface SchemaContent {
 
 /** The stored schema as one shard has it. */
 export interface StoredSchema {
-  /** A random ID. A counter could repeat, because a restore can take a branch back to an earlier schema. */
+  /**
+   * The random ID of this version of the schema. A counter could repeat, because a restore can take a branch back to an
+   * earlier schema.
+   */
   readonly id: number;
   readonly content: SchemaContent;
   /** Pairs of this shard's OID and the home shard's OID, where the two differ. */
@@ -43,7 +46,7 @@ export interface Declared {
   readonly key?: string | undefined;
 }
 
-/** The argument of `strata_shards.publish`. */
+/** Builds the argument of the SQL function `strata_shards.publish`. */
 export function publication(schema: ShardedSchema, { oids }: Described) {
   const { catalog, keyType } = schema;
   const tables = catalog.relations.filter(isUserTable).map((table) => {
