@@ -149,7 +149,7 @@ test('a retried change cancels its timeline moves without waiting for a hung new
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The first round lists the new member's timelines twice: alone, then together with the old members.
+  // The first round sends the configuration to the new member twice: alone, then together with the old members.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);
