@@ -86,7 +86,7 @@ export class History {
 
 export async function prepare(connect: Connect): Promise<void> {
   const client = await connect();
-  client.on('error', () => {}); // The connection stays open, and fails when Postgres is killed.
+  client.on('error', () => {}); // Ignore errors, because the connection stays open and fails when Postgres is killed.
   await client.query('CREATE TABLE lists (key int, part int, items int[] NOT NULL, PRIMARY KEY (key, part))');
   await client.query('CREATE TABLE register (version int NOT NULL, value text NOT NULL)');
   await client.query(`INSERT INTO register VALUES (0, '')`);

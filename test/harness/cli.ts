@@ -19,7 +19,10 @@ const IN_PROCESS = new Set([
   ...['projects', 'reset-password', 'roles', 'safekeepers', 'snapshots', 'status', 'storage'],
 ]);
 
-/** Benchmarks use this harness too, and must measure the start of each command. */
+/**
+ * True under the test runner. Benchmarks also use this harness, and must start a process for each command to measure
+ * its startup.
+ */
 const isInTestRun = process.env['STRATA_TEST_SCRATCH'] !== undefined;
 
 /** Rejects as `execFile` does: with the exit code as `code`, and with `stdout` and `stderr`. */

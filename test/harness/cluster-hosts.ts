@@ -27,7 +27,10 @@ export class TestHosts {
   /** The address on which the test's own servers listen. */
   readonly outside: string;
   readonly #root: string;
-  /** Stays below 127.16.0.0, where the endpoint addresses of a single-machine platform begin. */
+  /**
+   * The hosts' network prefix. Loopback addresses stay below 127.16.0.0, where the endpoint addresses of a
+   * single-machine platform begin.
+   */
   readonly #network = hasNamespaces ? `10.214.${randomInt(255)}` : `127.${randomInt(1, 16)}.${randomInt(256)}`;
   readonly #bridge = `sb${randomInt(1e6)}`;
   readonly #hosts = new Map<string, TestHost>();

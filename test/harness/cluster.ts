@@ -328,7 +328,8 @@ export class TestCluster {
       ...this.objectStoreCredentials,
       STRATA_CONTROL_ADDRESS: CONTROL_PLANES.map((name) => this.hosts.get(name).address).join(),
       ...(hasNamespaces ? {} : PATIENT),
-      STRATA_COMPUTE_MEMORY: '2GB', // The agents share the machine's memory, so only a limit tells them apart.
+      // Set a memory limit per agent. Otherwise all agents would report the memory of the machine that they share.
+      STRATA_COMPUTE_MEMORY: '2GB',
     };
     if (setUp === undefined) {
       const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {

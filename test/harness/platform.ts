@@ -57,7 +57,7 @@ const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|-
 export interface PlatformOptions {
   readonly dataDir?: string;
   readonly args?: readonly string[];
-  /** Added to the environment of the platform's processes. */
+  /** Extra environment variables for the platform's processes. */
   readonly env?: Readonly<Record<string, string>>;
 }
 
@@ -110,7 +110,8 @@ export class TestPlatform {
     const isKept = async (): Promise<boolean> => {
       if (!existsSync(kept) && mkdirSync(making, { mode: 0o711, recursive: true }) !== undefined) {
         await TestPlatform.#keepFirstStart(`${making}/data`, args, kept).catch((error: unknown) => {
-          rmSync(making, { recursive: true, force: true, maxRetries: 20 }); // The next test file tries again.
+          // Remove the partial cache entry, so that the next test file tries again.
+          rmSync(making, { recursive: true, force: true, maxRetries: 20 });
           throw error;
         });
       }
@@ -124,7 +125,7 @@ export class TestPlatform {
     const first = await TestPlatform.start({ dataDir, args: args.split(' ').filter((arg) => arg !== '') });
     await first.stop();
     rmSync(join(first.dataDir, 'logs'), { recursive: true });
-    // Otherwise two platforms that start from the copy at once would take the same ports.
+    // Delete the stored ports. Otherwise two platforms that start from the copy at once would take the same ones.
     rmSync(join(first.dataDir, 'ports.json'));
     rmSync(first.runDir, { recursive: true, force: true });
     renameSync(first.dataDir, kept);
@@ -201,7 +202,7 @@ export class TestPlatform {
   /** Stops the platform and removes all its files. */
   async destroy(): Promise<void> {
     await this.stop();
-    // A clean stop removes this file and the shared memory directory.
+    // `platform.json` and the shared memory directory remain only if the platform did not stop cleanly.
     const killed = join(this.dataDir, 'platform.json');
     const left = existsSync(killed)
       ? [(JSON.parse(readFileSync(killed, 'utf8')) as { sharedMemoryDir: string }).sharedMemoryDir]
@@ -251,7 +252,7 @@ export class TestPlatform {
         parents.set(parent, [...(parents.get(parent) ?? []), pid]);
         commands.set(pid, readFileSync(`/proc/${pid}/cmdline`, 'utf8').replaceAll('\0', ' ').trim());
       } catch {
-        // The process has exited meanwhile.
+        // The process has exited since /proc was listed.
       }
     }
     const found: { pid: number; command: string }[] = [];

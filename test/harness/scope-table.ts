@@ -35,7 +35,10 @@ export interface ScopeTable {
    */
   readonly operations: readonly string[];
   readonly expected: Readonly<Record<string, readonly Scope[]>>;
-  /** Rejects with `forbidden` if the scope is refused. Once it is accepted, the operation may fail for its input. */
+  /**
+   * Runs an operation with a token, and rejects with `forbidden` if the token's scope is refused. With an accepted
+   * scope, the operation may still fail for its input.
+   */
   readonly attempt: (operation: string, token: TokenHolder) => Promise<unknown>;
 }
 

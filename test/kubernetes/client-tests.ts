@@ -12,7 +12,7 @@ import { CONDA_BIN_DIR } from '../clients/programs.ts';
 import { ROOT, run } from './commands.ts';
 import { connect, type Release, sql } from './release.ts';
 
-/** Each connection through the Service reaches a random proxy. */
+/** Number of times to repeat a check, because each connection through the Service reaches a random proxy. */
 const ATTEMPTS = 6;
 
 export function testClients(release: Release): void {

@@ -74,7 +74,7 @@ test('doctor explains a lost volume, and an empty volume replaces the safekeeper
   await cluster('volumes');
   await assertDoctorIsSatisfied();
   assert.equal((await members()).filter((id) => !before.includes(id)).length, 1);
-  // The new member is now needed for a quorum.
+  // Take another safekeeper down, so that a quorum needs the new member.
   const other = (await release.pods('safekeeper'))[1]!;
   await whileCordoned([other.spec.nodeName], async () => {
     await release.kubectl('delete', 'pod', other.metadata.name);

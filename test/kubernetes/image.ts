@@ -103,7 +103,8 @@ async function buildOnce(name: string, build: (scratch: string) => Promise<void>
   if ((await idOf(name)) !== undefined) return;
   console.error(`building ${name} …`);
   const scratch = join(CACHE, 'scratch');
-  await run('rm', ['-rf', '--one-file-system', scratch]); // An interrupted debootstrap leaves mounts.
+  // Stay on one file system, because an interrupted debootstrap leaves mounts.
+  await run('rm', ['-rf', '--one-file-system', scratch]);
   await build(scratch);
   await run('rm', ['-rf', '--one-file-system', scratch]);
 }
@@ -127,7 +128,8 @@ async function save(name: string): Promise<Image> {
     const partial = `${archive}.partial`;
     for (const path of [stamp, partial]) rmSync(path, { force: true });
     await buildah('push', '--quiet', id, `docker-archive:${partial}:${name}`);
-    rmSync(archive, { force: true }); // A rename over a file would make ext4 write the new one to disk first.
+    // Delete the old archive first. A rename over it would make ext4 flush the new file to disk.
+    rmSync(archive, { force: true });
     renameSync(partial, archive);
     writeFileSync(stamp, id);
   }

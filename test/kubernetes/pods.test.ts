@@ -8,7 +8,7 @@ import { durationMs, eventually, median, report, whileCordoned, NODES } from './
 import { connect, type Database, type Pod, sql, useProductionRelease } from './release.ts';
 
 const SAMPLES = 5;
-/** The kubelet collects statistics every 10 to 15 seconds. */
+/** Time to wait for fresh pod statistics, which the kubelet collects every 10 to 15 seconds. */
 const STATISTICS_AGE_MS = 16_000;
 
 interface Statistics {
@@ -92,7 +92,7 @@ test('cold wakes and new branches return their rows', async () => {
   await postgres.initdb();
   for (let sample = 0; sample < SAMPLES; sample++) {
     const startMs = performance.now();
-    const started = postgres.start(); // pg_ctl itself polls only every 100 ms.
+    const started = postgres.start(); // Poll with queries, because pg_ctl checks for readiness only every 100 ms.
     const hasRow = async () => (await postgres.connect()).query('SELECT 1');
     while (!(await hasRow().catch(() => false))) await Promise.race([sleep(3), started.then(() => sleep(3))]);
     plain.push(performance.now() - startMs);

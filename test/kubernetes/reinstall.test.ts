@@ -52,7 +52,7 @@ test('helm uninstall leaves no pod, and a new installation has all data', async 
   await eventually('no pod is left', async () => (await release.pods()).length === 0);
 
   await release.install('--values', values);
-  await release.settle(); // Uses the previous API key and root certificate.
+  await release.settle(); // The check uses the API key and root certificate of the previous installation.
   await load.check('after the new installation');
   assert.deepEqual(await checkProjects(projectIds), digests);
 });

@@ -57,7 +57,7 @@ static struct control *control;
 static const char *directory;
 static size_t directory_length;
 
-/* Whether the command line, its arguments joined by spaces, ends with `end`. */
+/* Returns whether the command line, its arguments joined by spaces, ends with `end`. */
 static int is_process(const char *end)
 {
   char line[8192];

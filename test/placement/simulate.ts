@@ -29,7 +29,7 @@ export async function simulate(state: State, options: WorldOptions): Promise<voi
       if (random.chance(0.5)) random.pick(FAULTS)(world, random.pick(world.pageservers), random.pick([1, 3, 7, 12]));
       await world.tick();
     }
-    await world.run(140); // Long enough for two sweeps.
+    await world.run(140); // Run long enough for two periodic sweeps of the attachments.
     assertConverged(world);
     const { size } = world.issued;
     await world.run(15);

@@ -56,7 +56,8 @@ export function imagesOf(record: WalRecord): Image[] {
     .map((block) => {
       const page = Buffer.alloc(BLOCK_SIZE);
       restoreImage(page, record, block);
-      if (block.applyImage && !pageIsNew(page)) setPageLsn(page, record.endLsn); // Redo sets the LSN in the same way.
+      // Set the page LSN as redo does when it restores an image.
+      if (block.applyImage && !pageIsNew(page)) setPageLsn(page, record.endLsn);
       const { spc, db, rel, fork, blk } = block;
       return { fork: { spc, db, rel, fork }, blk, lsn: record.endLsn, rmid: record.rmid, page };
     });

@@ -9,7 +9,7 @@ export const TESTED_COMMIT_FILE = '.ci/tested-commit';
 
 export function readTestedCommit(): string {
   const commit = readFileSync(TESTED_COMMIT_FILE, 'utf8').trim();
-  // A name such as HEAD would move with each commit, and hide its changes.
+  // Require a full commit hash. A name such as HEAD would move with each commit, and hide that commit's changes.
   if (/^[0-9a-f]{40,64}$/.test(commit)) return commit;
   throw new Error(`${TESTED_COMMIT_FILE} contains "${commit}": it must contain the full hash of a commit`);
 }

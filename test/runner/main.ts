@@ -37,7 +37,8 @@ const OPTIONS = {
   tier: { type: 'string', multiple: true },
   list: { type: 'boolean' },
   verbose: { type: 'boolean' },
-  'no-retries': { type: 'boolean' }, // Accepted for existing scripts. The runner never retries.
+  // This option is accepted for existing scripts, but has no effect: the runner never retries.
+  'no-retries': { type: 'boolean' },
   'save-commit': { type: 'boolean' },
   'save-durations': { type: 'boolean' },
   'save-names': { type: 'string' },
@@ -57,7 +58,7 @@ const { options, plan, commit } = parseOrExit();
 console.error(`Selected ${plan.jobs.length} test ${plan.jobs.length === 1 ? 'file' : 'files'}: ${plan.description}`);
 if (options.list) console.log(plan.jobs.map(nameOf).join('\n'));
 const exitCode = options.list || (await runTests(plan.jobs)) ? 0 : 1;
-// A process that a failed test has left behind may hold a pipe of the runner open.
+// Exit explicitly, because a process that a failed test has left behind may hold a pipe of the runner open.
 process.stdout.write('', () => process.exit(exitCode));
 
 function parseOrExit() {
@@ -108,7 +109,7 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
   setPriority(constants.priority.PRIORITY_LOW);
   const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
-  chmodSync(scratch, 0o1777); // Like /tmp: Postgres may run as another user.
+  chmodSync(scratch, 0o1777); // Use the mode of /tmp, because Postgres may run as another user.
   process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
   // The default SIGINT action would skip the exit handler that removes the directory.
   process.once('SIGINT', () => process.exit(130));
@@ -121,7 +122,7 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   if (tiers.has('end-to-end')) {
     // Compile the shim once. Otherwise several platforms would compile it at once, and miss their start deadline.
     await buildShim(scratch);
-    // The package starts faster than the sources.
+    // Run the platforms from the built package, which starts faster than the sources.
     execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
     process.env['STRATA_MAIN'] = 'dist/main.js';
   }

@@ -13,7 +13,7 @@ export class Report {
   readonly seconds = new Map<string, number>();
   /** The names of all tests and suites, including skipped ones. */
   readonly names: string[] = [];
-  /** Each has the test's name and the first lines of its error. */
+  /** One message per failed test, with the test's name and the first lines of its error. */
   readonly failures: string[] = [];
   readonly #skipReasons: string[] = [];
   readonly #jobCount: number;
@@ -43,7 +43,7 @@ export class Report {
       if (isBatch && data.nesting === 0 && name.endsWith('.test.ts')) this.seconds.set(name, seconds);
       if (type === 'test:fail') {
         const { error } = data.details;
-        // A suite fails when one of its tests does, and that test has been reported.
+        // Skip a suite's failure that only repeats the reported failure of one of its tests.
         if (hasFailed && 'failureType' in error && error.failureType === 'subtestsFailed') continue;
         hasFailed = true;
         this.#fail(`${isBatch ? relative('', data.file ?? job.file) : jobName}: ${name}`, error);

@@ -16,7 +16,7 @@ export type ToAcceptor =
 
 export type FromAcceptor =
   | ({ readonly kind: 'greeting-reply' } & AcceptorGreeting)
-  /** The acceptor has no log. */
+  /** The response of an acceptor that has no log. */
   | { readonly kind: 'absent'; readonly incarnation: string }
   | { readonly kind: 'read-reply'; readonly term: number; readonly lsn: number; readonly bytes: Buffer }
   | { readonly kind: 'resume-reply'; readonly lsn: number }

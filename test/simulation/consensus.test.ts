@@ -51,9 +51,10 @@ test('committed WAL is never lost or changed under faults, and commits resume af
 
 /** Regression seeds. Each once revealed a real bug. */
 const KEPT_SEEDS = [
-  // The message that announced a new configuration was lost.
+  // With this seed, the message that announced a new configuration was lost.
   11_243,
-  // WAL that a proposer had requested from another safekeeper in an earlier term arrived after its next election.
+  // With this seed, WAL that a proposer had requested from another safekeeper in an earlier term arrived after its next
+  // election.
   90_043,
 ];
 

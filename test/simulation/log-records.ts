@@ -12,7 +12,10 @@ import type { Random } from './random.ts';
 
 export const LOG_START = 4096;
 const HEADER_BYTES = 16;
-/** There are few distinct lengths, so that records of different leaders often end at the same LSN. */
+/**
+ * Record lengths to choose from. There are few distinct ones, so that records of different leaders often end at the
+ * same LSN.
+ */
 const RECORD_BYTES = [24, 24, 24, 24, 24, 24, 24, 104];
 const MAX_RECORD_BYTES = 104;
 

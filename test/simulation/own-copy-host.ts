@@ -257,7 +257,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     if (this.#markTerm === undefined || this.#ownBug === 'start-without-bringing') return;
     if (!this.#isHealing && this.random.chance(0.2)) {
       this.trace('world', () => 'the directory of the copy is gone');
-      yield this.random.between(0, 100); // The log has no leader during this time.
+      yield this.random.between(0, 100); // The log has no leader while the copy's directory is missing.
       if (this.random.chance(0.5)) {
         this.trace('world', () => 'somebody removes the mark');
         this.#older = { markTerm: this.#markTerm, copy: this.#copy };

@@ -232,7 +232,7 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      // Earlier WAL is in the pageserver and the object store, or is not needed.
+      // WAL before the resume point is in the pageserver and the object store, or is not needed.
       this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {

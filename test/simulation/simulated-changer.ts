@@ -93,7 +93,7 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     yield;
     const reports = newcomers.map((nodeId) => report(world.acceptor(nodeId))).filter((each) => each !== undefined);
     if (reports.length < newcomers.length && (isLast || random.chance(0.7))) {
-      yield; // One of the new members is down.
+      yield; // Try again later, because one of the new members is down.
       continue;
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);

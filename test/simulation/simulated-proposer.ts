@@ -48,7 +48,7 @@ export class SimulatedProposer {
   readonly name: string;
   readonly #world: ProposerWorld;
   readonly #state: ProposerState;
-  // This array and the following ones are indexed by peer.
+  // The connection to each peer. All per-peer arrays of this class use the same peer index.
   readonly #connections: string[] = [];
   readonly #heardAt: number[] = [];
   readonly #reading: boolean[] = [];
@@ -157,7 +157,7 @@ export class SimulatedProposer {
     if (this.#stopped || peer < 0) return;
     this.#heardAt[peer] = this.#world.scheduler.now;
     this.#world.trace(this.name, () => `hears a${this.#nodeOf(peer)}: ${describe(message)}`);
-    // `deliverRead` and `deliverResumePoint` handle these messages.
+    // `deliverRead` and `deliverResumePoint` handle the replies to read and resume requests.
     if (message.kind === 'read-reply' || message.kind === 'resume-reply') return;
     if (message.kind === 'greeting-reply') {
       this.#perform(this.#state.greeted(peer, message));

@@ -10,7 +10,10 @@ import { MergedBranches } from './merged-branches.ts';
 const key = (body: string): string =>
   `CREATE OR REPLACE FUNCTION s1.key(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$ SELECT ${body} $$`;
 
-/** The owner of the tables cannot create objects in their schema. Only a string body links `members` to `key()`. */
+/**
+ * The test's schema. The tables' owner cannot create objects in it. The table `members` depends on `key()` only through
+ * a function's string body, which Postgres does not track.
+ */
 const SCHEMA = `CREATE SCHEMA s1; CREATE ROLE clerk; GRANT clerk TO current_user; GRANT ALL ON SCHEMA s1 TO clerk;
   ALTER ROLE clerk SET search_path = s1; CREATE TYPE s1.tier AS ENUM ('pro'); ${key('lower($1)')};
   CREATE FUNCTION s1.as_clerk(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN

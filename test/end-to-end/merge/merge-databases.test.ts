@@ -132,7 +132,7 @@ test('a merge whose worker is killed reports whether it committed, and all datab
     prepared: () => exists('SELECT FROM pg_prepared_xacts'),
     committed: () => exists("SELECT FROM steps WHERE line = 'committed'"),
   };
-  await branches.merge('lost'); // This merge starts the worker.
+  await branches.merge('lost'); // Merge once, to start the merge worker that the test kills.
   for (const [step, reach] of Object.entries(steps)) {
     for (const database of DATABASES) await branches.run('lost', `INSERT INTO steps VALUES ('${step}')`, database);
     const workers = platform.descendants().filter(({ command }) => /merge-worker\.[jt]s$/.test(command));

@@ -44,7 +44,7 @@ test('renumbered rows keep their identity in later merges, until the source has 
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Later merges work without the rule, even if the source reuses the ID that the first row got in `main`.
+  // Later merges work without the renumbering rule, even if the source reuses the ID that the first row got in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);

@@ -156,7 +156,7 @@ async function inBatches(
     const [batch, first] = [new Batch(seeds.map(randomMigrations), tally), `${kind}-${start}`];
     await branches.create(first);
     await batch.run(first, ({ base }) => base);
-    await branches.run(first, 'ANALYZE'); // Statistics speed up the catalog queries.
+    await branches.run(first, 'ANALYZE'); // Run ANALYZE, because statistics speed up the catalog queries.
     await check(batch, first, start / AT_ONCE);
   }
   return tally;

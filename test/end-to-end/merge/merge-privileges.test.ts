@@ -189,7 +189,8 @@ test("a merge runs each schema change that calls functions as the object's owner
     ),
     'looked|temp|t|7\nwages|temp|f|7',
   );
-  // Parsing this literal would run the domain's check before any owner applies, so the merge rejects it.
+  // Parsing the view's array literal would run the domain's check without switching to an owner, so the merge rejects
+  // the view.
   await platform.psql(`CREATE VIEW bureau.texts AS SELECT '{1}'::bureau.number[] AS numbers`, asTemp(temps));
   const { conflicts } = await merge('temps', '--preview');
   assert.deepEqual(

@@ -154,7 +154,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
   await add('main', 1);
   await add('liked', 1, 'id <> 2');
-  await add('liked', -5, 'id = 2'); // The value equals that of the merge base again.
+  await add('liked', -5, 'id = 2'); // Row 2 now has the same value as in the merge base again.
   assert.equal(await after('liked'), '17 11 3');
   await add('main', 100);
   assert.equal(await after('liked', { undo: true }), '116 116 102');

@@ -96,7 +96,7 @@ const counts = (tables: readonly Table[]) =>
   );
 
 async function runAll(sql: string, uri: string): Promise<void> {
-  // One statement at a time, because VACUUM cannot run in a transaction.
+  // Send one statement at a time, because VACUUM cannot run in a transaction.
   for (const statement of sql.split(/;\n/)) await platform.psql(statement, uri);
 }
 

@@ -48,9 +48,10 @@ class Neonctl {
     const platform = this.#platform();
     const env = {
       PATH: process.env['PATH'],
-      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'], // Startup takes most of a command's time.
+      // Share Node's compile cache, because startup takes most of a command's time.
+      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'],
       HOME: this.directory,
-      CI: '1', // Disables prompts.
+      CI: '1', // Disables neonctl's prompts.
       NEON_API_HOST: `http://127.0.0.1:${platform.httpPort}/api/v2`,
       NEON_API_KEY: platform.apiKey,
       NEONCTL_PSQL_FALLBACK: '1', // Uses neonctl's built-in psql, so that psql need not be installed.

@@ -27,7 +27,7 @@ export async function openPage(browser: Browser, problems: string[]): Promise<Pa
 export async function assertReadable(page: Page, name: string): Promise<void> {
   await page.getByRole('heading', { level: 1 }).waitFor();
   if (await page.evaluate('globalThis.axe === undefined')) {
-    // Injects axe through DevTools, because a script in the page would not be allowed to.
+    // Inject axe through DevTools, because the page does not allow adding a script.
     const session = await page.context().newCDPSession(page);
     await session.send('Runtime.evaluate', { expression: axe.source });
   }

@@ -51,7 +51,8 @@ suite('metrics', () => {
     const isIngested = async (): Promise<boolean> => {
       const headers = { authorization: `Bearer ${platform.apiKey}` };
       const response = await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers });
-      return /^strata_wal_lag_bytes\{.*\} 0$/m.test(await response.text()); // A missing sample must not pass for 0.
+      // Match the raw text, so that a missing sample is not mistaken for 0.
+      return /^strata_wal_lag_bytes\{.*\} 0$/m.test(await response.text());
     };
     await waitUntil(isIngested, 'all WAL is in pages');
     assert.equal(await valueOf('strata_compute_start_duration_seconds_count'), 1);

@@ -75,7 +75,7 @@ export async function newMachine() {
     const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
     const [program = '', ...args] = [...command, ...ports];
     const child = spawn(program, args, { cwd: directory, env, stdio: ['ignore', 'pipe', 'inherit'] });
-    // Also waits for the platform process, which shares the output pipe.
+    // The `close` event also waits for the platform process, which shares the output pipe.
     const ended = new Promise((done) => child.once('close', done));
     try {
       const lines: string[] = [];

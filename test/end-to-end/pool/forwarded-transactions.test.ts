@@ -32,7 +32,7 @@ after(() => platform?.destroy());
 
 async function withClient(work: (client: Client) => Promise<void>): Promise<void> {
   const client = await platform.connect(uri);
-  client.on('error', () => {}); // The client gets two errors when its session ends.
+  client.on('error', () => {}); // Ignore error events, because the client gets two errors when its session ends.
   await work(client).finally(() => client.end());
 }
 

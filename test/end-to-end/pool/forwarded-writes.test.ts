@@ -130,7 +130,8 @@ describe('a read-only endpoint that forwards writes', () => {
     await session.query(`CREATE ROLE recent; GRANT recent TO current_user; CREATE SEQUENCE recent_ids START 7;
       GRANT USAGE ON recent_ids TO recent; SELECT nextval('recent_ids'); SET ROLE recent`);
     const read = session.query('SELECT current_user::text, lastval()::int, pg_is_in_recovery()');
-    await Promise.race([read, sleep(300)]); // Gives the pool time to try; the result does not depend on it.
+    // Give the pool time to attempt the read. The test's result does not depend on this delay.
+    await Promise.race([read, sleep(300)]);
     await replica.query('SELECT pg_wal_replay_resume()');
     assert.deepEqual((await read).rows, [{ current_user: 'recent', lastval: 7, pg_is_in_recovery: true }]);
     await Promise.all([session.end(), replica.end()]);
@@ -196,7 +197,7 @@ describe('a read-only endpoint that forwards writes', () => {
       hint: /strata connection-string/,
     });
     await set('off');
-    await sleep(KEPT_MS); // The pool caches the endpoint's settings for this long.
+    await sleep(KEPT_MS); // Wait until the pool's cache of the endpoint's settings has expired.
     await assert.rejects(platform.psql('INSERT INTO notes VALUES (700)', uri), READ_FIRST);
     await assert.rejects(set('perhaps'), /strata.forward_writes must be on or off/);
   });

@@ -29,7 +29,10 @@ const LEFT = [
   'PREPARE secret AS SELECT 7',
 ];
 
-/** This statement is used rarely, because it retires the server connection and a new one is slow to open. */
+/**
+ * The test rarely creates a temporary table, because that makes the pool close the server connection, and a new one is
+ * slow to open.
+ */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 
 const LOOK = `SELECT current_user::text, session_user::text, current_setting('work_mem'), current_setting('app.tenant_id', true),

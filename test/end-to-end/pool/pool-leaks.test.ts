@@ -12,7 +12,8 @@ import { PooledPostgres } from './pooled-postgres.ts';
 
 const pooled = await PooledPostgres.start();
 after(async () => pooled[Symbol.asyncDispose]());
-await pooled.admin.query('ALTER ROLE alice CONNECTION LIMIT 1'); // all clients share one server connection
+// The connection limit makes all clients share one server connection.
+await pooled.admin.query('ALTER ROLE alice CONNECTION LIMIT 1');
 await pooled.admin.query('CREATE ROLE guest; GRANT guest TO alice');
 
 interface State {
@@ -149,7 +150,8 @@ test("if a backend cannot be cleared, the next client's statements run once on a
   const parameters = {
     user: 'alice',
     database: 'alice',
-    client_encoding: 'UTF8', // The same value as the pg driver sends, so that both clients share server connections.
+    // Send the same `client_encoding` as the pg driver, so that both clients share server connections.
+    client_encoding: 'UTF8',
     options: 'endpoint=ep-test-pooler',
   };
   const other = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });

@@ -83,11 +83,12 @@ test('killed clients release all server connections, and their transactions are 
     env: { ...process.env, URI: pooled.connectionString() },
     stdio: ['ignore', 'pipe', 'inherit'],
   });
-  await observer.query('BEGIN'); // Holds a server connection.
+  await observer.query('BEGIN'); // The open transaction holds a server connection.
   await once(child.stdout, 'data');
   child.kill('SIGKILL');
   await once(child, 'exit');
-  await observer.query('LOCK TABLE begun'); // Returns once all transactions of the killed clients have ended.
+  // The lock is granted once all transactions of the killed clients have ended.
+  await observer.query('LOCK TABLE begun');
   assert.equal((await observer.query('SELECT FROM begun')).rowCount, 0);
   await observer.query('COMMIT');
   await waitUntil(async () => (await show(observer)).every(({ state }) => state === 'free'), 'nobody is served');

@@ -73,7 +73,7 @@ export class PooledPostgres implements AsyncDisposable {
       ...poolOptions,
       host: '127.0.0.1',
       port: 0,
-      libraryDirs: undefined, // This Postgres does not accept socket handoff.
+      libraryDirs: undefined, // Disable socket handoff, which the test's Postgres does not accept.
       connections: new Connections(await loadNativeSockets([directory])),
       certificateFor: (names) => authority.issue(names),
       refusedRoles: ['postgres'],

@@ -115,9 +115,9 @@ const PREPARED = {
 const COPIES: readonly (readonly [string, number])[] = [
   ['COPY public.loaded FROM STDIN', 1],
   ['COPY public.loaded FROM STDIN', 1],
-  ['COPY public.deferred FROM STDIN', 1], // fails at commit
-  ['COPY public.missing FROM STDIN', 1], // fails before CopyInResponse
-  ['COPY public.loaded FROM STDIN (FREEZE)', 1], // fails after CopyInResponse, before it reads a message
+  ['COPY public.deferred FROM STDIN', 1], // This COPY fails at commit.
+  ['COPY public.missing FROM STDIN', 1], // This COPY fails before CopyInResponse.
+  ['COPY public.loaded FROM STDIN (FREEZE)', 1], // This COPY fails after CopyInResponse, before reading data.
   ['COPY public.loaded FROM STDIN; SELECT 1; COPY public.loaded FROM STDIN', 2],
   ['COPY (SELECT 6 / n FROM generate_series(3, 0, -1) AS n) TO STDOUT', 0],
   ['COPY (SELECT 1) TO STDOUT', 1],
@@ -220,7 +220,7 @@ export class RandomSteps {
   #copy(): Buffer[] {
     const [text, count] = this.pick(COPIES);
     const isExtended = count < 2 && this.random(2) === 0;
-    // The statement has its own name, because a later step may bind the unnamed one without sending data.
+    // Use a named statement for COPY, because a later step may bind the unnamed statement without sending data.
     const execute = [close('copy'), parse('copy', text), bind('copy'), EXECUTE];
     const messages = isExtended ? [...execute, this.pick([SYNC, SYNC, FLUSH])] : [query(text)];
     for (let copy = 0; copy < count; copy++) {

@@ -100,7 +100,7 @@ test('a backup waits for a pending commit decision, and has no partial cross-sha
 
 test('a backup taken during a split or an undo has the shard layout of its LSNs', { skip: unlessAll }, async () => {
   await checkBackup(await writers.progress(), () => platform.cli(['shards', 'split', '--timeout', '60']));
-  // A write to a reference table would make an undo fail.
+  // Stop the writers, because a write to a reference table would make undoing the split fail.
   await writers.stop();
   await checkBackup(writers.acknowledged, () => platform.cli(['shards', 'undo']));
 });

@@ -38,7 +38,7 @@ export class LedgerWriters {
       }
     };
     this.#running = Promise.all([write('payments'), write('rates')]);
-    this.#running.catch(() => {}); // `stop` reports the error.
+    this.#running.catch(() => {}); // Avoid an unhandled rejection. `stop` reports a writer's error.
   }
 
   /** Waits until both writers have committed again, and returns the acknowledged counts. */

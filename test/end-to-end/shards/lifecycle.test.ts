@@ -97,7 +97,7 @@ test(
     await shop.change('s1/split');
     const { name, endpoint_id: id, first_bucket: first, last_bucket: last } = (await shop.shards())[1]!;
     const tenant = TENANTS.find((each) => bucketOf(String(each)) >= first && bucketOf(String(each)) <= last);
-    assert.equal(await sizeOf(id!), 0.5); // An endpoint starts at its greatest size.
+    assert.equal(await sizeOf(id!), 0.5); // An endpoint starts at its maximum size.
     for (const each of [homeId, id!]) for (const size of ['0.25', '0.25-0.5']) await setSize(each, size);
     assert.equal(await sizeOf(id!), 0.25);
     const client = await shop.connect();

@@ -117,7 +117,8 @@ test('an undo never keeps an old version of a row that a trigger has changed aga
     CREATE TRIGGER revise AFTER UPDATE ON drafts FOR EACH ROW WHEN (NEW.version = 2) EXECUTE FUNCTION revise();
     INSERT INTO drafts VALUES (${UPPER_TENANT}, 0, 1)`);
   await assert.rejects(shop.sql('ALTER TABLE drafts ENABLE ALWAYS TRIGGER revise'), /ST-S015/);
-  // The first batch of 2,000 changes ends between the trigger's changes and the statement's.
+  // Insert enough rows for the first batch of 2,000 moved changes to end between the trigger's changes and the
+  // statement's.
   const { status } = await shop.changeWithPause(undo, 'beginMove', () =>
     shop.sql(`INSERT INTO drafts SELECT ${UPPER_TENANT}, n, 1 FROM generate_series(1, 1998) n;
       UPDATE drafts SET version = 2 WHERE tenant_id = ${UPPER_TENANT} AND id = 0`),
@@ -171,7 +172,8 @@ const ALWAYS_RUN = new Set(['split drainReads source', 'undo drainReads writeMov
 for (const kind of ['split', 'undo'] as const) {
   for (const step of STEPS[kind]) {
     for (const victim of ['source', 'target', 'proxy', 'platform']) {
-      if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue; // The target is not running yet.
+      // The target shard is not running yet at this step of a split.
+      if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue;
       const skip = !ALWAYS_RUN.has(`${kind} ${step} ${victim}`) && unlessAll;
       test(`nothing is lost if the ${victim} is killed at "${step}" of the ${kind}`, { skip }, async () => {
         const last = await haveShards(kind === 'split' ? 1 : 2);

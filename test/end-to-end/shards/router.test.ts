@@ -239,7 +239,7 @@ test('undoing the splits brings all rows back to one shard', async () => {
   await platform.cli(['shards', 'remove']);
   const whole = await platform.connect(direct);
   assert.deepEqual(await rows('SELECT count(*), sum(total), (SELECT count(*) FROM notes) FROM orders', [], whole), [
-    noPsql ? ['12', '792', '12'] : ['24', '876', '12'], // The test of COPY adds 12 orders.
+    noPsql ? ['12', '792', '12'] : ['24', '876', '12'], // The earlier COPY test, which needs psql, adds 12 orders.
   ]);
   await whole.end();
   await assert.rejects(client.query('SELECT 1'), /no longer sharded/);

@@ -95,7 +95,7 @@ test('partitions are created, attached, written, detached and moved as on one Po
       twin,
       'SET strata.scatter = on',
       'UPDATE events SET day = 2 WHERE k = :k AND day = 15 RETURNING tableoid::regclass',
-      // The default partition still has outdated rows of this range.
+      // The default partition still has outdated rows in the range of the new partition.
       'CREATE TABLE middle PARTITION OF events FOR VALUES FROM (10) TO (20)',
       'CREATE TABLE late (what text, day int NOT NULL, k int NOT NULL)',
       "INSERT INTO late VALUES ('before', 20, :k)",

@@ -96,7 +96,8 @@ async function holdCommit(client: Client, isDecided: boolean, disturb: () => Pro
       const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
       const untilCommitted = (timeoutMs?: number) =>
         waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
-      // A router that is short of CPU may still have been waiting for the stopped backend.
+      // If the home shard does not commit, resume the stopped backend. A router that is short of CPU may still be
+      // waiting for it.
       await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
     }
     await disturb();

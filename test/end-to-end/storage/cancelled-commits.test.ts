@@ -80,7 +80,7 @@ describe('cancelling a commit that waits for the quorum', () => {
         for (const { pid } of cancelled) await observer.query('SELECT pg_cancel_backend($1)', [pid]);
         await observer.query('SELECT pg_terminate_backend($1)', [terminated.pid]);
         await waitUntil(() => terminated.result !== undefined, 'the terminated session has ended');
-        await sleep(500); // Time for the statement timeout to expire and for the cancel requests to take effect.
+        await sleep(500); // Allow time for the statement timeout to expire and for the cancel requests to take effect.
         assert.equal(notices.join(), notices.filter((notice) => notice.includes('terminating')).join());
         assert.equal(await waitingCount(), all.length - 1, 'the others still wait');
       } finally {

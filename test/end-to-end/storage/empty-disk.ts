@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 export interface StoreStatus {
-  /** Absent while the pageserver does not respond. */
+  /** The object store's status. Absent while the pageserver does not respond. */
   readonly object_store?: { readonly location: string; readonly pending_branches: number; readonly failure?: string };
 }
 

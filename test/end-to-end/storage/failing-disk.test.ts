@@ -78,7 +78,7 @@ describe('a platform with a failing pageserver disk', () => {
     let damagedCount = 0;
     for (const folder of readdirSync(timelines)) {
       for (const name of readdirSync(join(timelines, folder))) {
-        // Only delta layers, because the layers of an import cannot be rebuilt from WAL.
+        // Corrupt only delta layers, because the layers of an import cannot be rebuilt from WAL.
         if (!/__[0-9A-F]{16}-[0-9A-F]{16}/.test(name)) continue;
         const path = join(timelines, folder, name);
         const bytes = readFileSync(path);

@@ -43,7 +43,7 @@ export interface FaultOptions {
   readonly rounds: number;
   readonly seed: number;
   readonly log: (text: string) => void;
-  /** If true, pgbench runs throughout. */
+  /** If true, pgbench runs during all rounds of faults. */
   readonly withPgbench?: boolean;
   /** If true, each safekeeper has its own network namespace. Needs root. */
   readonly withNamespaces?: boolean;
@@ -101,7 +101,8 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
     const conninfo = `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable connect_timeout=2`;
     await standby.start(`${STANDBY_SETTINGS}primary_conninfo = '${conninfo}'`);
     const onStandby = await standby.connect();
-    onStandby.on('error', () => {}); // This connection stays open until the end of the run.
+    // Ignore errors on the standby's connection, which stays open until the end of the run.
+    onStandby.on('error', () => {});
 
     const writers = startWriters(connect, history, random);
     const pgbench = withPgbench ? await startPgbench(connect) : undefined;
@@ -210,7 +211,7 @@ async function restartPostgres({ primary, startPrimary, leader }: World, pauseMs
       break;
     } catch (error) {
       if (attempt === 20) throw error;
-      await sleep(200); // The old postmaster's child processes are still exiting.
+      await sleep(200); // Retry, because the old postmaster's child processes may still be exiting.
     }
   }
   await leader.replace(false);
@@ -265,7 +266,7 @@ class Leader {
         break;
       } catch (error) {
         if (attempt === 50) throw error;
-        await sleep(100); // The old proposer still holds the replication slot.
+        await sleep(100); // Retry, because the old proposer may still hold the replication slot.
       }
     }
     const started = this.#push;

@@ -203,7 +203,8 @@ class World {
         this.#stopSafekeeper();
         await sleep(2 * pauseMs);
         await platform.killEverything();
-        const starting = platform.start().catch(() => {}); // This start fails, because it is killed below.
+        // Ignore the failure of this start, which the test kills on purpose.
+        const starting = platform.start().catch(() => {});
         await sleep(200 + 4 * pauseMs);
         await platform.killEverything();
         await starting;

@@ -39,7 +39,7 @@ describe('a platform with one safekeeper', () => {
             acknowledged.push(n);
           }
         } catch {
-          // The compute has ended.
+          // The writer stops when its compute has ended.
         }
       }),
     );
@@ -100,7 +100,7 @@ describe('a platform with one safekeeper', () => {
         .query(`INSERT INTO marks VALUES (${n}); SELECT count(*) FROM generate_series(1, 5000000)`)
         .then(
           () => void acknowledged.push(n),
-          () => {}, // The backend was killed.
+          () => {}, // The query fails if its backend is killed.
         );
       await sleep(100);
       for (const { pid } of platform.postmasters()) kill(pid);
@@ -126,7 +126,7 @@ describe('a platform with one safekeeper', () => {
         const endpoints = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);
         return endpoints.find((each) => each.id === id)?.current_state === 'idle';
       }, 'it is suspended');
-      // After the suspend, this directory is only a cache.
+      // After the suspend, the compute's directory is only a cache, so deleting it must lose nothing.
       rmSync(join(platform.dataDir, 'computes', id), { recursive: true });
       await assertAllThere();
     }
@@ -151,7 +151,8 @@ describe('a platform with one safekeeper', () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     await platform.psql('SELECT 1');
-    await platform.api('POST', `/projects/${project.id}/branches`, { branch: {} }); // Opens the platform's session.
+    // Creating a branch makes the platform open its own session on the compute.
+    await platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });
     const admin = await platform.connectAdmin(id);
     const { rows } = await admin.query<{ pid: number; backend_type: string }>(
       `SELECT pid, backend_type FROM pg_stat_activity
@@ -161,7 +162,8 @@ describe('a platform with one safekeeper', () => {
     const signal = (type: string, name: string): void => {
       for (const row of rows) if (row.backend_type === type) process.kill(row.pid, name);
     };
-    // The request reaches the platform's session, which the suspend then ends. The checkpointer delays the exit.
+    // Stop two processes: the platform's own session, so that the suspend ends it during the branch request, and the
+    // checkpointer, which delays Postgres' exit.
     signal('checkpointer', 'SIGSTOP');
     signal('client backend', 'SIGSTOP');
     const created = platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });

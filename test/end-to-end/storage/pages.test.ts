@@ -79,7 +79,8 @@ describe('pages of a pgbench run', () => {
     await platform.psql('SELECT 1');
     admin = await platform.connectAdmin(endpointId);
     await admin.query("ALTER SYSTEM SET wal_consistency_checking = 'all'");
-    await admin.query('ALTER SYSTEM SET autovacuum = off'); // So that no page changes during the comparison.
+    // Turn autovacuum off, so that no page changes during the comparison.
+    await admin.query('ALTER SYSTEM SET autovacuum = off');
     await admin.query('SELECT pg_reload_conf()');
     await admin.query('CREATE EXTENSION pageinspect');
 

@@ -84,7 +84,7 @@ describe('crashes under pgbench load', () => {
           acknowledged.push(n);
         }
       } catch {
-        // The platform was killed.
+        // The writer stops when the platform is killed.
       }
     });
     await sleep(2000);
