@@ -11,7 +11,7 @@ import { readCacheUse, readPageMap, relationBytes } from '../../../src/compute/p
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('branches', () => {
+describe('branch creation and deletion', () => {
   let platform: TestPlatform;
 
   before(async () => {

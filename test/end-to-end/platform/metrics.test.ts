@@ -7,7 +7,7 @@ import { after, before, suite, test } from 'node:test';
 import { noPromtool } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('metrics', () => {
+suite('Prometheus metrics', () => {
   let platform: TestPlatform;
 
   before(async () => {

@@ -6,7 +6,7 @@ import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
 const { platform, pageserver, timelineId, stored, scrub } = await startScrubbedPlatform();
 
-describe('scrub', () => {
+describe('scrub of a healthy platform', () => {
   test('scrub passes on a healthy platform, and verifies sampled pages against the WAL', async () => {
     await platform.cli(['branches', 'create', '--name', 'side']);
     const { code, report, error } = await scrub('--seed', '7', '--sample', '600');
