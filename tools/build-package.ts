@@ -67,7 +67,7 @@ async function bundle(script: string): Promise<Metafile> {
     sourcemap: 'linked',
     sourcesContent: false,
     plugins: [places],
-    external: ['libpg-query'], // Not bundled, because it reads a file from its own package.
+    external: ['libpg-query'], // libpg-query is not bundled, because it reads a file from its own package.
     metafile: true,
     logLevel: 'warning',
   });
@@ -91,5 +91,5 @@ for (const library of NATIVE_LIBRARIES) {
 bundles.push(await buildLibrary(), await buildConsole());
 cpSync(join(SOURCE, 'console/build'), join(TARGET, 'console/build'), { recursive: true });
 writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles));
-// Tests and the image use the Node in node_modules.
+// Bundle Node only for the npm package. Tests and the container image use the Node in node_modules.
 if (process.env['npm_lifecycle_event'] === 'prepare') bundleNode(join(TARGET, 'runtime'));

@@ -40,7 +40,8 @@ const violations = [
   ...crowdedFolders(),
   ...tableViolations(testFiles),
   ...quickSuiteViolations(testFiles),
-  ...(forbidden.length > 0 ? [] : cycles()), // One forbidden import can close dozens of cycles.
+  // Report cycles only if there is no forbidden import, because one such import can close dozens of cycles.
+  ...(forbidden.length > 0 ? [] : cycles()),
 ];
 if (violations.length > 0) {
   console.error(violations.join('\n'));

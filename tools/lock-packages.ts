@@ -20,7 +20,7 @@ interface Resolved {
 }
 
 interface Recipe {
-  /** The package whose version is shown. */
+  /** The conda package whose version is shown as the extension's version. */
   readonly main: string;
   readonly keeps: (name: string) => boolean;
 }

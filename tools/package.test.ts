@@ -5,7 +5,7 @@ import { test } from 'node:test';
 
 type LockedPackage = Partial<Record<'bin' | 'dependencies' | 'optionalDependencies' | 'peerDependencies', object>>;
 
-// npm and Yarn 1 link the programs of indirect dependencies too.
+// Check indirect dependencies too, because npm and Yarn 1 also link their executables.
 test('no dependency of Strata installs an executable', () => {
   const { packages } = JSON.parse(readFileSync(join(import.meta.dirname, '../package-lock.json'), 'utf8')) as {
     packages: Record<string, LockedPackage>;
