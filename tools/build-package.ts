@@ -24,7 +24,8 @@ const TARGET = resolve(import.meta.dirname, '../dist');
 const SCRIPT_NAME = /(?<=\(import\.meta\.dirname, '|new URL\(')([\w-]+)\.ts(?=')/g;
 /** Defines `require`, which bundled CommonJS libraries need. */
 const REQUIRE =
-  "import { createRequire as createRequireHere } from 'node:module'; const require = createRequireHere(import.meta.url);";
+  "import { createRequire as createRequireHere } from 'node:module'; " +
+  'const require = createRequireHere(import.meta.url);';
 
 /** Returns the output directory for a source directory. */
 const targetOf = (folder: string): string => join(TARGET, relative(SOURCE, folder));

@@ -58,7 +58,9 @@ export async function agents({ quick }: { readonly quick: boolean }): Promise<Ro
       ...(stopped ? { note: `vanilla: ${formatBytes(vanilla[field])} for ${vanilla.stepCount} steps` } : {}),
     });
     const rate: Row = {
-      question: `agents, ${shape.name}: ${shape.workerCount} workers × ${shape.stepsPerWorker} steps, depth ${strata.depth}`,
+      question:
+        `agents, ${shape.name}: ${shape.workerCount} workers × ${shape.stepsPerWorker} steps, ` +
+        `depth ${strata.depth}`,
       unit: 'steps/s',
       vanilla: vanilla.stepCount / vanilla.seconds,
       strata: strata.stepCount / strata.seconds,

@@ -110,7 +110,9 @@ class Comparison {
         vanilla: undefined,
         strata: percentile(singles.value, 0.99),
         isRate: false,
-        note: `p50 ${median(singles.value).toFixed(2)} ms, maximum ${percentile(singles.value, 1).toFixed(1)} ms, ${singles.value.length} reads`,
+        note:
+          `p50 ${median(singles.value).toFixed(2)} ms, maximum ${percentile(singles.value, 1).toFixed(1)} ms, ` +
+          `${singles.value.length} reads`,
       },
     ];
   }

@@ -47,7 +47,9 @@ async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]
     vanilla: median(theirs),
     strata: median(tookMs),
     isRate: false,
-    note: `p99 ${percentile(tookMs, 0.99).toFixed(0)} ms, vanilla p99 ${percentile(theirs, 0.99).toFixed(0)} ms; ${describe(parts)}`,
+    note:
+      `p99 ${percentile(tookMs, 0.99).toFixed(0)} ms, vanilla p99 ${percentile(theirs, 0.99).toFixed(0)} ms; ` +
+      describe(parts),
   });
   return [row('wake from zero to first row, cold cache', cold), row('wake with kept cache', kept)];
 }

@@ -50,12 +50,16 @@ export async function commitLatency({ quick }: { readonly quick: boolean }): Pro
     const measured = ours.slice(WARM_UP);
     const floorMs = median(floors.slice(WARM_UP));
     rows.push({
-      question: `added to one durable write by proposer and ${safekeeperCount} safekeeper${safekeeperCount === 1 ? '' : 's'}${idleCount === 0 ? '' : ' with 1,000 idle branches'}, p50`,
+      question:
+        `added to one durable write by proposer and ${safekeeperCount} ` +
+        `safekeeper${safekeeperCount === 1 ? '' : 's'}${idleCount === 0 ? '' : ' with 1,000 idle branches'}, p50`,
       unit: 'ms',
       vanilla: undefined,
       strata: median(measured) - floorMs,
       isRate: false,
-      note: `${median(measured).toFixed(2)} ms in all, p99 ${percentile(measured, 0.99).toFixed(2)} ms; the write alone ${floorMs.toFixed(2)} ms`,
+      note:
+        `${median(measured).toFixed(2)} ms in all, p99 ${percentile(measured, 0.99).toFixed(2)} ms; ` +
+        `the write alone ${floorMs.toFixed(2)} ms`,
     });
   }
   return rows;

@@ -55,7 +55,9 @@ function measureApart({ startLsn, version, bytes }: BenchedWal, rounds: number):
 
 function toRows({ bytes, records, speed, floor }: Measured, what: string): Row[] {
   const question = `decode WAL ${what}`;
-  const note = `${(bytes / 1e6).toFixed(0)} MB, ${Math.round(bytes / records)} bytes a record; CRC alone ${floor.toFixed(0)} MB/s`;
+  const note =
+    `${(bytes / 1e6).toFixed(0)} MB, ${Math.round(bytes / records)} bytes a record; ` +
+    `CRC alone ${floor.toFixed(0)} MB/s`;
   return [
     { question, unit: 'MB/s', vanilla: undefined, strata: speed, isRate: true, note },
     { question, unit: 'records/s', vanilla: undefined, strata: (speed * 1e6 * records) / bytes, isRate: true },

@@ -144,7 +144,8 @@ function latency(what: string, times: PageTimes, floor: PageTimes): Row {
     isRate: false,
     note:
       `p99 ${figure(0.99)} µs, ${times.singleServerUs.toFixed(0)} µs of the server's processor; ` +
-      `a server without a store: ${percentile(floor.singlesUs, 0.5).toFixed(0)} and ${floor.singleServerUs.toFixed(0)} µs`,
+      `a server without a store: ${percentile(floor.singlesUs, 0.5).toFixed(0)} ` +
+      `and ${floor.singleServerUs.toFixed(0)} µs`,
   };
 }
 
@@ -157,7 +158,8 @@ function rate(what: string, times: PageTimes, floor: PageTimes): Row {
     isRate: true,
     note:
       `${times.batchedServerUs.toFixed(1)} µs of the server's processor for each page; ` +
-      `a server without a store: ${floor.batchesMegabytesPerSecond.toFixed(0)} MB/s, ${floor.batchedServerUs.toFixed(1)} µs`,
+      `a server without a store: ${floor.batchesMegabytesPerSecond.toFixed(0)} MB/s, ` +
+      `${floor.batchedServerUs.toFixed(1)} µs`,
   };
 }
 

@@ -62,7 +62,9 @@ export async function nestedBranches({ quick }: { readonly quick: boolean }): Pr
         vanilla: undefined,
         strata: deepestOverSocketUs!,
         isRate: false,
-        note: `${(deepestOverSocketUs! / firstOverSocketUs!).toFixed(2)} × the root's own ${firstOverSocketUs!.toFixed(0)} µs`,
+        note:
+          `${(deepestOverSocketUs! / firstOverSocketUs!).toFixed(2)} × the root's own ` +
+          `${firstOverSocketUs!.toFixed(0)} µs`,
       },
       {
         question: `a page of the root, read through ${depth} nested branches`,

@@ -143,7 +143,9 @@ async function manyBranches(count: number): Promise<Row[]> {
         question: `page store: create a branch, ${present} present, p50 (p99 in note)`,
         unit: 'ms',
         strata: median(last),
-        note: `p99 ${percentile(last, 0.99).toFixed(2)} ms; the first 100: ${median(times.slice(0, 100)).toFixed(2)} ms`,
+        note:
+          `p99 ${percentile(last, 0.99).toFixed(2)} ms; the first 100: ` +
+          `${median(times.slice(0, 100)).toFixed(2)} ms`,
       },
       {
         ...common,

@@ -70,9 +70,15 @@ export function walLags(statuses: ReadonlyMap<number, readonly TimelineWalStatus
 /** Returns advice for the operator when a timeline's WAL is lost or corrupt on the safekeepers `ids`. */
 export function lostLogAdvice(ids: readonly number[], safekeeperCount: number): string {
   if (ids.length <= (safekeeperCount - 1) / 2) {
-    return `the other safekeepers repair it automatically within a minute or two: check the disk, and if the problem persists, run "strata safekeepers replace ${ids.join(' ')}"`;
+    return (
+      'the other safekeepers repair it automatically within a minute or two: ' +
+      `check the disk, and if the problem persists, run "strata safekeepers replace ${ids.join(' ')}"`
+    );
   }
-  return `too few other safekeepers have this WAL to repair it: restore the contents of the disk, or run "strata safekeepers rebuild", which first reports what would be lost`;
+  return (
+    'too few other safekeepers have this WAL to repair it: restore the contents of the disk, ' +
+    'or run "strata safekeepers rebuild", which first reports what would be lost'
+  );
 }
 
 /** Connection details for reading a branch's WAL over the Postgres replication protocol. */

@@ -163,7 +163,8 @@ async function compile(args: readonly string[], title: string): Promise<void> {
   }
   throw new StrataError(
     'bad-request',
-    `no C compiler was found (tried ${compilers.join(', ')}), and ${title} needs one: install gcc or clang (for example apt-get install gcc libc6-dev), or set CC`,
+    `no C compiler was found (tried ${compilers.join(', ')}), and ${title} needs one: ` +
+      'install gcc or clang (for example apt-get install gcc libc6-dev), or set CC',
   );
 }
 

@@ -370,7 +370,8 @@ export class Control implements WakeService {
       : 'is not stored, because the project has store_passwords: false';
     throw new StrataError(
       'conflict',
-      `the password of role ${name} on branch ${branchId} ${why}: add it to the connection string yourself, or generate a new one with: strata reset-password ${branchId} --role ${name}`,
+      `the password of role ${name} on branch ${branchId} ${why}: add it to the connection string yourself, ` +
+        `or generate a new one with: strata reset-password ${branchId} --role ${name}`,
     );
   }
 

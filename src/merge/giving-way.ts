@@ -54,7 +54,9 @@ export async function givingWay<T>(
   }
   throw new StrataError(
     'conflict',
-    `the merge would have blocked clients for more than ${maxWaitMs} ms in each of ${TRIES} attempts, so nothing was merged: retry when these rows and tables are less busy, cherry-pick fewer at a time, or raise --max-wait (max_wait_ms)`,
+    `the merge would have blocked clients for more than ${maxWaitMs} ms in each of ${TRIES} attempts, ` +
+      'so nothing was merged: retry when these rows and tables are less busy, cherry-pick fewer at a time, ' +
+      'or raise --max-wait (max_wait_ms)',
   );
 }
 

@@ -16,9 +16,11 @@ import { refuseIdleRules } from './rows/rules.ts';
 import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
-  'the database is new in the source branch and is not merged: create a database with that name in the target branch, then merge again';
+  'the database is new in the source branch and is not merged: create a database with that name in the target ' +
+  'branch, then merge again';
 const IS_GONE =
-  'the database was dropped in the source branch but is kept in the target branch: drop it there if it is no longer needed';
+  'the database was dropped in the source branch but is kept in the target branch: ' +
+  'drop it there if it is no longer needed';
 const IS_GONE_HERE =
   'the database was dropped in the target branch, so its contents in the source branch are not merged';
 

@@ -110,17 +110,20 @@ export function textDifferences(there: DatabaseProperties, here: DatabasePropert
     const advice = `; to match the source, install the locale ${there.collate} on this machine and import into a new project`;
     const isSame = swapped === undefined && folded === undefined;
     notes.push(
-      `the database uses ${formHere}, but the source uses ${formThere}${isSame ? ': sort order and case folding are the same' : isLocaleMissing ? advice : ''}`,
+      `the database uses ${formHere}, but the source uses ` +
+        `${formThere}${isSame ? ': sort order and case folding are the same' : isLocaleMissing ? advice : ''}`,
     );
   }
   if (swapped !== undefined) {
     notes.push(
-      `the sort order differs (${swapped.join(' sorts before ')} in the source, but after it here): ORDER BY and range conditions may return different results`,
+      `the sort order differs (${swapped.join(' sorts before ')} in the source, but after it here): ` +
+        'ORDER BY and range conditions may return different results',
     );
   }
   if (folded !== undefined) {
     notes.push(
-      `upper() or lower() of ${folded} differs from the source: ILIKE, citext and unique indexes on lower() may treat different strings as equal`,
+      `upper() or lower() of ${folded} differs from the source: ILIKE, citext and unique indexes on lower() may ` +
+        'treat different strings as equal',
     );
   }
   return notes;

@@ -104,7 +104,8 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
   const version = versionOfCatalog(catalogVersion);
   if (version === undefined || bytes.readUInt32LE(8) !== versionFacts(version).controlVersion) {
     throw new ControlFileError(
-      `control file version ${bytes.readUInt32LE(8)}, catalog version ${catalogVersion} is not from a supported Postgres version`,
+      `control file version ${bytes.readUInt32LE(8)}, catalog version ${catalogVersion} is not from a supported ` +
+        'Postgres version',
     );
   }
   const at = (offset: number): number => fieldOffset(offset, version);

@@ -72,7 +72,9 @@ function refusal(error: unknown): unknown {
   if (!(error instanceof DatabaseError)) return error;
   const { message, hint } = error;
   const told = [message, ...(hint === undefined ? [] : [hint.replace(/\.$/, '')])].join(': ');
-  const text = `could not change the databases in one transaction, so none was changed: ${told}; or change one database at a time`;
+  const text =
+    `could not change the databases in one transaction, so none was changed: ${told}; ` +
+    'or change one database at a time';
   return new StrataError('conflict', text, { cause: error });
 }
 

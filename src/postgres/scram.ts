@@ -185,7 +185,8 @@ async function deriveKeys(password: Password, salt: string, iterations: number):
   if (iterations > ITERATIONS_MAX) {
     throw new StrataError(
       'bad-request',
-      `the role's password is hashed with ${iterations} iterations, and the limit is ${ITERATIONS_MAX}: lower scram_iterations and set the password again`,
+      `the role's password is hashed with ${iterations} iterations, and the limit is ${ITERATIONS_MAX}: ` +
+        'lower scram_iterations and set the password again',
     );
   }
   const done = new AbortController();

@@ -114,7 +114,8 @@ export async function decodeOffloaded(name: string, object: Buffer): Promise<Off
   const isWhole = bytes.length === object.readUInt32LE(16) && bytes.length === head.endLsn - head.fromLsn;
   if (!isWhole || head.fromLsn !== expected?.fromLsn || head.endLsn !== expected.endLsn) {
     throw new Error(
-      `${name}: contains ${bytes.length} bytes, ${formatLsn(head.fromLsn)} to ${formatLsn(head.endLsn)}, which does not match its name`,
+      `${name}: contains ${bytes.length} bytes, ${formatLsn(head.fromLsn)} to ${formatLsn(head.endLsn)}, ` +
+        'which does not match its name',
     );
   }
   return { ...head, bytes };

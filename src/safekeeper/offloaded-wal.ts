@@ -43,7 +43,8 @@ export class OffloadedWal {
     if (segment === undefined) {
       throw new StrataError(
         'history-gone',
-        `the WAL of timeline ${timeline.timelineId} at ${formatLsn(lsn)} has been removed: it is older than the retention period`,
+        `the WAL of timeline ${timeline.timelineId} at ${formatLsn(lsn)} has been removed: ` +
+          'it is older than the retention period',
       );
     }
     return segment.bytes.subarray(lsn - segment.fromLsn, Math.min(segment.endLsn, endLsn) - segment.fromLsn);

@@ -337,7 +337,8 @@ export class Timeline {
     this.#loss = `it ends at ${ends}, but was acknowledged up to ${was}`;
     this.#log.error(
       { ends, acknowledged: was },
-      'the WAL on this disk is corrupt: it ends before the acknowledged position. This safekeeper does not vote until other safekeepers have repaired it',
+      'the WAL on this disk is corrupt: it ends before the acknowledged position. ' +
+        'This safekeeper does not vote until other safekeepers have repaired it',
     );
     const { votesFrom } = state;
     if (votesFrom === undefined || compareLogs(mark, votesFrom) > 0) this.#state = { ...state, votesFrom: mark };

@@ -171,7 +171,8 @@ export class Timelines {
       const { timelineId } = identity;
       throw new StrataError(
         'unavailable',
-        `the local WAL of timeline ${timelineId} is corrupt; it is discarded only after the other safekeepers have elected a leader without it`,
+        `the local WAL of timeline ${timelineId} is corrupt; it is discarded only after the other safekeepers have ` +
+          'elected a leader without it',
       );
     }
     // The replacement for a lost log starts at its commit LSN, because no earlier WAL is needed from this safekeeper.
@@ -351,7 +352,8 @@ export class Timelines {
     if (votesFrom !== undefined || !((await this.#offloading?.wal.hasAny(identity)) ?? false)) return;
     throw new StrataError(
       'unavailable',
-      `timeline ${identity.timelineId} is missing on this safekeeper, but the object store has WAL for it: it must be rebuilt`,
+      `timeline ${identity.timelineId} is missing on this safekeeper, but the object store has WAL for it: ` +
+        'it must be rebuilt',
     );
   }
 

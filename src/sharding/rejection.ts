@@ -5,7 +5,8 @@
 
 export const REJECTIONS = {
   'ST-S001':
-    'Add an equality condition on the shard key of each sharded table, or join the tables on their keys. To read all shards, SET strata.scatter = on.',
+    'Add an equality condition on the shard key of each sharded table, or join the tables on their keys. ' +
+    'To read all shards, SET strata.scatter = on.',
   'ST-S002': 'Send one statement for each key.',
   'ST-S003': 'Give the shard key as a constant or a parameter in every inserted row.',
   'ST-S004': 'Delete the row, and insert it with the new key.',

@@ -22,7 +22,8 @@ export function assertAllowedIps(value: unknown): void {
   if (typeof value !== 'object' || Array.isArray(value) || !Array.isArray(ips) || typeof isForProtected !== 'boolean') {
     throw new StrataError(
       'bad-request',
-      `allowed_ips must be an object such as {"ips": ["203.0.113.5"], "protected_branches_only": false}, not ${JSON.stringify(value)}`,
+      'allowed_ips must be an object such as {"ips": ["203.0.113.5"], "protected_branches_only": false}, ' +
+        `not ${JSON.stringify(value)}`,
     );
   }
   const list = new BlockList();
@@ -30,7 +31,8 @@ export function assertAllowedIps(value: unknown): void {
     if (typeof text === 'string' && add(list, text)) continue;
     throw new StrataError(
       'bad-request',
-      `allowed_ips: ${JSON.stringify(text)} is not an address (203.0.113.5), network (203.0.113.0/24) or range (203.0.113.5-203.0.113.9)`,
+      `allowed_ips: ${JSON.stringify(text)} is not an address (203.0.113.5), network (203.0.113.0/24) or range ` +
+        '(203.0.113.5-203.0.113.9)',
     );
   }
 }

@@ -31,7 +31,8 @@ export function chooseVersion(protocol: string, server: VersionRange, bytes: Buf
   const older = client.newest < server.oldest ? 'client' : 'server';
   throw new StrataError(
     'bad-request',
-    `the client supports ${describe(client)} of the ${protocol} protocol, but the server supports ${describe(server)}: upgrade the ${older}`,
+    `the client supports ${describe(client)} of the ${protocol} protocol, but the server supports ` +
+      `${describe(server)}: upgrade the ${older}`,
   );
 }
 

@@ -97,7 +97,8 @@ export async function runServiceProcess<Config extends { readonly credentials: C
 function refuse(): never {
   const [name = 'this'] = process.argv.slice(2);
   process.stderr.write(
-    `strata: ${name} is an internal service: run "strata start" to start all services, or "strata --help" to list the commands\n`,
+    `strata: ${name} is an internal service: run "strata start" to start all services, or "strata --help" ` +
+      `to list the commands\n`,
   );
   process.exit(2);
 }

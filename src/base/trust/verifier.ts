@@ -74,14 +74,16 @@ function assertCurrent({ issuedAtMs, expiresAtMs }: Lifetime): void {
   if (nowMs >= expiresAtMs) {
     throw new StrataError(
       'unauthorized',
-      `the token expired at ${time(expiresAtMs)}, and this host's clock shows ${time(nowMs)}: get a new token, or correct the clock`,
+      `the token expired at ${time(expiresAtMs)}, and this host's clock shows ${time(nowMs)}: ` +
+        'get a new token, or correct the clock',
     );
   }
   if (issuedAtMs - nowMs > CLOCK_SKEW_MS_MAX) {
     const seconds = Math.round((issuedAtMs - nowMs) / 1000);
     throw new StrataError(
       'unauthorized',
-      `the token is not valid yet: the clock skew between its issuer and this host is at least ${seconds} s, and the limit is ${CLOCK_SKEW_MS_MAX / 1000} s: synchronize the clocks`,
+      `the token is not valid yet: the clock skew between its issuer and this host is at least ${seconds} s, ` +
+        `and the limit is ${CLOCK_SKEW_MS_MAX / 1000} s: synchronize the clocks`,
     );
   }
 }

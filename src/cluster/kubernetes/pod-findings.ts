@@ -69,8 +69,12 @@ function examineVolume(pod: Pod, { namespace, listing, nowMs }: PodFacts): Findi
   else if (deletionTimestamp !== undefined && nowMs > Date.parse(deletionTimestamp))
     problem = `${name} does not stop, because the node ${pod.spec.nodeName} does not respond`;
   else return undefined;
-  const replace = `kubectl -n ${namespace} delete --wait=false pvc/${claim} && kubectl -n ${namespace} delete --force pod/${name}`;
-  const next = `bring the volume back, or, if the other two safekeepers of its group are up, replace it with an empty one: ${replace}`;
+  const replace =
+    `kubectl -n ${namespace} delete --wait=false pvc/${claim} && ` +
+    `kubectl -n ${namespace} delete --force pod/${name}`;
+  const next =
+    'bring the volume back, or, if the other two safekeepers of its group are up, ' +
+    `replace it with an empty one: ${replace}`;
   return finding(`volume ${claim}`, problem, next);
 }
 

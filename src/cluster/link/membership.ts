@@ -63,7 +63,8 @@ export function decideEnrollment(
   if (known !== undefined && role === 'safekeeper') {
     throw new StrataError(
       'not-implemented',
-      `${known.id} joined at ${formatAddress(known)}, and cannot move to ${address} yet: use its original --host and --port`,
+      `${known.id} joined at ${formatAddress(known)}, and cannot move to ${address} yet: ` +
+        'use its original --host and --port',
     );
   }
   if (resident !== undefined && (known !== undefined || resident.role !== role)) {

@@ -51,7 +51,8 @@ export function readNodeFile(directory: string, role: NodeFile['role']): NodeFil
     if (!PLATFORM_FILES.some((name) => existsSync(join(directory, name)))) return undefined;
     throw new StrataError(
       'conflict',
-      `${directory} is the data directory of a platform on one machine: ${next} (to move its data, use "strata backup" and "strata cluster load")`,
+      `${directory} is the data directory of a platform on one machine: ${next} (to move its data, ` +
+        'use "strata backup" and "strata cluster load")',
     );
   }
   const { version, ...file } = parse(path);

@@ -83,7 +83,9 @@ function removeNode({ link, attachments }: NodeAdminOptions, name: string): void
   }
   const { role, number } = node.row;
   if (role === 'safekeeper') {
-    const next = `use "strata safekeepers replace ${number}" for a member, or "strata safekeepers remove ${number}" for a spare`;
+    const next =
+      `use "strata safekeepers replace ${number}" for a member, ` +
+      `or "strata safekeepers remove ${number}" for a spare`;
     throw new StrataError('bad-request', `${name} is a safekeeper: ${next}`);
   }
   if (node.row.pod_uid !== null) throw new StrataError('bad-request', `${name} is a pod: delete it with kubectl`);

@@ -70,7 +70,8 @@ function checkMembership(
     if (joinToken !== undefined) return;
     throw new StrataError(
       'bad-request',
-      `${dataDir} has not joined a cluster: check --data-dir, or pass a token from "strata cluster token ${role}" in STRATA_JOIN_TOKEN or --join-token-file`,
+      `${dataDir} has not joined a cluster: check --data-dir, or pass a token from "strata cluster token ${role}" ` +
+        'in STRATA_JOIN_TOKEN or --join-token-file',
     );
   }
   const { installation: cluster, roots } = member.credentials.trust;
@@ -86,7 +87,8 @@ function checkMembership(
   if (role === 'safekeeper' && formatAddress(member.address) !== formatAddress(options)) {
     throw new StrataError(
       'not-implemented',
-      `${member.name} joined at ${formatAddress(member.address)}, and cannot move to ${formatAddress(options)} yet: use its original --host and --port`,
+      `${member.name} joined at ${formatAddress(member.address)}, and cannot move to ${formatAddress(options)} ` +
+        'yet: use its original --host and --port',
     );
   }
 }

@@ -257,7 +257,8 @@ async function checkRoles(client: Client, ownerName: string): Promise<string[]> 
   const { rows: subscriptions } = await client.query<{ subname: string }>('SELECT subname FROM pg_subscription');
   if (subscriptions.length > 0) {
     notes.push(
-      `these subscriptions are disabled because the source cluster may still use them: ${list(subscriptions.map((s) => s.subname))}`,
+      'these subscriptions are disabled because the source cluster may still use them: ' +
+        list(subscriptions.map((s) => s.subname)),
     );
   }
   notes.push(...(await checkLocaleSettings(client)));
@@ -369,7 +370,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
   for (const { of, stored, actual } of collation.rows) {
     if (stored === actual) continue;
     notes.push(
-      `the collation of ${of} had version ${stored ?? 'none'} and has version ${actual ?? 'none'} here: REINDEX the indexes that use it, then run ALTER DATABASE or ALTER COLLATION … REFRESH COLLATION VERSION`,
+      `the collation of ${of} had version ${stored ?? 'none'} and has version ${actual ?? 'none'} here: ` +
+        'REINDEX the indexes that use it, then run ALTER DATABASE or ALTER COLLATION … REFRESH COLLATION VERSION',
     );
   }
   const missing = await client.query<{ extname: string }>(
@@ -377,7 +379,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
   );
   if (missing.rows.length > 0) {
     notes.push(
-      `extensions whose files are not installed here: ${list(missing.rows.map((row) => row.extname))} (see "strata extensions install --help")`,
+      `extensions whose files are not installed here: ${list(missing.rows.map((row) => row.extname))} ` +
+        '(see "strata extensions install --help")',
     );
   }
   const libraries = await missingLibraries(client);
@@ -390,7 +393,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
   );
   if (untrusted.rows.length > 0) {
     notes.push(
-      `these functions in untrusted languages can be called but not changed: ${list(untrusted.rows.map((row) => row.name))}`,
+      'these functions in untrusted languages can be called but not changed: ' +
+        list(untrusted.rows.map((row) => row.name)),
     );
   }
   return notes;

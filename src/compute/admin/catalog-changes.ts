@@ -91,7 +91,9 @@ const CODES: Readonly<Record<string, ErrorCode>> = {
 function refusal(error: unknown, change: CatalogChange): StrataError {
   if (!(error instanceof DatabaseError)) {
     const reason = error instanceof Error ? error.message : String(error);
-    const message = `the branch's Postgres stopped during the change (${reason}): check whether the change was applied, then try again`;
+    const message =
+      `the branch's Postgres stopped during the change (${reason}): check whether the change was applied, ` +
+      'then try again';
     return new StrataError('unavailable', message, { cause: error });
   }
   const code = CODES[error.code ?? ''] ?? 'internal';
@@ -103,7 +105,10 @@ function refusal(error: unknown, change: CatalogChange): StrataError {
 function adviceFor(sqlState: string | undefined, change: CatalogChange): string {
   if (sqlState === '2BP01' && change.kind === 'drop-role') {
     const name = escapeIdentifier(change.name);
-    return `in each of these databases, reassign its objects to another role and revoke its privileges: REASSIGN OWNED BY ${name} TO …; DROP OWNED BY ${name}`;
+    return (
+      'in each of these databases, reassign its objects to another role and revoke its privileges: ' +
+      `REASSIGN OWNED BY ${name} TO …; DROP OWNED BY ${name}`
+    );
   }
   if (sqlState === '55006' && 'name' in change) {
     const sessions = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = ${escapeLiteral(change.name)}`;

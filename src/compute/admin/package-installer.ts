@@ -20,7 +20,8 @@ export const packageInstaller: PackageInstaller = {
     if (user !== undefined && !isReachableBy(user, directory)) {
       throw new StrataError(
         'bad-request',
-        `Postgres runs as the user ${user.name}, who cannot read ${directory}: change its permissions, or start Strata with another STRATA_EXTENSIONS_DIR`,
+        `Postgres runs as the user ${user.name}, who cannot read ${directory}: change its permissions, ` +
+          'or start Strata with another STRATA_EXTENSIONS_DIR',
       );
     }
     const results = [];
@@ -49,7 +50,8 @@ function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: Packa
   if (name === undefined) {
     throw new StrataError(
       'bad-request',
-      `there is no package "${wanted}" (available: ${PACKAGE_NAMES.join(', ')}): "strata extensions" lists the extensions that need no installation, and others need your own Postgres build (--pg-bin-dir)`,
+      `there is no package "${wanted}" (available: ${PACKAGE_NAMES.join(', ')}): "strata extensions" lists the ` +
+        'extensions that need no installation, and others need your own Postgres build (--pg-bin-dir)',
     );
   }
   const builds = buildsOf(name);

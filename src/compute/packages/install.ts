@@ -59,7 +59,8 @@ export async function installBuild(
     if (error instanceof StrataError || options.signal?.aborted === true) throw error;
     throw new StrataError(
       'bad-request',
-      `could not install ${describeBuild(build)} in ${directory} (${(error as Error).message}): check that the directory is writable and has free space, or start Strata with another STRATA_EXTENSIONS_DIR`,
+      `could not install ${describeBuild(build)} in ${directory} (${(error as Error).message}): ` +
+        'check that the directory is writable and has free space, or start Strata with another STRATA_EXTENSIONS_DIR',
       { cause: error },
     );
   }

@@ -17,8 +17,10 @@ function missingHint(name: PackageName, pgVersion: number): string {
   const missing = describeMissingBuild(name, pgVersion, buildsOf(name));
   const how = isInPod() ? 'add it to the image, with this command in the Dockerfile' : 'install it';
   return missing === undefined
-    ? `The extension ${name} is not installed on this host. The platform's operator can ${how}: ${installCommandOf(name, pgVersion)}`
-    : `Strata cannot install it, because ${missing}. Use another major version, or your own Postgres build (--pg-bin-dir).`;
+    ? `The extension ${name} is not installed on this host. The platform's operator can ${how}: ` +
+        installCommandOf(name, pgVersion)
+    : `Strata cannot install it, because ${missing}. Use another major version, or your own Postgres build ` +
+        '(--pg-bin-dir).';
 }
 
 /** Directories for LD_LIBRARY_PATH. They must follow the build's own libraries, so that its ICU stays in use. */

@@ -108,7 +108,9 @@ function channelSource({ origin, pathname, username, password }: URL): Source {
         signal?.throwIfAborted();
         throw new StrataError(
           'unavailable',
-          `could not download ${name}/${archive.path} (${reasonOf(error)}): try again, set STRATA_CONDA_CHANNEL to a mirror of conda-forge, or install offline with "strata extensions download" and "strata extensions install --from"`,
+          `could not download ${name}/${archive.path} (${reasonOf(error)}): try again, set STRATA_CONDA_CHANNEL ` +
+            'to a mirror of conda-forge, or install offline with "strata extensions download" ' +
+            'and "strata extensions install --from"',
           { cause: error },
         );
       });
@@ -167,7 +169,8 @@ function verified(archive: Archive, bytes: Buffer, sourceName: string): Buffer {
   if (actual === archive.sha256) return bytes;
   throw new StrataError(
     'bad-request',
-    `${archive.path} from ${sourceName} has SHA-256 ${actual} instead of ${archive.sha256}: download it again, or use another source`,
+    `${archive.path} from ${sourceName} has SHA-256 ${actual} instead of ${archive.sha256}: ` +
+      'download it again, or use another source',
   );
 }
 

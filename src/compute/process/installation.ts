@@ -60,7 +60,8 @@ export function availablePgVersions(): readonly PgVersion[] {
   if (found.length > 0) return found;
   throw new StrataError(
     'bad-request',
-    `STRATA_PG_ROOT (${root}) contains no supported Postgres build: install one so that ${binDirIn(root, DEFAULT_PG_VERSION)} contains postgres and initdb, or unset the variable`,
+    `STRATA_PG_ROOT (${root}) contains no supported Postgres build: ` +
+      `install one so that ${binDirIn(root, DEFAULT_PG_VERSION)} contains postgres and initdb, or unset the variable`,
   );
 }
 
@@ -83,7 +84,8 @@ export function unprivilegedUser(): UnixUser | undefined {
   }
   throw new StrataError(
     'bad-request',
-    `cannot run Postgres as root, and none of the users ${UNPRIVILEGED_USERS.join(', ')} exists: create one (useradd --system postgres) or start Strata as another user`,
+    `cannot run Postgres as root, and none of the users ${UNPRIVILEGED_USERS.join(', ')} exists: ` +
+      'create one (useradd --system postgres) or start Strata as another user',
   );
 }
 
@@ -140,14 +142,16 @@ function installationInRoot(root: string, pgVersion: PgVersion): PostgresInstall
   if (!available.includes(pgVersion)) {
     throw new StrataError(
       'bad-request',
-      `Postgres ${pgVersion} is not installed in ${root} (available: ${available.join(', ')}): use an available version, build the image with ${pgVersion} in POSTGRES_MAJORS, or install it in ${binDir}`,
+      `Postgres ${pgVersion} is not installed in ${root} (available: ${available.join(', ')}): ` +
+        `use an available version, build the image with ${pgVersion} in POSTGRES_MAJORS, or install it in ${binDir}`,
     );
   }
   const installation = installationIn(binDir, undefined);
   if (installation.pgVersion === pgVersion) return installation;
   throw new StrataError(
     'bad-request',
-    `${binDir} contains Postgres ${installation.fullVersion}: name each directory in STRATA_PG_ROOT after its major version`,
+    `${binDir} contains Postgres ${installation.fullVersion}: name each directory in STRATA_PG_ROOT after its ` +
+      'major version',
   );
 }
 
@@ -178,7 +182,8 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
   if (pgVersion !== undefined && pgVersion !== major) {
     throw new StrataError(
       'bad-request',
-      `Postgres ${pgVersion} was requested, but ${binDir} contains ${fullVersion}: omit --pg-bin-dir to use the build from npm, or specify the bin directory of Postgres ${pgVersion}`,
+      `Postgres ${pgVersion} was requested, but ${binDir} contains ${fullVersion}: ` +
+        `omit --pg-bin-dir to use the build from npm, or specify the bin directory of Postgres ${pgVersion}`,
     );
   }
   const program = readFileSync(join(binDir, 'postgres'));
@@ -331,7 +336,8 @@ export function assertWritable(directory: string, mode: number): void {
   } catch (error) {
     throw new StrataError(
       'bad-request',
-      `${directory} is not writable (${error instanceof Error ? error.message : String(error)}): choose another directory with --data-dir`,
+      `${directory} is not writable (${error instanceof Error ? error.message : String(error)}): ` +
+        'choose another directory with --data-dir',
       { cause: error },
     );
   }

@@ -222,7 +222,8 @@ export class OwnWal {
     if (!existsSync(join(mark.instanceDir, 'data', 'pg_wal'))) {
       throw new StrataError(
         'conflict',
-        `the latest commits of this branch are only in ${mark.instanceDir}, which is missing: restore that directory, or remove ${this.#pathOf(timelineId)} to continue without them`,
+        `the latest commits of this branch are only in ${mark.instanceDir}, which is missing: ` +
+          `restore that directory, or remove ${this.#pathOf(timelineId)} to continue without them`,
       );
     }
     let proposer: Proposer | undefined;

@@ -164,7 +164,8 @@ export class BranchPoints {
     if (root.upgraded_lsn !== null && lsn < root.upgraded_lsn) {
       throw new StrataError(
         'history-gone',
-        `time ${formatTimestampUs(timestampUs)} is before the upgrade by dump and restore with which the history of branch ${branch.name} begins: use the branch that has the previous version`,
+        `time ${formatTimestampUs(timestampUs)} is before the upgrade by dump and restore with which the history ` +
+          `of branch ${branch.name} begins: use the branch that has the previous version`,
       );
     }
     return { ...this.#owned(keeper, lsn), keeper, isHead: false, timestampUs };
@@ -185,7 +186,8 @@ export class BranchPoints {
       if (timestampUs <= restore.shared_until_us) continue;
       throw new StrataError(
         'history-gone',
-        `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)} was replaced by the restore at ${formatTimestampMs(restore.restored_at!)}, and the backup branch of that restore was deleted`,
+        `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)} was replaced by the restore at ` +
+          `${formatTimestampMs(restore.restored_at!)}, and the backup branch of that restore was deleted`,
       );
     }
     return branch;

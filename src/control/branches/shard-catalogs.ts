@@ -16,7 +16,9 @@ export function rejectShardedDatabase(home: BranchRow, { database }: Layout, cha
   const isRenamed = change.kind === 'change-database' && change.newName !== undefined;
   if ((!isRenamed && change.kind !== 'drop-database') || change.name !== database.name) return;
   const action = isRenamed ? 'rename' : 'delete';
-  const message = `cannot ${action} database ${database.name} of branch ${home.name} because it is sharded: run "strata shards remove" first`;
+  const message =
+    `cannot ${action} database ${database.name} of branch ${home.name} because it is sharded: ` +
+    'run "strata shards remove" first';
   throw new StrataError('bad-request', message);
 }
 
@@ -45,7 +47,9 @@ export async function changeOnAllShards(
         prepared.push({ shard, endpointId, clockUs });
       })
       .catch((cause: unknown) => {
-        const message = `no shard was changed, because shard ${shardNameOf(shard)} failed (${toStrataError(cause).message}): try again`;
+        const message =
+          `no shard was changed, because shard ${shardNameOf(shard)} failed ` +
+          `(${toStrataError(cause).message}): try again`;
         throw new StrataError('unavailable', message, { cause });
       });
   const finish = (decision: 'commit' | 'rollback', afterUs: number): Promise<void> =>

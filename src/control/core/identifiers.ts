@@ -47,6 +47,7 @@ function assertLength(what: string, name: string): void {
   if (length <= IDENTIFIER_MAX_BYTES) return;
   throw new StrataError(
     'bad-request',
-    `${what} name ${JSON.stringify(name)} has ${length} bytes, but Postgres allows at most ${IDENTIFIER_MAX_BYTES}: choose a shorter name`,
+    `${what} name ${JSON.stringify(name)} has ${length} bytes, but Postgres allows at most ` +
+      `${IDENTIFIER_MAX_BYTES}: choose a shorter name`,
   );
 }

@@ -8,17 +8,19 @@
 import { randomBytes, randomInt, randomUUID } from 'node:crypto';
 
 const ADJECTIVES = (
-  'aged ancient autumn billowing bitter black blue bold broad broken calm clear cold cool crimson curly damp dark dawn delicate divine dry ' +
-  'empty falling fancy flat floral fragrant frosty gentle green hidden holy icy jolly late lingering little lively long lucky misty morning ' +
-  'muddy mute nameless noisy odd old orange patient plain polished proud purple quiet rapid raspy red restless rough round royal shiny shrill ' +
-  'shy silent small snowy soft solitary spring square steep still summer sweet tight tiny twilight wandering weathered white wild winter wispy'
+  'aged ancient autumn billowing bitter black blue bold broad broken calm clear cold cool crimson curly damp dark ' +
+  'dawn delicate divine dry empty falling fancy flat floral fragrant frosty gentle green hidden holy icy jolly late ' +
+  'lingering little lively long lucky misty morning muddy mute nameless noisy odd old orange patient plain polished ' +
+  'proud purple quiet rapid raspy red restless rough round royal shiny shrill shy silent small snowy soft solitary ' +
+  'spring square steep still summer sweet tight tiny twilight wandering weathered white wild winter wispy'
 ).split(' ');
 
 const NOUNS = (
-  'art band bar base bird block boat bonus bread breeze brook bush butterfly cake cell cherry cloud credit darkness dawn dew disk dream dust ' +
-  'feather field fire firefly flower fog forest frog frost glade glitter grass hall hat haze heart hill king lab lake leaf limit math meadow ' +
-  'mode moon morning mountain mouse mud night paper pine poetry pond queen rain recipe resonance rice river salad scene sea shadow shape ' +
-  'silence sky smoke snow snowflake sound star sun sunset surf term thunder tooth tree truth union unit violet voice water wave wildflower wind'
+  'art band bar base bird block boat bonus bread breeze brook bush butterfly cake cell cherry cloud credit darkness ' +
+  'dawn dew disk dream dust feather field fire firefly flower fog forest frog frost glade glitter grass hall hat ' +
+  'haze heart hill king lab lake leaf limit math meadow mode moon morning mountain mouse mud night paper pine ' +
+  'poetry pond queen rain recipe resonance rice river salad scene sea shadow shape silence sky smoke snow snowflake ' +
+  'sound star sun sunset surf term thunder tooth tree truth union unit violet voice water wave wildflower wind'
 ).split(' ');
 
 export function newProjectId(): string {

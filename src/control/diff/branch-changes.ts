@@ -41,7 +41,8 @@ export async function branchChanges(
   if (fromLsn < upgradedLsn) {
     throw new StrataError(
       'conflict',
-      `cannot list the changes of ${branch.name} across a major upgrade: start at ${formatLsn(upgradedLsn)} or later, or use the branch that has the previous version`,
+      `cannot list the changes of ${branch.name} across a major upgrade: start at ${formatLsn(upgradedLsn)} ` +
+        'or later, or use the branch that has the previous version',
     );
   }
   const page = await context.storage.changes({
@@ -104,7 +105,9 @@ async function windowOf(
     if (point.keeper.id !== branch.id) {
       throw new StrataError(
         'bad-request',
-        `branch ${branch.name} was restored after ${timestamp}: its earlier state and its changes up to the restore are in branch ${point.keeper.name}; compare the two branches to see the changes since they diverged`,
+        `branch ${branch.name} was restored after ${timestamp}: its earlier state and its changes up ` +
+          `to the restore are in branch ${point.keeper.name}; compare the two branches to see the changes since ` +
+          'they diverged',
       );
     }
     return storage.lastCommitLsn(branch.timeline_id, point.lsn);

@@ -62,7 +62,9 @@ export async function compareSchemas(
   if (diff !== undefined) return diff;
   throw new StrataError(
     'timeout',
-    `could not compute the schema diff of ${database} within ${COMPARE_TIMEOUT_MS / 1000} s because there are too many differences: download each schema as SQL (GET …/branches/${changed.branchId}/schema) and compare them with another tool`,
+    `could not compute the schema diff of ${database} within ${COMPARE_TIMEOUT_MS / 1000} s because there are ` +
+      `too many differences: download each schema as SQL (GET …/branches/${changed.branchId}/schema) and compare ` +
+      'them with another tool',
   );
 }
 

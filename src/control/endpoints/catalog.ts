@@ -146,7 +146,8 @@ export class Catalog {
     const names = roles.map((role) => role.name).join(', ');
     throw new StrataError(
       'not-found',
-      `branch ${branchId} has no role ${JSON.stringify(name)} (existing roles, including those created with SQL: ${names})`,
+      `branch ${branchId} has no role ${JSON.stringify(name)} (existing roles, including those created ` +
+        `with SQL: ${names})`,
     );
   }
 
@@ -175,7 +176,8 @@ export class Catalog {
     const names = databases.map((database) => database.name).join(', ');
     throw new StrataError(
       'not-found',
-      `branch ${branchId} has no database ${JSON.stringify(name)} that accepts connections (existing databases, including those created with SQL: ${names})`,
+      `branch ${branchId} has no database ${JSON.stringify(name)} that accepts connections (existing databases, ` +
+        `including those created with SQL: ${names})`,
     );
   }
 

@@ -71,7 +71,8 @@ function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequ
   if (byId !== undefined && byId.id !== byAddress.id) {
     throw new StrataError(
       'bad-request',
-      `the connection string specifies two endpoints: ${byId.id} by ID, and ${byAddress.id} by the address ${serverAddress}`,
+      `the connection string specifies two endpoints: ${byId.id} by ID, and ${byAddress.id} by the address ` +
+        `${serverAddress}`,
     );
   }
   return byAddress;
@@ -88,7 +89,8 @@ export function defaultEndpoint(state: State): EndpointRow {
     if (row !== undefined) return row;
     throw new StrataError(
       'not-found',
-      `the connection string does not specify an endpoint, and the default branch ${JSON.stringify(branch.name)} has no endpoint: create one with "strata endpoints create ${branch.id}"`,
+      `the connection string does not specify an endpoint, and the default branch ${JSON.stringify(branch.name)} ` +
+        `has no endpoint: create one with "strata endpoints create ${branch.id}"`,
     );
   }
   const [first, second] = state.all(twoListed());
@@ -97,7 +99,8 @@ export function defaultEndpoint(state: State): EndpointRow {
   if (second === undefined) return first;
   throw new StrataError(
     'not-found',
-    `the connection string does not specify an endpoint, and there are several projects (a shell truncates an unquoted string at "&"): ${NEXT_STEP}`,
+    'the connection string does not specify an endpoint, and there are several projects (a shell truncates an ' +
+      `unquoted string at "&"): ${NEXT_STEP}`,
   );
 }
 

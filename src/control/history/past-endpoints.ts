@@ -76,7 +76,9 @@ export class PastEndpoints {
     const known = had ?? this.#opened.get(key);
     if (known !== undefined) return known.opening;
     if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= MOST) {
-      const message = `too many point-in-time connections: ${MOST} other points of this project's history are in use; try again in a minute`;
+      const message =
+        `too many point-in-time connections: ${MOST} other points of this project's history are in use; ` +
+        'try again in a minute';
       throw new StrataError('unavailable', message);
     }
     const opening = this.#open(projectId, branchId, point);

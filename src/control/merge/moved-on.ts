@@ -49,7 +49,8 @@ async function refuseMovedOn(
   if (change === undefined) return;
   throw new MovedOn(
     'conflict',
-    `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: run the preview again`,
+    `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: ` +
+      'run the preview again',
   );
 }
 

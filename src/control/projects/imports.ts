@@ -118,7 +118,8 @@ export class Imports {
     if (row.state === 'starting' || row.state === 'finished') {
       throw new StrataError(
         'conflict',
-        `cannot cancel import ${id}: all data is already imported; delete project ${row.project_id} if you do not need it`,
+        `cannot cancel import ${id}: all data is already imported; ` +
+          `delete project ${row.project_id} if you do not need it`,
       );
     }
     if (row.state === 'importing') await this.#context.storage.cancelImport(row.timeline_id);

@@ -297,6 +297,7 @@ export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' 
   const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',
-    `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version${orAdd}`,
+    `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); ` +
+      `choose an available version${orAdd}`,
   );
 }

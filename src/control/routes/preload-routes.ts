@@ -41,7 +41,8 @@ export async function checkPreloadLibraries(
   if (Object.hasOwn(pgSettings ?? {}, JOBS_DATABASE)) {
     throw new StrataError(
       'bad-request',
-      `${JOBS_DATABASE} can be set only for one endpoint, which then runs the jobs: use "strata endpoints set main ${JOBS_DATABASE}=DATABASE"`,
+      `${JOBS_DATABASE} can be set only for one endpoint, which then runs the jobs: ` +
+        `use "strata endpoints set main ${JOBS_DATABASE}=DATABASE"`,
     );
   }
   const asked = (settings?.['preload_libraries'] as { readonly enabled_libraries?: unknown } | null | undefined)
@@ -56,6 +57,7 @@ export async function checkPreloadLibraries(
   if (missing === undefined) return;
   throw new StrataError(
     'bad-request',
-    `cannot preload library ${JSON.stringify(missing)} (available: ${names.join(', ') || 'none'}): the operator can install other libraries and allow them with "strata start --allow-extensions"`,
+    `cannot preload library ${JSON.stringify(missing)} (available: ${names.join(', ') || 'none'}): ` +
+      'the operator can install other libraries and allow them with "strata start --allow-extensions"',
   );
 }

@@ -101,13 +101,17 @@ function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout):
 function rejectRedeclaration(home: BranchRow, layout: Layout, database: string): void {
   rejectSeveralShards(home, layout, 'replace the declaration of');
   if (layout.database.name === database) return;
-  const message = `branch ${home.name} already has the sharded database ${layout.database.name}, and can have only one: run "strata shards remove" first`;
+  const message =
+    `branch ${home.name} already has the sharded database ${layout.database.name}, and can have only one: ` +
+    'run "strata shards remove" first';
   throw new StrataError('conflict', message);
 }
 
 function rejectSeveralShards(home: BranchRow, { shards }: Layout, action: string): void {
   if (shards.length <= 1) return;
-  const message = `cannot ${action} branch ${home.name} because it has ${shards.length} shards: run "strata shards undo" until one is left`;
+  const message =
+    `cannot ${action} branch ${home.name} because it has ${shards.length} shards: ` +
+    'run "strata shards undo" until one is left';
   throw new StrataError('conflict', message);
 }
 

@@ -42,7 +42,9 @@ export async function untilSwitched(
     const leftMs = deadlineMs - performance.now();
     if (leftMs <= 0) {
       const reason = `it was waiting for ${result.blockers.join('; ')}`;
-      const message = `could not ${action} within ${timeoutMs / 1000} s because ${reason}: end these transactions, or try again with a longer timeout`;
+      const message =
+        `could not ${action} within ${timeoutMs / 1000} s because ${reason}: end these transactions, or try again ` +
+        'with a longer timeout';
       throw new StrataError('locked', message);
     }
     await sleep(Math.min(delayMs, leftMs));

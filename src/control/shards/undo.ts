@@ -38,7 +38,9 @@ export async function undoShard(
   const { home, layout } = sharded;
   const index = indexOfShard(sharded, name);
   if (index === 0) {
-    const message = `shard ${HOME_SHARD} is the home shard and cannot be undone: undo the others, and then run "strata shards remove"`;
+    const message =
+      `shard ${HOME_SHARD} is the home shard and cannot be undone: ` +
+      'undo the others, and then run "strata shards remove"';
     throw new StrataError('bad-request', message);
   }
   const branchAt = (at: number) => branchOfShard(parts.context.state, home, layout.shards[at]!);

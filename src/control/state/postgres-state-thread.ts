@@ -190,7 +190,8 @@ class StateSession {
       const [stranger] = holder.schema_version > 0 ? [] : (await client.query<{ name: string }>(STRANGER)).rows;
       if (stranger !== undefined) {
         throw new StateLost(
-          `the schema must be empty, but contains ${stranger.name}: create a separate database for the metadata, or create a schema and select it with ?options=-csearch_path%3DNAME`,
+          `the schema must be empty, but contains ${stranger.name}: create a separate database for the metadata, ` +
+            'or create a schema and select it with ?options=-csearch_path%3DNAME',
         );
       }
       this.#client = client;
@@ -337,7 +338,8 @@ class StateSession {
     if (this.#isCommitting && row.commits === this.#commitCount + 1) return;
     if (row.commits !== this.#commitCount) {
       throw new StateLost(
-        `the database has only ${row.commits} of ${this.#commitCount} commits: it was restored to an earlier point in time`,
+        `the database has only ${row.commits} of ${this.#commitCount} commits: ` +
+          'it was restored to an earlier point in time',
       );
     }
     if (this.#done === undefined || this.#done.length === 0) return;

@@ -135,7 +135,9 @@ export class State {
   #assertSchemaIsKnown(): void {
     const { name, version } = this.#database;
     if (version <= MIGRATIONS.length) return;
-    const message = `${name} has schema version ${version}, but this version of Strata supports up to ${MIGRATIONS.length}: run the newer version that wrote it`;
+    const message =
+      `${name} has schema version ${version}, but this version of Strata supports up to ${MIGRATIONS.length}: ` +
+      'run the newer version that wrote it';
     throw new StrataError('conflict', message);
   }
 

@@ -30,7 +30,10 @@ export function hasKeyIn(key: readonly Compared[], keys: readonly Cells[]): stri
   const [first, second] = key as [Compared, Compared?];
   // `= ANY` does not work for an array-typed key, because Postgres has no arrays of arrays.
   if (second === undefined && !first.bareType.endsWith('[]')) {
-    return `${quoteName(first.name)}::${first.bareType} ${first.equals} ANY (${arrayLiteral(keys.map(([value]) => value!))}::${first.bareType}[])`;
+    return (
+      `${quoteName(first.name)}::${first.bareType} ${first.equals} ` +
+      `ANY (${arrayLiteral(keys.map(([value]) => value!))}::${first.bareType}[])`
+    );
   }
   return isTrueOfAny(keys, key.length, (texts) => hasKey(key, '', texts));
 }

@@ -45,6 +45,9 @@ export function notesOnReplaced(replaced: readonly Replaced[], written: readonly
     if (side === 'ours' && !written.some((each) => each.schema === table.schema && each.name === table.name)) return [];
     const [renaming, other] = side === 'ours' ? ['target', 'source'] : ['source', 'target'];
     const subject = `${table.schema}.${table.name}${kind === 'column' ? `.${name}` : ''}`;
-    return `${subject}: the ${renaming} branch renamed this ${kind} and created a new ${formerName}: any changes of the ${other} branch are in ${name}, so copy them if ${formerName} replaces it`;
+    return (
+      `${subject}: the ${renaming} branch renamed this ${kind} and created a new ${formerName}: ` +
+      `any changes of the ${other} branch are in ${name}, so copy them if ${formerName} replaces it`
+    );
   });
 }

@@ -37,23 +37,31 @@ const NUMBER_FIELD = /(?<=[(,{]|=>\\*")-?\d+(?:\.\d+)?(?=[),}]|\\*")/g;
 
 const NOTES = {
   counter: (rows: string) =>
-    `both branches changed the number to the same value in the row with ${rows}: that counts as one change, so use the sum rule if the column is a counter`,
+    `both branches changed the number to the same value in the row with ${rows}: that counts as one change, ` +
+    'so use the sum rule if the column is a counter',
   nestedCounter: (rows: string) =>
-    `both branches changed a number inside the value in the same way in the row with ${rows}: that counts as one change, so correct the value after the merge if the number is a counter`,
+    `both branches changed a number inside the value in the same way in the row with ${rows}: ` +
+    'that counts as one change, so correct the value after the merge if the number is a counter',
   insertedCounter: (rows: string) =>
-    `both branches inserted an identical row with ${rows}: each pair is merged into one row, so use the sum rule if the column is a counter`,
+    `both branches inserted an identical row with ${rows}: each pair is merged into one row, ` +
+    'so use the sum rule if the column is a counter',
   twin: (rows: string) =>
-    `both branches inserted an identical row with ${rows}: each pair is merged into one row; the key comes from a sequence, so use the renumber rule if they are different rows`,
+    `both branches inserted an identical row with ${rows}: each pair is merged into one row; ` +
+    'the key comes from a sequence, so use the renumber rule if they are different rows',
   collision: (rows: string) =>
-    `both branches inserted a different row with ${rows}: choosing a side keeps one row, which the rows of both branches then reference; the key comes from a sequence, so use the renumber rule to keep both`,
+    `both branches inserted a different row with ${rows}: choosing a side keeps one row, which the rows of both ` +
+    'branches then reference; the key comes from a sequence, so use the renumber rule to keep both',
   sharedColumn: () =>
-    'both branches added this column: if one branch has since reset a cell to the initial default, the cell gets the value of the other branch',
+    'both branches added this column: if one branch has since reset a cell to the initial default, ' +
+    'the cell gets the value of the other branch',
   moved: (rows: string) =>
-    `the source branch changed the key of the row with ${rows}, which the target branch deleted or gave another key: the merge inserts the row under the source's key`,
+    `the source branch changed the key of the row with ${rows}, which the target branch deleted or gave another ` +
+    `key: the merge inserts the row under the source's key`,
 } as const;
 
 const UNSURE =
-  'both branches made identical changes, which count as one because an earlier merge or cherry-pick may have copied them';
+  'both branches made identical changes, which count as one because an earlier merge or cherry-pick may ' +
+  'have copied them';
 
 export class AmbiguousChanges {
   readonly #sides: { readonly base: Client; readonly ours: Client };

@@ -262,7 +262,9 @@ async function referredValues(client: Client, key: ForeignKey, conditions: reado
  */
 async function withoutParents(client: Client, key: ForeignKey, values: readonly Cells[]): Promise<Cells[]> {
   const wanted = key.columns.map((_, at) => `w${at}`);
-  const from = `unnest(${wanted.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS wanted (${wanted.join(', ')}, number)`;
+  const from =
+    `unnest(${wanted.map((_, at) => `$${at + 1}::text[]`).join(', ')}) ` +
+    `WITH ORDINALITY AS wanted (${wanted.join(', ')}, number)`;
   const typed = wanted.map((name, at) => `${name}::${key.types[at]}`);
   const parents = `${ownRows(key.parent)} AS p`;
   const isParent = key.references

@@ -36,7 +36,8 @@ export async function notesOnLostObjects(
   const notes: string[] = [];
   const note = ({ schema, name }: Pick<OidColumn, 'schema' | 'name'>, column: string, oid: string, side: string) =>
     notes.push(
-      `${schema}.${name}.${column}: a row references large object ${oid}, which the ${side} branch unlinked: update or delete the rows that reference unlinked objects`,
+      `${schema}.${name}.${column}: a row references large object ${oid}, which the ${side} branch unlinked: ` +
+        'update or delete the rows that reference unlinked objects',
     );
   const referenced = async (table: Omit<OidColumn, 'column'>, column: string, condition: string) => {
     await role?.actAsOwnerOf(table);

@@ -65,16 +65,21 @@ const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
 const PICKED_UNSURE =
-  'it is unknown which rows an earlier cherry-pick copied: if a branch has since reverted such a row, the merge does not detect it';
+  'it is unknown which rows an earlier cherry-pick copied: if a branch has since reverted such a row, ' +
+  'the merge does not detect it';
 const APPLIED_ONCE =
-  'the table has no key, and changes that both branches made identically are applied once because an earlier merge or cherry-pick may have copied them';
+  'the table has no key, and changes that both branches made identically are applied once because an earlier merge ' +
+  'or cherry-pick may have copied them';
 const APPLIED_TWICE =
-  'the table has no key, and changes that both branches made identically are applied twice: use the once rule if they are the same change';
+  'the table has no key, and changes that both branches made identically are applied twice: ' +
+  'use the once rule if they are the same change';
 const DELETES_SKIPPED =
-  'the target branch dropped this table, and the source branch deleted rows from it: if the target copied those rows elsewhere, delete them there';
+  'the target branch dropped this table, and the source branch deleted rows from it: ' +
+  'if the target copied those rows elsewhere, delete them there';
 const RELATION = `SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
 const NO_OBJECTS =
-  'large objects are not cherry-picked, so a copied OID may refer to a different object in the target branch, or to none';
+  'large objects are not cherry-picked, so a copied OID may refer to a different object in the target ' +
+  'branch, or to none';
 
 export interface ChangesToMerge {
   readonly sides: MergedSides;
@@ -402,7 +407,9 @@ export class ChangeMerge {
         // In a cherry-pick, count only inserts: the selected rows are not known yet, and may reference any new row.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
-        const message = `more than ${this.#changesMax} rows have changed in ${target.schema}.${target.name} and other renumbered tables: change the ids of the rows in their branch, and cherry-pick fewer rows at a time`;
+        const message =
+          `more than ${this.#changesMax} rows have changed in ${target.schema}.${target.name} and other renumbered ` +
+          'tables: change the ids of the rows in their branch, and cherry-pick fewer rows at a time';
         throw new StrataError('bad-request', message);
       }
       const isUnsure = merge.isBaseUnsure === true || picked.isUnsure;

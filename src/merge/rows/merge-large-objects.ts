@@ -112,7 +112,8 @@ async function applyChanges(
   if (shared.length > 0) {
     const others = shared.length === 1 ? '' : ` and ${shared.length - 1} more`;
     conflicts.notes.push(
-      `both branches created large object ${shared[0]}${others} with the same content: rows from both branches now share one object`,
+      `both branches created large object ${shared[0]}${others} with the same content: ` +
+        'rows from both branches now share one object',
     );
   }
   await refuseMissingRoles(ours, [...wanted.values()], conflicts);
@@ -234,7 +235,8 @@ async function own(ours: Client, [first, ...others]: readonly string[], cells: C
   } catch (error) {
     if ((error as DatabaseError).code !== UNIQUE_VIOLATION) throw error;
     const message =
-      'a large object with the same OID as a merged one was created concurrently in the target branch, so nothing was merged';
+      'a large object with the same OID as a merged one was created concurrently in the target branch, ' +
+      'so nothing was merged';
     throw new StrataError('unavailable', `${message}: try again`, { cause: error });
   }
 }

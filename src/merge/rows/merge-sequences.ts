@@ -119,14 +119,16 @@ export async function mergeSequences(
       statements.push(cyclic.has(sequence) ? whereUnused(sequence, after) : toFurther(sequence, after, steps));
     } else if (cyclic.has(sequence)) {
       notes.push(
-        `${schema}.${name}: a cyclic sequence keeps its value in the target branch; the source branch is at ${after.lastValue}`,
+        `${schema}.${name}: a cyclic sequence keeps its value in the target branch; ` +
+          `the source branch is at ${after.lastValue}`,
       );
     } else {
       const isApart = steps === undefined ? 'false' : hasRoomFor(`s.last_value + ${Math.abs(steps)} * ${STEP}`);
       statements.push(`${toFurther(sequence, after)} AND NOT ${isApart}`);
       if (isUndo !== true && comparison.isBase && (await isSetBack(theirs, sequence, before, after))) {
         notes.push(
-          `${schema}.${name}: the source branch set the sequence back to ${after.lastValue}, which is not merged: use setval() in the target branch if its values can be reused`,
+          `${schema}.${name}: the source branch set the sequence back to ${after.lastValue}, which is not merged: ` +
+            'use setval() in the target branch if its values can be reused',
         );
       }
     }

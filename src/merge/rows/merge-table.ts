@@ -57,10 +57,12 @@ const GROUPS_MAX = 16;
 
 const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =
-  'the source branch deleted or updated this row, and the target branch no longer has it: resolve with ours to skip the deletion';
+  'the source branch deleted or updated this row, and the target branch no longer has it: ' +
+  'resolve with ours to skip the deletion';
 const BOTH_VERSIONS = 'the table has no key: if both branches updated the same row, the merge keeps both versions';
 const NEW_DEFAULTS =
-  'the branches share no key for this table, so a row that the source branch updated is replaced, and gets a new default value in this column';
+  'the branches share no key for this table, so a row that the source branch updated is replaced, ' +
+  'and gets a new default value in this column';
 
 const CHECK_VIOLATION = '23514';
 const KEPT_BACK = conflictMessage('writeSuppressed');

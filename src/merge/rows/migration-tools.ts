@@ -55,7 +55,10 @@ function by(...columns: readonly string[]): ToolTable['identity'] {
 }
 
 function differentFiles(rename: string): string {
-  return `both branches recorded this migration differently: if it is one migration, resolve with the side that matches its file; if there are two, ${rename} in the source branch's row and in its file, then merge again`;
+  return (
+    'both branches recorded this migration differently: if it is one migration, resolve with the side that matches ' +
+    `its file; if there are two, ${rename} in the source branch's row and in its file, then merge again`
+  );
 }
 
 const TOOL_TABLES: readonly ToolTable[] = [
@@ -111,7 +114,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
         .filter((row) => row['finished_at'] === null && row['rolled_back_at'] === null)
         .map(
           (row) =>
-            `migration ${row['migration_name']} failed in the source branch: run prisma migrate resolve on the target branch`,
+            `migration ${row['migration_name']} failed in the source branch: ` +
+            'run prisma migrate resolve on the target branch',
         ),
   },
   // Drizzle. It runs the migrations whose time in the journal is later than the greatest created_at.
@@ -126,7 +130,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
       theirs.length === 0 || ours.length === 0
         ? []
         : [
-            'both branches ran migrations: keep their "when" values when you merge meta/_journal.json, because Drizzle runs a regenerated migration again',
+            'both branches ran migrations: keep their "when" values when you merge meta/_journal.json, ' +
+              'because Drizzle runs a regenerated migration again',
           ],
   },
   // Knex. A rollback reverts the highest batch. The lock table must have exactly one row.
@@ -171,7 +176,9 @@ const TOOL_TABLES: readonly ToolTable[] = [
       if (theirs.length === 0 || ours.length === 0) return [];
       const heads = [...ours, ...theirs].map((row) => literal(row['version_num']!)).join(', ');
       return [
-        `the target branch now has the revisions ${heads}: if they are separate heads, run alembic merge heads and alembic upgrade head; if one precedes another, run DELETE FROM ${table} WHERE version_num = 'the earlier revision'`,
+        `the target branch now has the revisions ${heads}: if they are separate heads, ` +
+          `run alembic merge heads and alembic upgrade head; if one precedes another, ` +
+          `run DELETE FROM ${table} WHERE version_num = 'the earlier revision'`,
       ];
     },
   },

@@ -67,7 +67,9 @@ export async function findMoves(
     if (row === undefined || another !== undefined) return undefined;
     const [where, both] = kind === 'delete' ? ['source', 'ours'] : ['target', 'theirs'];
     const to = `(${key.join(', ')}) = (${row.slice(1).join(', ')})`;
-    const message = `the key of this row changed to ${to} in the ${where} branch: apply the row's update there too; resolving with ${both} keeps the row under both keys`;
+    const message =
+      `the key of this row changed to ${to} in the ${where} branch: apply the row's update there too; ` +
+      `resolving with ${both} keeps the row under both keys`;
     return { kind: 'key_changed', message };
   });
 }

@@ -70,7 +70,9 @@ export class Numbering {
     this.#columns.set(key, ids);
     for (const { from } of references.filter(({ to }) => columnKey(to.schema, to.table, to.name) === key)) {
       if (from.isGenerated) {
-        const message = `${columnKey(from.schema, from.table, from.name)} is a generated column and cannot follow the new ids of ${key}: change the ids of the rows in their branch`;
+        const message =
+          `${columnKey(from.schema, from.table, from.name)} is a generated column and cannot follow the new ids of ` +
+          `${key}: change the ids of the rows in their branch`;
         throw new StrataError('bad-request', message);
       }
       this.#follow(from, ids, references);
@@ -161,7 +163,9 @@ export class RenumberedKey {
     const free: string[] = [];
     for (let turn = 0; free.length < ids.length; turn++) {
       if (turn === DRAWS_MAX) {
-        const message = `the next values of ${sequence} are already used in ${schema}.${name}: advance the sequence past them with setval()`;
+        const message =
+          `the next values of ${sequence} are already used in ${schema}.${name}: ` +
+          'advance the sequence past them with setval()';
         throw new StrataError('conflict', message);
       }
       await this.#role?.actForAll();
@@ -180,7 +184,9 @@ export class RenumberedKey {
     const sequence = isKey ? await sequenceOf(this.#client, this.#table, this.#column) : undefined;
     if (sequence !== undefined) return sequence;
     const why = isKey ? 'has no sequence' : 'is not the table’s key';
-    const message = `${schema}.${name}.${this.#column.name} ${why}: the renumber rule requires a single-column serial or identity key`;
+    const message =
+      `${schema}.${name}.${this.#column.name} ${why}: the renumber rule requires a single-column serial ` +
+      'or identity key';
     throw new StrataError('bad-request', message);
   }
 

@@ -71,12 +71,15 @@ const REMADE: Readonly<Record<MergeSide, ConflictMessage>> = {
 };
 
 const TAKEN_AS_UPDATES =
-  'both branches changed the column to the same type, and the few values that differ from a plain cast are treated as updates: check them if either branch converted the values with USING';
+  'both branches changed the column to the same type, and the few values that differ from a plain cast are treated ' +
+  'as updates: check them if either branch converted the values with USING';
 
 const WIDENED =
-  'one branch widened the column, and its few values that differ from a plain cast are treated as updates: check them if it converted the values with USING';
+  'one branch widened the column, and its few values that differ from a plain cast are treated as updates: ' +
+  'check them if it converted the values with USING';
 const IN_WRITTEN_ROWS =
-  "one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: the other branch's values get a plain cast, so check them if the type was changed with USING";
+  'one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: ' +
+  "the other branch's values get a plain cast, so check them if the type was changed with USING";
 const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
 
 /**
@@ -191,7 +194,8 @@ class RetypedCheck implements RetypedColumns {
     if ((await this.#hasWritten(other, retyped, columns[other])) === false) return;
     const [changer, writer] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
     this.#conflicts.notes.push(
-      `${tables.theirs.schema}.${tables.theirs.name}.${name}: the ${writer} branch's new values are converted to ${type} with a plain cast: check them if the ${changer} branch changed the type with USING`,
+      `${tables.theirs.schema}.${tables.theirs.name}.${name}: the ${writer} branch's new values are converted ` +
+        `to ${type} with a plain cast: check them if the ${changer} branch changed the type with USING`,
     );
   }
 

@@ -105,7 +105,9 @@ export class TableConflicts {
     for (const { id, column, value } of this.#settled.splice(0)) {
       await this.#sides.ours.query(`SELECT ${literal(value)}::${column.bareType}`).catch((error: DatabaseError) => {
         if (!IS_UNFIT.test(error.code ?? '')) throw error;
-        const message = `conflict ${id} was resolved with ${JSON.stringify(value)}, which is not a valid ${column.type} for ${this.#keyed.table.name}.${column.name}`;
+        const message =
+          `conflict ${id} was resolved with ${JSON.stringify(value)}, which is not a valid ${column.type} for ` +
+          `${this.#keyed.table.name}.${column.name}`;
         throw new StrataError('bad-request', `${message} (${error.message}): resolve it again`);
       });
     }

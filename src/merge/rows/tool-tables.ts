@@ -41,7 +41,8 @@ interface MatchedTable {
 }
 
 export const SHARED_MIGRATION =
-  'this counts as one run, but if a branch has since dropped or renamed an object that it created, the merge can bring that object back';
+  'this counts as one run, but if a branch has since dropped or renamed an object that it created, ' +
+  'the merge can bring that object back';
 
 export class ToolTables {
   readonly #context: Context;

@@ -29,7 +29,10 @@ export async function notesOnFiredTriggers(
   const found = tables.size === 0 ? [] : await readCells(ours, FIRING, [[...tables.keys()]]);
   return found.map(([oid, trigger]) => {
     const { schema, name } = tables.get(oid!)!;
-    return `${schema}.${name}: ${trigger} is enabled for replicas, so it also applies to merged rows: if it fired in the source branch too, check for duplicate effects`;
+    return (
+      `${schema}.${name}: ${trigger} is enabled for replicas, so it also applies to merged rows: ` +
+      'if it fired in the source branch too, check for duplicate effects'
+    );
   });
 }
 

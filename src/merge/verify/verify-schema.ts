@@ -81,7 +81,9 @@ export async function verifySchema(
       ...subjectOf(id),
       ours: sides.found && redacted(sides.found).replaceAll(MERGE_ROLE, '(no owner was set)'),
       theirs: sides.expected && redacted(sides.expected),
-      message: `${what}: check for a concurrent schema change, and merge again; otherwise make the change in the target branch first, or resolve this conflict individually with ours to accept the result`,
+      message:
+        `${what}: check for a concurrent schema change, and merge again; otherwise make the change in the target ` +
+        'branch first, or resolve this conflict individually with ours to accept the result',
       idText: `schema verification ${core.encodeId(id)}`,
     };
     // Only an individual resolution accepts the mismatch. `--ours` does not cover a result that neither branch has.

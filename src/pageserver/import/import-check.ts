@@ -83,7 +83,8 @@ function inspect(dataDir: string): StoppedCluster {
   if (!PG_VERSIONS.some((supported) => String(supported) === version)) {
     const next = 'import it by its connection string (--from), or pg_upgrade it first';
     throw new ImportError(
-      `${dataDir} is a Postgres ${version} data directory; only versions ${PG_VERSIONS.join(', ')} can be imported: ${next}`,
+      `${dataDir} is a Postgres ${version} data directory; only versions ${PG_VERSIONS.join(', ')} can be ` +
+        `imported: ${next}`,
     );
   }
   assertNotRunning(dataDir);
@@ -100,7 +101,8 @@ function inspect(dataDir: string): StoppedCluster {
   for (const name of RECOVERY_FILES) {
     if (!exists(join(dataDir, name))) continue;
     throw new ImportError(
-      `${dataDir} contains the file ${name}, so its next start would run recovery: ${STOP_CLEANLY} before you import it`,
+      `${dataDir} contains the file ${name}, so its next start would run recovery: ` +
+        `${STOP_CLEANLY} before you import it`,
     );
   }
   refuseTablespaces(dataDir);
@@ -136,7 +138,8 @@ function assertNotRunning(dataDir: string): void {
     throw new ImportError(`Postgres is running on ${dataDir} (process ${pid}): ${stop}`);
   }
   throw new ImportError(
-    `${dataDir} has a postmaster.pid of process ${pid}, which no longer exists: it was not stopped cleanly; ${STOP_CLEANLY}`,
+    `${dataDir} has a postmaster.pid of process ${pid}, which no longer exists: it was not stopped cleanly; ` +
+      STOP_CLEANLY,
   );
 }
 
@@ -175,7 +178,8 @@ function refusePreparedBySuperuser(dataDir: string): void {
   });
   if (gids.length === 0) return;
   throw new ImportError(
-    `${dataDir} has transactions prepared by its superuser (${gids.join(', ')}), which no role could finish after the import: start it, COMMIT PREPARED or ROLLBACK PREPARED them, and stop it`,
+    `${dataDir} has transactions prepared by its superuser (${gids.join(', ')}), which no role could finish after ` +
+      'the import: start it, COMMIT PREPARED or ROLLBACK PREPARED them, and stop it',
   );
 }
 
@@ -190,7 +194,8 @@ function refuseMissingLocales(dataDir: string): void {
   if (missing.length === 0) return;
   const needed = missing.map(([locale, databases]) => `${locale} (databases ${databases.join(', ')})`).join(' and ');
   throw new ImportError(
-    `${dataDir} needs the locale ${needed}, which this machine does not have: install it (Debian: dpkg-reconfigure locales; elsewhere localedef), or all connections will fail`,
+    `${dataDir} needs the locale ${needed}, which this machine does not have: install it ` +
+      '(Debian: dpkg-reconfigure locales; elsewhere localedef), or all connections will fail',
   );
 }
 
@@ -232,7 +237,8 @@ function notesOf(dataDir: string, controlFile: ControlFile): string[] {
   const notes: string[] = [];
   if (controlFile.dataChecksumVersion !== 0) {
     notes.push(
-      'data checksums: every page is verified, then stored without a page checksum (layer files have their own checksums)',
+      'data checksums: every page is verified, then stored without a page checksum (layer files have their ' +
+        'own checksums)',
     );
   }
   const libraries = preloadedLibraries(dataDir);

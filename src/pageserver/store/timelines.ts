@@ -251,7 +251,8 @@ export class Timelines {
       if (this.#timelines.has(timelineId)) continue;
       this.#breaks(
         timelineId,
-        `timeline ${timelineId} is missing from both the local disk and the object store, but other timelines branch from it`,
+        `timeline ${timelineId} is missing from both the local disk and the object store, ` +
+          'but other timelines branch from it',
       );
     }
     for (const timelineId of indexes.keys()) {
@@ -426,7 +427,8 @@ export class Timelines {
       const { startLsn } = ancestor.index;
       throw new StrataError(
         'bad-request',
-        `${formatLsn(ancestorLsn)} is not in timeline ${ancestorTimelineId}, which covers ${formatLsn(startLsn)} to ${formatLsn(ancestor.lastRecordLsn)}`,
+        `${formatLsn(ancestorLsn)} is not in timeline ${ancestorTimelineId}, which covers ${formatLsn(startLsn)} ` +
+          `to ${formatLsn(ancestor.lastRecordLsn)}`,
       );
     }
     ancestor.assertReadable(ancestorLsn);

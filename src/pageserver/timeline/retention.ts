@@ -97,6 +97,7 @@ export function checkRetentionMs(retentionMs: number): number {
   if (retentionMs >= RETENTION_MS.min && retentionMs <= RETENTION_MS.max) return retentionMs;
   throw new StrataError(
     'bad-request',
-    `the retention period must be between ${RETENTION_MS.min / HOUR_MS} and ${RETENTION_MS.max / HOUR_MS} hours, not ${retentionMs / HOUR_MS}`,
+    `the retention period must be between ${RETENTION_MS.min / HOUR_MS} and ${RETENTION_MS.max / HOUR_MS} hours, ` +
+      `not ${retentionMs / HOUR_MS}`,
   );
 }

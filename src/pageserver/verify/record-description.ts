@@ -168,12 +168,16 @@ function split16(main: Buffer): string {
 }
 
 function unlink15(main: Buffer): string {
-  const target = `left ${u32(main, 0)}; right ${u32(main, 4)}; level ${u32(main, 8)}; safexid ${u32(main, 20)}:${u32(main, 16)}`;
+  const target =
+    `left ${u32(main, 0)}; right ${u32(main, 4)}; level ${u32(main, 8)}; ` +
+    `safexid ${u32(main, 20)}:${u32(main, 16)}`;
   return `${target}; leafleft ${u32(main, 24)}; leafright ${u32(main, 28)}; leaftopparent ${u32(main, 32)}`;
 }
 
 function unlink16(main: Buffer): string {
-  const target = `left: ${u32(main, 0)}, right: ${u32(main, 4)}, level: ${u32(main, 8)}, safexid: ${u32(main, 20)}:${u32(main, 16)}`;
+  const target =
+    `left: ${u32(main, 0)}, right: ${u32(main, 4)}, level: ${u32(main, 8)}, ` +
+    `safexid: ${u32(main, 20)}:${u32(main, 16)}`;
   return `${target}, leafleft: ${u32(main, 24)}, leafright: ${u32(main, 28)}, leaftopparent: ${u32(main, 32)}`;
 }
 

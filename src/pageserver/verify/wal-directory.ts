@@ -145,7 +145,8 @@ function checkSegmentSize(header: Buffer, first: Segment): void {
   if (segmentSize === WAL_SEGMENT_SIZE && pageSize === WAL_PAGE_SIZE) return;
   throw new WalError(
     first.startLsn,
-    `${first.path} belongs to a cluster with segments of ${segmentSize} bytes in pages of ${pageSize}; only ${WAL_SEGMENT_SIZE} and ${WAL_PAGE_SIZE} are supported`,
+    `${first.path} belongs to a cluster with segments of ${segmentSize} bytes in pages of ${pageSize}; ` +
+      `only ${WAL_SEGMENT_SIZE} and ${WAL_PAGE_SIZE} are supported`,
   );
 }
 

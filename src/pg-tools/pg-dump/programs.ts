@@ -54,7 +54,9 @@ export function choosePgDump(
   if (newer !== undefined) return newer;
   const have = [...(own === undefined ? [] : [`bundled ${own.major}`]), ...installed.map(nameOf)].join(', ');
   throw new CliError(
-    `the server is Postgres ${serverMajor}, and a pg_dump of that version is needed (found: ${have}): install it (Debian: "apt install postgresql-common && /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh && apt install postgresql-client-${serverMajor}"), or specify its path with --pg-dump`,
+    `the server is Postgres ${serverMajor}, and a pg_dump of that version is needed (found: ${have}): ` +
+      'install it (Debian: "apt install postgresql-common && /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh ' +
+      `&& apt install postgresql-client-${serverMajor}"), or specify its path with --pg-dump`,
   );
 }
 

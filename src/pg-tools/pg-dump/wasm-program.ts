@@ -24,7 +24,8 @@ const INVALID = 28;
 const NOT_SUPPORTED = 52;
 const O_CREAT = 0o100;
 const NO_FILES =
-  'the bundled pg_dump writes only plain and custom format, to standard output: use "strata dump --file" for a file, or --pg-dump with an installed pg_dump for tar and directory format\n';
+  'the bundled pg_dump writes only plain and custom format, to standard output: ' +
+  'use "strata dump --file" for a file, or --pg-dump with an installed pg_dump for tar and directory format\n';
 /**
  * A module that imports a function of type (i32, i32) -> i32 and exports it again, because only a WebAssembly function
  * can be stored in a table.

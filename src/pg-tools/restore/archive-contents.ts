@@ -61,7 +61,8 @@ export async function readContents(reader: ByteReader): Promise<ArchiveContents>
     throw new CliError('the dump does not have a pg_dump archive header');
   if (version < OLDEST || version > NEWEST) {
     throw new CliError(
-      `pg_dump archive version ${head[5]}.${head[6]} is not supported: convert the dump to SQL with the matching pg_restore ("pg_restore -f dump.sql DUMP") and import the result`,
+      `pg_dump archive version ${head[5]}.${head[6]} is not supported: ` +
+        'convert the dump to SQL with the matching pg_restore ("pg_restore -f dump.sql DUMP") and import the result',
     );
   }
   const [intSize, offsetSize] = [head[8]!, head[9]!];

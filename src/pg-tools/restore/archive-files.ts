@@ -142,6 +142,7 @@ export async function* decompressed(
 
 function unknownCompression(): CliError {
   return new CliError(
-    'the dump is compressed with lz4, which is not supported: convert it to SQL ("pg_restore -f dump.sql DUMP") and import the result',
+    'the dump is compressed with lz4, which is not supported: convert it to SQL ("pg_restore -f dump.sql DUMP") ' +
+      'and import the result',
   );
 }

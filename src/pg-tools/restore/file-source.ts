@@ -169,7 +169,8 @@ function openScript(path: string, chunks: Chunks, head: Buffer): DumpScript {
   if (text.includes('\0')) throw new CliError(`${path} is neither an SQL script nor a pg_dump archive`);
   if (text.includes(CLUSTER)) {
     throw new CliError(
-      `${path} is a dump of a whole cluster (pg_dumpall): dump each database separately with pg_dump, or stop the server and import its data directory with --pgdata`,
+      `${path} is a dump of a whole cluster (pg_dumpall): dump each database separately with pg_dump, ` +
+        'or stop the server and import its data directory with --pgdata',
     );
   }
   if (text.includes('\r--') && !text.includes('\n')) {

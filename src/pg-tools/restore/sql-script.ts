@@ -184,7 +184,8 @@ function databaseOf(text: string): string {
 
 function refusal(command: string, line: number): CliError {
   return new CliError(
-    `line ${line} of the dump has the psql command ${command}, which import does not support: run the script with psql in a separate project`,
+    `line ${line} of the dump has the psql command ${command}, which import does not support: ` +
+      'run the script with psql in a separate project',
   );
 }
 

@@ -13,8 +13,10 @@ export type ConnectionParameters = Readonly<Record<string, string>>;
 const SSL_MODES = ['disable', 'allow', 'prefer', 'require', 'verify-ca', 'verify-full'];
 /** The libpq parameters that are passed on unchanged. */
 const OWN_NAMES = words(
-  'host hostaddr port dbname user password passfile service servicefile options application_name connect_timeout target_session_attrs',
-  'sslcert sslcertmode sslkey sslpassword sslrootcert sslcrl sslcrldir sslsni sslnegotiation ssl_min_protocol_version ssl_max_protocol_version',
+  'host hostaddr port dbname user password passfile service servicefile options application_name connect_timeout ' +
+    'target_session_attrs',
+  'sslcert sslcertmode sslkey sslpassword sslrootcert sslcrl sslcrldir sslsni sslnegotiation ' +
+    'ssl_min_protocol_version ssl_max_protocol_version',
   'channel_binding require_auth requirepeer gssencmode gssdelegation gsslib krbsrvname min_protocol_version',
   'scram_client_key scram_server_key oauth_issuer oauth_client_id oauth_client_secret oauth_scope',
 );
@@ -37,21 +39,32 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
 const WITHOUT_MEANING = new Set(
   words(
     // Parameters of libpq.
-    'fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout client_encoding sslcompression',
+    'fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout ' +
+      'client_encoding sslcompression',
     'load_balance_hosts max_protocol_version sslkeylogfile replication',
     // Parameters of Prisma, Rails, Django, SQLAlchemy, GORM, pgx, node-postgres, asyncpg and Vercel.
-    'schema search_path pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size max_idle_connection_lifetime single_use_connections pool',
-    'pool_size max_overflow pool_recycle conn_max_age pool_max_conns pool_min_conns pool_max_conn_lifetime pool_max_conn_idle_time pool_health_check_period max min',
-    'prepared_statements prepared_statement_cache_size default_query_exec_mode statement_cache_capacity description_cache_capacity timezone',
-    'uselibpqcompat encoding charset keepalive command_timeout query_timeout statement_timeout lock_timeout idle_in_transaction_session_timeout supa workaround async_fallback',
+    'schema search_path pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size ' +
+      'max_idle_connection_lifetime single_use_connections pool',
+    'pool_size max_overflow pool_recycle conn_max_age pool_max_conns pool_min_conns pool_max_conn_lifetime ' +
+      'pool_max_conn_idle_time pool_health_check_period max min',
+    'prepared_statements prepared_statement_cache_size default_query_exec_mode statement_cache_capacity ' +
+      'description_cache_capacity timezone',
+    'uselibpqcompat encoding charset keepalive command_timeout query_timeout statement_timeout lock_timeout ' +
+      'idle_in_transaction_session_timeout supa workaround async_fallback',
     // Parameters of pgjdbc.
-    'current_schema tcp_keep_alive tcp_no_delay prepare_threshold rewrite_batched_inserts stringtype default_row_fetch_size binary_transfer autosave',
-    'assume_min_server_version prefer_query_mode prepared_statement_cache_queries prepared_statement_cache_size_mib read_only read_only_mode log_level',
-    'logger_level logger_file protocol_version allow_encoding_changes use_unicode character_encoding cleanup_savepoints cancel_signal_timeout ssl_factory',
-    'host_recheck_seconds log_unclosed_connections escape_syntax_call_mode hide_unprivileged_objects log_server_error_detail max_result_buffer',
+    'current_schema tcp_keep_alive tcp_no_delay prepare_threshold rewrite_batched_inserts stringtype ' +
+      'default_row_fetch_size binary_transfer autosave',
+    'assume_min_server_version prefer_query_mode prepared_statement_cache_queries ' +
+      'prepared_statement_cache_size_mib read_only read_only_mode log_level',
+    'logger_level logger_file protocol_version allow_encoding_changes use_unicode character_encoding ' +
+      'cleanup_savepoints cancel_signal_timeout ssl_factory',
+    'host_recheck_seconds log_unclosed_connections escape_syntax_call_mode hide_unprivileged_objects ' +
+      'log_server_error_detail max_result_buffer',
     // Parameters of Npgsql.
-    'pooling minimum_pool_size maximum_pool_size min_pool_size max_pool_size connection_idle_lifetime connection_lifetime max_auto_prepare enlist',
-    'include_error_detail no_reset_on_close multiplexing persist_security_info integrated_security trust_server_certificate',
+    'pooling minimum_pool_size maximum_pool_size min_pool_size max_pool_size connection_idle_lifetime ' +
+      'connection_lifetime max_auto_prepare enlist',
+    'include_error_detail no_reset_on_close multiplexing persist_security_info integrated_security ' +
+      'trust_server_certificate',
   ).map(plain),
 );
 const SERVER_TYPES: Readonly<Record<string, string>> = {
@@ -83,7 +96,8 @@ export function readParameters(given: Iterable<readonly [name: string, value: st
     const meaning = meaningOf(name);
     if (meaning === undefined) {
       throw new CliError(
-        `the connection string has the unrecognized parameter ${JSON.stringify(name)}: remove it, or use the equivalent libpq parameter`,
+        `the connection string has the unrecognized parameter ${JSON.stringify(name)}: ` +
+          'remove it, or use the equivalent libpq parameter',
         2,
       );
     }
@@ -118,7 +132,8 @@ function meaningOf(name: string): string | undefined {
 function refuseIdentity(name: string, value: string): void {
   if (value === '') return;
   throw new CliError(
-    `${name} in the connection string is not supported: extract the certificate and key into separate files (openssl pkcs12), and use sslcert and sslkey`,
+    `${name} in the connection string is not supported: extract the certificate and key into separate files ` +
+      '(openssl pkcs12), and use sslcert and sslkey',
     2,
   );
 }

@@ -179,7 +179,9 @@ function decode(text: string, what: string): string {
     // The text has a lone %, or escapes that are not valid UTF-8, so reject it as ambiguous.
   }
   throw new CliError(
-    `${what} in the connection string is ambiguous, because only some of its special characters are percent-encoded: write % as %25, @ as %40, / as %2F, ? as %3F and # as %23${isPassword ? ', or use PGPASSWORD' : ''}`,
+    `${what} in the connection string is ambiguous, because only some of its special characters are ` +
+      'percent-encoded: write % as %25, @ as %40, / as %2F, ' +
+      `? as %3F and # as %23${isPassword ? ', or use PGPASSWORD' : ''}`,
     2,
   );
 }
@@ -196,7 +198,8 @@ function readKeywords(string: string): Parameters {
       const where =
         before === undefined ? 'expected name=value at the start' : `expected name=value after the value of ${before}`;
       throw new CliError(
-        `invalid connection string: ${where}; put a value that contains spaces or quotes in single quotes, with \\' for a quote`,
+        `invalid connection string: ${where}; put a value that contains spaces or quotes in single quotes, ` +
+          `with \\' for a quote`,
         2,
       );
     }

@@ -83,7 +83,8 @@ async function ask(
     }
     const name = serviceLines(parameters)[Number(line) - 1]?.replace(/=.*/s, '');
     throw new CliError(
-      `${name} in the connection string is not supported by the libpq of ${psql}: install a newer Postgres client, or remove ${name}`,
+      `${name} in the connection string is not supported by the libpq of ${psql}: install a newer Postgres client, ` +
+        `or remove ${name}`,
     );
   } finally {
     closeSync(file);

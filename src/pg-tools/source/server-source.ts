@@ -109,7 +109,8 @@ async function chooseDatabase(
   );
   const example = databases.reduce((a, b) => ((b.bytes ?? 0) > (a.bytes ?? 0) ? b : a));
   throw new CliError(
-    `the connection string names no database. Available databases:\n\n${table}\n\nImport each database separately, for example:\n  strata import --from '${uriOf(parameters, example.name)}'`,
+    `the connection string names no database. Available databases:\n\n${table}\n\nImport each database separately, ` +
+      `for example:\n  strata import --from '${uriOf(parameters, example.name)}'`,
     2,
   );
 }
@@ -123,7 +124,8 @@ async function listDatabases(access: SourceAccess, user: string): Promise<readon
     }
   }
   throw new CliError(
-    'the connection string names no database: add the database name after the port, as in postgresql://user@host:5432/shop',
+    'the connection string names no database: add the database name after the port, ' +
+      'as in postgresql://user@host:5432/shop',
     2,
   );
 }

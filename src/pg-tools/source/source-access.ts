@@ -26,4 +26,5 @@ export class NoSuchDatabase extends CliError {}
 export class LibpqWanted extends CliError {}
 
 export const INSTALL_LIBPQ =
-  'requires psql and pg_dump, which were not found: install them (Debian: "apt install postgresql-client"), or specify their directory with --pg-dump';
+  'requires psql and pg_dump, which were not found: install them (Debian: "apt install postgresql-client"), ' +
+  'or specify their directory with --pg-dump';

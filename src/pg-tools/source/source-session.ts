@@ -152,7 +152,8 @@ async function connectOnce(
     password: () => {
       if (mustBind && !isBound) {
         throw new CliError(
-          'channel_binding=require is set, but the server does not offer channel binding, so its identity cannot be verified',
+          'channel_binding=require is set, but the server does not offer channel binding, ' +
+            'so its identity cannot be verified',
         );
       }
       const password = parameters['password'] || passwordFromFile(parameters, server, database);
@@ -220,7 +221,8 @@ function tlsWays(parameters: ConnectionParameters, { host, address }: Server): (
   const verifies = mode.startsWith('verify') || (mode === 'require' && authorities !== undefined);
   if (verifies && authorities === undefined && root !== 'system') {
     throw new CliError(
-      `sslmode=${mode} requires a root certificate: use sslrootcert=FILE, or sslrootcert=system for the public certificate authorities`,
+      `sslmode=${mode} requires a root certificate: use sslrootcert=FILE, or sslrootcert=system for the public ` +
+        'certificate authorities',
     );
   }
   const revoked = verifies ? file('sslcrl', 'root.crl') : undefined;

@@ -172,7 +172,8 @@ export class BackupLayers {
     if (neededBytes <= freeBytes) return;
     throw new StrataError(
       'unavailable',
-      `the backup needs ${formatBytes(neededBytes)} more, but ${this.#target.path} has ${formatBytes(freeBytes)} free: free up space there, or choose another directory`,
+      `the backup needs ${formatBytes(neededBytes)} more, but ${this.#target.path} has ${formatBytes(freeBytes)} ` +
+        'free: free up space there, or choose another directory',
     );
   }
 }

@@ -168,7 +168,9 @@ export class BackupRun {
       for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
       return true;
     }
-    const message = `the shards of timeline ${homeId} are written too fast to be captured at one point: try again under less load`;
+    const message =
+      `the shards of timeline ${homeId} are written too fast to be captured at one point: ` +
+      'try again under less load';
     throw new StrataError('unavailable', message);
   }
 
@@ -239,7 +241,8 @@ export class BackupRun {
         if (diskConsistentLsn >= lsn) return { name, bytes, index };
         throw new StrataError(
           'unavailable',
-          `the object store has timeline ${timelineId} only up to ${formatLsn(diskConsistentLsn)}, not up to ${formatLsn(lsn)}: see "strata status"`,
+          `the object store has timeline ${timelineId} only up to ${formatLsn(diskConsistentLsn)}, ` +
+            `not up to ${formatLsn(lsn)}: see "strata status"`,
         );
       } catch (error) {
         if (!isObjectError(error, 'not-found')) throw error;

@@ -199,7 +199,8 @@ function openTarget(wanted: string, user: UnixUser | undefined): { path: string;
   if (user !== undefined && !isReachableBy(user, dirname(path))) {
     throw new StrataError(
       'bad-request',
-      `Postgres cannot run as root, and user ${user.name} cannot access ${dirname(path)}: choose a directory whose parent all users can access`,
+      `Postgres cannot run as root, and user ${user.name} cannot access ${dirname(path)}: ` +
+        'choose a directory whose parent all users can access',
     );
   }
   try {

@@ -71,7 +71,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
     if (connectionString !== undefined && !looksLikeConnectionString(connectionString)) {
       throw new StrataError(
         'bad-request',
-        'connection_string is not a valid connection string: use the form postgresql://user:password@host:5432/database',
+        'connection_string is not a valid connection string: ' +
+          'use the form postgresql://user:password@host:5432/database',
       );
     }
     const underway = [...this.#imports.values()].filter(({ status }) => isUnderway(status));

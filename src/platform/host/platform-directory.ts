@@ -99,7 +99,8 @@ export function assertNoClusterRole(dataDir: string): void {
   if (!existsSync(join(dataDir, NODE_FILE_NAME))) return;
   throw new StrataError(
     'conflict',
-    `${dataDir} belongs to a role of a cluster: start it with "strata run", or choose another directory with --data-dir`,
+    `${dataDir} belongs to a role of a cluster: start it with "strata run", or choose another directory ` +
+      'with --data-dir',
   );
 }
 
@@ -108,7 +109,8 @@ function assertNoCluster(path: string): void {
   if (!existsSync(join(path, 'PG_VERSION'))) return;
   throw new StrataError(
     'bad-request',
-    `${path} is a Postgres data directory: choose another directory with --data-dir, then import this one with "strata import --pgdata"`,
+    `${path} is a Postgres data directory: choose another directory with --data-dir, then import this one ` +
+      'with "strata import --pgdata"',
   );
 }
 
@@ -143,8 +145,10 @@ export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): vo
   throw new StrataError(
     'conflict',
     kind === 'test'
-      ? `${dataDir} belongs to a standard platform, which cannot become a test platform: choose another data directory, or use connectStrata`
-      : `${dataDir} belongs to a test platform, which has superusers and does not flush commits: run it with "strata test-platform", or choose another directory with --data-dir`,
+      ? `${dataDir} belongs to a standard platform, which cannot become a test platform: ` +
+          'choose another data directory, or use connectStrata'
+      : `${dataDir} belongs to a test platform, which has superusers and does not flush commits: ` +
+          'run it with "strata test-platform", or choose another directory with --data-dir',
   );
 }
 
@@ -188,7 +192,8 @@ function openRunDirectory(dataDir: string, postgresUser: UnixUser | undefined): 
   if (postgresUser !== undefined && !isReachableBy(postgresUser, path)) {
     throw new StrataError(
       'bad-request',
-      `Postgres runs as user ${postgresUser.name}, which cannot access ${path}: set TMPDIR to a directory that all users can access`,
+      `Postgres runs as user ${postgresUser.name}, which cannot access ${path}: ` +
+        'set TMPDIR to a directory that all users can access',
     );
   }
   return path;

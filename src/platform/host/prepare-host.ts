@@ -164,7 +164,8 @@ async function lockPlatform(directory: PlatformDirectory): Promise<DirectoryLock
     if (!(error instanceof StrataError)) throw error;
     throw new StrataError(
       'conflict',
-      `the data directory ${directory.path} is in use by another platform: stop that platform, or choose another directory with --data-dir`,
+      `the data directory ${directory.path} is in use by another platform: ` +
+        'stop that platform, or choose another directory with --data-dir',
       { cause: error },
     );
   }

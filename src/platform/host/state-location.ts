@@ -144,11 +144,18 @@ function refusalToGoOn(
     return 'holds no metadata: restore it there from a backup, or start without --state to use the previous location';
   }
   if (found.platform !== '' && found.is_in_use === 0 && place !== before) {
-    return 'holds an outdated copy, left behind when the metadata database was moved: start without --state and STRATA_STATE';
+    return (
+      'holds an outdated copy, left behind when the metadata database was moved: ' +
+      'start without --state and STRATA_STATE'
+    );
   }
   const seen = new CommitCount(commitCountPath).read();
   if (found.commits >= seen) return undefined;
-  return `has ${found.commits} of the ${seen} commits that this platform has made: it is an outdated copy, or was restored to an earlier time. Use the Postgres server that has all commits, or remove ${commitCountPath} to continue without the missing changes`;
+  return (
+    `has ${found.commits} of the ${seen} commits that this platform has made: it is an outdated copy, ` +
+    'or was restored to an earlier time. Use the Postgres server that has all commits, ' +
+    `or remove ${commitCountPath} to continue without the missing changes`
+  );
 }
 
 function parametersOf(place: string): Readonly<Record<string, string>> {

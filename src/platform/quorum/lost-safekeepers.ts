@@ -92,7 +92,8 @@ function assertGone({ safekeepers, change }: SafekeeperListing, ids: readonly nu
     if (found.state === 'up') {
       throw new StrataError(
         'conflict',
-        `cannot abandon safekeeper ${id}: it is still reachable. Run "strata safekeepers replace ${id}" to replace a working safekeeper`,
+        `cannot abandon safekeeper ${id}: it is still reachable. Run "strata safekeepers replace ${id}" to replace ` +
+          'a working safekeeper',
       );
     }
   }
@@ -100,7 +101,8 @@ function assertGone({ safekeepers, change }: SafekeeperListing, ids: readonly nu
   if (silent.length > 0) {
     throw new StrataError(
       'unavailable',
-      `safekeeper ${silent.join(', ')} does not respond${ids.length === 0 ? '' : ' either'} and may have more WAL than the others: wait until it responds, or abandon it too`,
+      `safekeeper ${silent.join(', ')} does not respond${ids.length === 0 ? '' : ' either'} and may have more WAL ` +
+        'than the others: wait until it responds, or abandon it too',
     );
   }
 }

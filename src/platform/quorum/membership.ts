@@ -105,7 +105,8 @@ export abstract class Membership extends ChangingSafekeepers {
     if (!isPreparing && this.#run === undefined && this.current.configuration.newMembers === undefined) return;
     throw new StrataError(
       'conflict',
-      'a safekeeper membership change is in progress: wait until "strata safekeepers" shows none, or cancel it with "strata safekeepers cancel"',
+      'a safekeeper membership change is in progress: wait until "strata safekeepers" shows none, or cancel it ' +
+        'with "strata safekeepers cancel"',
     );
   }
 

@@ -142,7 +142,10 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
     if (target.length % 2 === 1 && target.length <= COUNT_MAX) return target;
     throw new StrataError(
       'bad-request',
-      `cannot run ${target.length} safekeepers: choose 1, 3, 5 or ${COUNT_MAX}${target.length % 2 === 0 ? ', because an even number tolerates no more failures than one safekeeper fewer' : ''}`,
+      `cannot run ${target.length} safekeepers: choose 1, 3, 5 or ${COUNT_MAX}` +
+        (target.length % 2 === 0
+          ? ', because an even number tolerates no more failures than one safekeeper fewer'
+          : ''),
     );
   }
 
@@ -205,7 +208,8 @@ function assertOneSafekeeper(count: number): void {
   if (count === 1) return;
   throw new StrataError(
     'bad-request',
-    `a platform with its metadata database in Postgres supports one safekeeper, not ${count}, because commits would wait whenever that Postgres is unreachable: to use more, start with --state file`,
+    `a platform with its metadata database in Postgres supports one safekeeper, not ${count}, ` +
+      'because commits would wait whenever that Postgres is unreachable: to use more, start with --state file',
   );
 }
 

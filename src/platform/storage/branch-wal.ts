@@ -155,7 +155,8 @@ async function rangesOf(
     if (status.ancestorLsn !== status.startLsn) {
       throw new StrataError(
         'bad-request',
-        `${formatLsn(startLsn)} is before the upgrade to Postgres ${status.pgVersion}: start at ${formatLsn(status.startLsn)} or later`,
+        `${formatLsn(startLsn)} is before the upgrade to Postgres ${status.pgVersion}: ` +
+          `start at ${formatLsn(status.startLsn)} or later`,
       );
     }
     toLsn = Math.min(toLsn, status.startLsn);

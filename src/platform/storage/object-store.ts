@@ -64,7 +64,8 @@ export async function chooseObjectStore(
     const next = 'choose another bucket, prefix or directory with --object-store';
     const why =
       id === undefined
-        ? 'an object store serves one data directory; if it belongs to this one, state.db was lost or emptied: restore state.db from a copy'
+        ? 'an object store serves one data directory; if it belongs to this one, state.db was lost or emptied: ' +
+          'restore state.db from a copy'
         : `this data directory uses ${shown(recorded, dataDirectory)}`;
     throw new StrataError('conflict', `the object store ${url} belongs to another platform (${why}): ${next}`);
   }
@@ -79,7 +80,8 @@ export async function chooseObjectStore(
           ? 'restore its contents, and start again'
           : `start with --object-store ${before}, or copy everything from there first`;
       const lost =
-        'if the contents are permanently lost, --refill-object-store fills this store with the data that is still on the local disk';
+        'if the contents are permanently lost, --refill-object-store fills this store with the data that is still ' +
+        'on the local disk';
       throw new StrataError('conflict', `the object store ${url} ${what}: ${next}; ${lost}`);
     }
     id ??= randomBytes(16).toString('hex');
@@ -150,7 +152,9 @@ async function findBranches(store: ObjectStore, url: string, dataDirectory: stri
   if (lacking.length === 0) return;
   rmSync(join(pageserver, 'generation'), { force: true });
   if (lacking.length < known.length || (await store.list(INDEXES_PREFIX, { limit: 1 })).objects.length > 0) return;
-  const lost = `${known.length} ${known.length === 1 ? 'branch is' : 'branches are'} neither in the object store ${url} nor in ${pageserver}`;
+  const lost =
+    `${known.length} ${known.length === 1 ? 'branch is' : 'branches are'} neither in the object store ${url} nor ` +
+    `in ${pageserver}`;
   throw new StrataError('conflict', `${lost}: restore the contents of one of them, and start again`);
 }
 
@@ -203,7 +207,8 @@ function explained(url: string, error: unknown): StrataError {
       return say(
         'forbidden',
         isS3(url)
-          ? 'check the credentials (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or profile=… in the URL) and that they grant list, read, write and delete access'
+          ? 'check the credentials (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or profile=… in the URL) and ' +
+              'that they grant list, read, write and delete access'
           : 'check the owner and permissions of the directory',
       );
     case 'transient':

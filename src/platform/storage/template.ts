@@ -130,7 +130,8 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
     if (stderr?.includes(`invalid locale name "${CTYPE}"`)) {
       throw new StrataError(
         'bad-request',
-        `this machine has no locale ${CTYPE}, which Postgres needs for new projects: install it (Debian: libc-bin, Fedora: glibc-common, or localedef -i C -f UTF-8 ${CTYPE})`,
+        `this machine has no locale ${CTYPE}, which Postgres needs for new projects: install it ` +
+          `(Debian: libc-bin, Fedora: glibc-common, or localedef -i C -f UTF-8 ${CTYPE})`,
         { cause: error },
       );
     }

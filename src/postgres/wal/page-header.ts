@@ -57,7 +57,8 @@ export function checkPageHeader(
   if (magic !== versionFacts(version).walPageMagic) {
     throw new WalError(
       pageLsn,
-      `page magic is 0x${magic.toString(16)}, Postgres ${version} writes 0x${versionFacts(version).walPageMagic.toString(16)}`,
+      `page magic is 0x${magic.toString(16)}, Postgres ${version} writes ` +
+        `0x${versionFacts(version).walPageMagic.toString(16)}`,
     );
   }
   const info = bytes.readUInt16LE(at + 2);

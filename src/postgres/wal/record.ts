@@ -388,7 +388,8 @@ function checkImage(id: number, length: number, holeOffset: number, holeLength: 
   if (!holeFits || length > BLOCK_SIZE || (compressed && length === BLOCK_SIZE)) {
     throw new WalError(
       lsn,
-      `block ${id} has an image of ${length} bytes, info 0x${info.toString(16)}, with a hole of ${holeLength} at ${holeOffset}`,
+      `block ${id} has an image of ${length} bytes, info 0x${info.toString(16)}, ` +
+        `with a hole of ${holeLength} at ${holeOffset}`,
     );
   }
 }

@@ -393,7 +393,9 @@ export class EndpointServers implements GroupOwner {
       TOO_MANY_CONNECTIONS,
       `no connection to Postgres became free in ${this.#waitMaxMs / 1000} s: ${use}`,
       {
-        hint: 'Run "SHOW strata.pool" to see which clients hold the connections. Keep transactions short, and use direct connections for pinned sessions.',
+        hint:
+          'Run "SHOW strata.pool" to see which clients hold the connections. Keep transactions short, ' +
+          'and use direct connections for pinned sessions.',
       },
     );
   }

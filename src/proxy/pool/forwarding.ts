@@ -145,7 +145,8 @@ export function withHint(message: Buffer, pins: readonly Pin[]): Buffer {
   const hint =
     pins.length === 0
       ? HINT
-      : `The write cannot be forwarded because the session is pinned to the read replica by ${pins.map(({ reason }) => reason).join(' and ')}.`;
+      : 'The write cannot be forwarded because the session is pinned to the read replica by ' +
+        `${pins.map(({ reason }) => reason).join(' and ')}.`;
   const fields = message.toString('latin1', 5, message.length - 2).split('\0');
   const others = fields.filter((field) => !field.startsWith('H'));
   return encodeMessage('E', Buffer.from([...others, `H${hint}`, '', ''].join('\0'), 'latin1'));

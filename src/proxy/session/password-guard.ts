@@ -109,6 +109,7 @@ function networkOf(address: string): string {
 function refusal({ user, clientAddress }: PasswordAttempt, waitMs: number): StrataError {
   return new StrataError(
     'unauthorized',
-    `too many failed password attempts for role ${JSON.stringify(user)} from ${clientAddress}: try again in ${Math.ceil(waitMs / 1000)} s`,
+    `too many failed password attempts for role ${JSON.stringify(user)} from ${clientAddress}: ` +
+      `try again in ${Math.ceil(waitMs / 1000)} s`,
   );
 }

@@ -70,7 +70,9 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
       const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
       yield { kind: 'small_sequence', object, message };
     } else if (hasSmallSequence) {
-      const message = `the sequence of column ${name} has no room for all shards: make it ascending, AS bigint NO MAXVALUE NO CYCLE`;
+      const message =
+        `the sequence of column ${name} has no room for all shards: ` +
+        'make it ascending, AS bigint NO MAXVALUE NO CYCLE';
       yield { kind: 'small_sequence', object, message };
     }
   }

@@ -89,7 +89,8 @@ export class Backfills {
   #add(at: number, filling: string, inserting: string): void {
     const { schema, name } = this.#target;
     this.#notes.push(
-      `${schema}.${name}.${this.#pair.table.columns[at]}: the ${filling} branch added and filled this column, but new rows of the ${inserting} branch have only its initial value: fill them after the merge if needed`,
+      `${schema}.${name}.${this.#pair.table.columns[at]}: the ${filling} branch added and filled this column, ` +
+        `but new rows of the ${inserting} branch have only its initial value: fill them after the merge if needed`,
     );
   }
 }

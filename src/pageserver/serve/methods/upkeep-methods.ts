@@ -40,7 +40,8 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
       if (seconds > 0) {
         throw new StrataError(
           'unavailable',
-          `cannot collect garbage until readers have had time to renew their leases after the restart or move: try again in ${seconds} seconds`,
+          'cannot collect garbage until readers have had time to renew their leases after the restart or move: ' +
+            `try again in ${seconds} seconds`,
         );
       }
       const own = timelines.ofTenant(tenantId);

@@ -17,7 +17,9 @@ export class NamedStatements extends Map<string, Prepared> {
       '54000',
       `the prepared statements of a pooled session cannot exceed ${BYTES_MAX / MIB} MiB`,
       {
-        hint: `The session has ${this.size} prepared statements. Close those that it no longer needs, or use a direct connection.`,
+        hint:
+          `The session has ${this.size} prepared statements. Close those that it no longer needs, ` +
+          'or use a direct connection.',
       },
     );
   }
