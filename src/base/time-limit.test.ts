@@ -15,8 +15,8 @@ test('a timeout error names the step, its duration and the outcome', async () =>
 });
 
 for (const [kind, answer] of [
-  ['at once', (value: boolean) => value],
-  ['later', (value: boolean) => Promise.resolve(value)],
+  ['synchronously', (value: boolean) => value],
+  ['asynchronously', (value: boolean) => Promise.resolve(value)],
 ] as const) {
   test(`a step times out only when its progress stops, if reported ${kind}`, async () => {
     let checkCount = 0;

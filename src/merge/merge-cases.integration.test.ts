@@ -60,14 +60,14 @@ const NUMBERED = `CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 0, b text);
 /** Builds two cases: the source runs the migration and the target the writes, and the reverse. */
 function bothWays<T>(name: string, migration: string, writes: string, rest: T): Record<string, T & Case> {
   return {
-    [`theirs ${name}`]: { base: NUMBERED, theirs: migration, ours: writes, ...rest },
-    [`ours ${name}`]: { base: NUMBERED, theirs: writes, ours: migration, ...rest },
+    [`the source ${name}`]: { base: NUMBERED, theirs: migration, ours: writes, ...rest },
+    [`the target ${name}`]: { base: NUMBERED, theirs: writes, ours: migration, ...rest },
   };
 }
 
 const MERGED: Readonly<Record<string, MergedCase>> = {
   ...bothWays(
-    'dropped a column in which new rows have the default',
+    'can drop a column while the other side inserts rows that have its default',
     'ALTER TABLE t DROP n',
     "INSERT INTO t (id, b) VALUES (6, 'x')",
     {
@@ -75,7 +75,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     },
   ),
   ...bothWays(
-    'dropped a column of a row that got a new key',
+    'can drop a column while the other side changes the key of a row',
     'ALTER TABLE t DROP n',
     'UPDATE t SET id = 6 WHERE id = 1',
     {
@@ -83,7 +83,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     },
   ),
   ...bothWays(
-    'dropped a column of an updated row without a key',
+    'can drop a column while the other side updates a row of a keyless table',
     'ALTER TABLE t DROP n',
     "UPDATE t SET b = 'x' WHERE id = 1",
     {
@@ -91,7 +91,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       then: '1|x\n2|b2\n3|b3\n4|b4\n5|b5',
     },
   ),
-  'ours dropped a table from which theirs only deleted rows': {
+  'the target can drop a table from which the source only deleted rows': {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'DROP TABLE t',
     sees: "SELECT to_regclass('t') IS NULL",
@@ -99,7 +99,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /dropped this table, and the source branch deleted rows/,
   },
   ...bothWays(
-    'changed a type, and updated a row',
+    'can change the type of a column while both sides update different rows',
     "UPDATE t SET n = 9, b = 'x' WHERE id = 1; ALTER TABLE t ALTER n TYPE numeric(3, 1)",
     'UPDATE t SET n = 7 WHERE id = 2',
     {
@@ -108,7 +108,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     },
   ),
   ...bothWays(
-    'changed the type of a key, and inserted and deleted rows',
+    'can change the type of a key, and insert and delete rows, in the same merge',
     "ALTER TABLE t ALTER id TYPE text; DELETE FROM t WHERE n = 1; INSERT INTO t VALUES ('x')",
     'UPDATE t SET n = 7 WHERE id = 2',
     {
@@ -116,21 +116,27 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       note: /t\.id: .* only in a few rows that it also wrote/,
     },
   ),
-  'only theirs changed the row: theirs': { theirs: "UPDATE t SET a = 'x' WHERE id = 1", then: '1|x|b\n2|a|b' },
-  'only ours changed it: ours': { ours: "UPDATE t SET a = 'x' WHERE id = 1", then: '1|x|b\n2|a|b' },
-  'both changed it to the same: that': {
+  'a row that only the source changed gets the values of the source': {
+    theirs: "UPDATE t SET a = 'x' WHERE id = 1",
+    then: '1|x|b\n2|a|b',
+  },
+  'a row that only the target changed keeps the values of the target': {
+    ours: "UPDATE t SET a = 'x' WHERE id = 1",
+    then: '1|x|b\n2|a|b',
+  },
+  'an identical update on both sides is applied once': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     then: '1|x|b\n2|a|b',
   },
-  'both raised a counter by the same amount: one change, and a warning': {
+  'equal increments of a counter on both sides are applied once, with a note': {
     base: COUNTER,
     theirs: 'UPDATE t SET n = n + 1',
     ours: 'UPDATE t SET n = n + 1 WHERE id = 2',
     then: '1|11\n2|11',
     note: /^case_\d+\.t\.n: both branches changed the number to the same value in the row with \(id\) = \(2\): .* sum rule/,
   },
-  'both raised money, an interval and a null by the same amount: a note for each': {
+  'equal increments of money, an interval and a NULL each get a note': {
     base: "CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, '1 day')",
     theirs: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
     ours: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
@@ -138,7 +144,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '2.00|2 days|1',
     note: /t\.m: .* sum rule.*\n.*t\.i: .* sum rule.*\n.*t\.n: .* sum rule/,
   },
-  'both raised a number inside JSON or an array by the same amount: a note, also with the json rule': {
+  'equal increments inside JSON or an array get a note, even with the json rule': {
     base: `CREATE TABLE t (id int PRIMARY KEY, a jsonb, b jsonb, c int[], d json); INSERT INTO t VALUES (1, '{"n": [1]}', '{"n": 1}', '{1}', '{"n": 1}')`,
     theirs: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "x": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
     ours: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "y": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
@@ -147,7 +153,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '{"n": 2, "x": true, "y": true}',
     note: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
   },
-  'both raised a number inside an hstore or a composite value by the same amount: a note': {
+  'equal increments inside an hstore or a composite value get a note': {
     base: `CREATE EXTENSION hstore; CREATE TYPE c AS (a text, n int); CREATE TABLE t (id int PRIMARY KEY, h hstore, c c, cs c[], other c);
       INSERT INTO t VALUES (1, 'n=>1', '(a,1)', '{"(a,1)"}', '(a1,1)')`,
     theirs: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
@@ -156,55 +162,55 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '"n"=>"2"|(a,2)',
     note: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
   },
-  'theirs converted a column whose values do not show the USING: ours’ new value gets a plain cast, with a note': {
+  "new target values get a plain cast and a note if the source's USING is undetectable": {
     base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric, n int); INSERT INTO t VALUES (1, 0, 1)',
     theirs: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100, ALTER n TYPE bigint',
     ours: 'INSERT INTO t VALUES (2, 9.99)',
     then: '1|0|1\n2|10|',
     note: /^case_\d+\.t\.price: the target branch's new values are converted to bigint with a plain cast: .*$/,
   },
-  'ours converted a column of an empty table: theirs’ new value gets a plain cast, with a note': {
+  'new source values get a plain cast and a note if the target converted an empty table': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric)',
     theirs: 'INSERT INTO t VALUES (2, 9)',
     ours: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100',
     then: '2|9',
     note: /^case_\d+\.t\.price: the source branch's new values are converted to bigint with a plain cast: .*$/,
   },
-  'theirs added and filled a column: ours’ new row is not filled, with a note': {
+  "a backfill in the source does not reach the target's new rows, and gets a note": {
     theirs: `ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; UPDATE t SET c = a`,
     ours: 'INSERT INTO t VALUES (3)',
     sees: 'SELECT id, c FROM t ORDER BY id',
     then: '1|a\n3|',
     note: /^case_\d+\.t\.c: the source branch added and filled this column, .*$/,
   },
-  'ours added and filled a column: theirs’ new row is not filled, with a note': {
+  "a backfill in the target does not reach the source's new rows, and gets a note": {
     theirs: 'INSERT INTO t VALUES (3)',
     ours: 'ALTER TABLE t ADD c int DEFAULT 0, ADD d int; UPDATE t SET c = id, d = NULLIF(id, 1)',
     then: '1|a|b|1|\n2|a|b|2|2\n3|||0|',
     note: /^case_\d+\.t\.c: the target branch added and filled this column, .*$/,
   },
-  'theirs filled a new column, and only its own new row is not filled: no note': {
+  "a backfill that misses only the source's own new row gets no note": {
     theirs: 'ALTER TABLE t ADD c text; UPDATE t SET c = a; INSERT INTO t VALUES (3)',
     then: '1|a|b|a\n2|a|b|a\n3|||',
   },
-  'theirs replaced a table with a copy: ours’ rows stay in the original, with a note': {
+  "the target's rows stay in a table that the source replaced with a copy, with a note": {
     theirs: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
     ours: 'INSERT INTO t VALUES (3)',
     sees: 'SELECT (SELECT count(*) FROM t), count(*) FROM t_old',
     then: '2|3',
     note: /^case_\d+\.t_old: the source branch renamed this table and created a new t: .*$/,
   },
-  'ours replaced a column with a copy: theirs’ values go to the original, with a note': {
+  "the source's values go to a column that the target replaced with a copy, with a note": {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: 'ALTER TABLE t RENAME a TO a_old; ALTER TABLE t ADD a text; UPDATE t SET a = a_old',
     then: '1|x|b|a\n2|a|b|a',
     note: /^case_\d+\.t\.a_old: the target branch renamed this column and created a new a: .*$/,
   },
-  'ours replaced a table that theirs has not written: no note': {
+  'replacing a table in the target gets no note if the source did not write to it': {
     ours: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
     then: '1|a|b\n2|a|b',
   },
-  'a trigger that is always enabled fires again, with a note': {
+  'an ENABLE ALWAYS trigger fires again during the merge, with a note': {
     base: `CREATE TABLE t (a text); CREATE TABLE log (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY);
       CREATE TRIGGER idle BEFORE UPDATE ON log FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE log ENABLE ALWAYS TRIGGER idle;
@@ -214,46 +220,46 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: 'x',
     note: /^case_\d+\.t: trigger tell is enabled for replicas, .* duplicate effects$/,
   },
-  'both started a counter with the same insert: a note': {
+  'identical inserts of a counter row on both sides get a note': {
     base: COUNTER,
     theirs: 'INSERT INTO t VALUES (3, 1)',
     ours: 'INSERT INTO t VALUES (3, 1)',
     then: '1|10\n2|10\n3|1',
     note: /t\.n: both branches inserted an identical row with \(id\) = \(3\): .* sum rule/,
   },
-  'both gave a row different keys: it has both, with a note': {
+  'a row that got a different key on each side ends up under both keys, with a note': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'a')",
     theirs: 'UPDATE t SET id = 2',
     ours: 'UPDATE t SET id = 3',
     then: '2|a\n3|a',
     note: /t: the source branch changed the key of the row with \(id\) = \(1\)/,
   },
-  'both filled a new column, and one side reset a cell: a note': {
+  'a column that both sides added and backfilled gets a note if one side reset a cell': {
     theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5',
     ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5; UPDATE t SET c = NULL WHERE id = 1',
     then: '1|a|b|5\n2|a|b|5',
     note: /^case_\d+\.t\.c: both branches added this column: .* reset a cell .*$/,
   },
-  'both inserted equal rows with the same key: one row': {
+  'identical rows that both sides inserted with the same key become one row': {
     theirs: "INSERT INTO t VALUES (3, 'c')",
     ours: "INSERT INTO t VALUES (3, 'c')",
     then: '1|a|b\n2|a|b\n3|c|',
   },
-  'both inserted equal rows with a key from a sequence: one row, and a warning': {
+  'identical inserted rows with a key from a sequence become one row, with a note': {
     base: SERIAL,
     theirs: "INSERT INTO t (a) VALUES ('x')",
     ours: "INSERT INTO t (a) VALUES ('x')",
     then: '1|old\n2|x',
     note: /both branches inserted an identical row with \(id\) = \(2\).* if they are different rows/,
   },
-  'by the rule sum, both added the same: both count': {
+  'the sum rule counts equal increments from both sides': {
     base: COUNTER,
     theirs: 'UPDATE t SET n = n + 1 WHERE id = 1; UPDATE t SET n = NULL WHERE id = 2; INSERT INTO t VALUES (3, 1)',
     ours: 'UPDATE t SET n = n + 1 WHERE id = 1; UPDATE t SET n = NULL WHERE id = 2; INSERT INTO t VALUES (3, 1)',
     rules: { 't.n': 'sum', 't.id': 'sum' },
     then: '1|12\n2|\n3|2',
   },
-  'by the rule sum: money, intervals, and integers whose sum on the way is too large for them': {
+  'the sum rule handles money, intervals and intermediate integer overflow': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, NULL, 2000000000)',
     theirs: "UPDATE t SET m = 2, i = '1 day', n = n + 1",
     ours: "UPDATE t SET m = 4, i = '2 hours', n = n + 2",
@@ -261,25 +267,25 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: 'SELECT m::numeric, i::text, n FROM t',
     then: '5.00|1 day 02:00:00|2000000003',
   },
-  'by the rule greatest, text goes by the collation of its column': {
+  'the greatest rule compares text by the collation of its column': {
     base: `CREATE TABLE t (id int PRIMARY KEY, a text COLLATE "und-x-icu", b text COLLATE "C"); INSERT INTO t VALUES (1)`,
     theirs: "UPDATE t SET a = 'B', b = 'B'",
     ours: "UPDATE t SET a = 'a', b = 'a'",
     rules: { 't.a': 'greatest', 't.b': 'greatest' },
     then: '1|B|a',
   },
-  'a table was made again with its columns in another order: they go by name': {
+  'the columns of a table that was recreated in another order are matched by name': {
     theirs:
       "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, b text, a text); INSERT INTO t VALUES (1, 'b', 'a'), (3, 'y', 'x')",
     then: '1|a|b\n3|x|y',
   },
-  'an index of a partitioned table: its partitions have it, and it holds': {
+  'a new index on a partitioned table is valid on every partition': {
     base: PARTS,
     theirs: 'CREATE UNIQUE INDEX "on only" ON t (a, region)',
     sees: `SELECT count(*), bool_and(indisvalid) FROM pg_partition_tree('"on only"') JOIN pg_index ON indexrelid = relid`,
     then: '3|true',
   },
-  'a new key, or the index of a new table, is the replica identity': {
+  'a new primary key, or the index of a new table, can become the replica identity': {
     base: 'CREATE TABLE t (a int NOT NULL); INSERT INTO t VALUES (1), (1)',
     theirs: `TRUNCATE t; ALTER TABLE t ADD PRIMARY KEY (a), REPLICA IDENTITY FULL; ALTER TABLE t REPLICA IDENTITY USING INDEX t_pkey;
       CREATE TABLE n (a int NOT NULL); CREATE UNIQUE INDEX u ON n (a); ALTER TABLE n REPLICA IDENTITY USING INDEX u`,
@@ -295,13 +301,13 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: "SELECT b, indisreplident FROM t, pg_index WHERE indexrelid = 'v'::regclass ORDER BY b",
     then: '1|true\n2|true',
   },
-  'the index of a replica identity was made again: it still is that': {
+  'a recreated index remains the replica identity': {
     base: 'CREATE TABLE t (a int NOT NULL, b int NOT NULL); CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
     theirs: 'DROP INDEX u; CREATE UNIQUE INDEX u ON t (a, b); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
     sees: "SELECT indnatts, indisreplident FROM pg_index WHERE indexrelid = 'u'::regclass",
     then: '2|true',
   },
-  'how columns and tables are stored and analysed comes along, beside what ours has set': {
+  'storage and statistics options of the source are combined with those of the target': {
     base: `${ROWS}; ALTER TABLE t ALTER b SET STORAGE MAIN`,
     theirs: `ALTER TABLE t ALTER a SET STORAGE EXTERNAL, ALTER a SET STATISTICS 500, ALTER a SET COMPRESSION pglz, ALTER a SET (n_distinct = 5),
       ALTER b SET STORAGE EXTENDED, CLUSTER ON t_pkey, SET (toast.autovacuum_enabled = off)`,
@@ -311,13 +317,13 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       WHERE attrelid = 't'::regclass AND attnum > 1 ORDER BY attnum`,
     then: 'e|500|p|n_distinct=5|true|autovacuum_enabled=off\nx|7|||true|autovacuum_enabled=off',
   },
-  'a view that is made again around a new type keeps what its columns have': {
+  'a view recreated for a type change keeps its column defaults, comments and grants': {
     base: `${ROWS}; ${VIEW}`,
     theirs: `DROP VIEW v; ALTER TABLE t ALTER id TYPE bigint; ${VIEW}`,
     sees: `SELECT col_description(adrelid, 2), pg_get_expr(adbin, adrelid), has_column_privilege('reader', adrelid, 'a', 'SELECT') FROM pg_attrdef WHERE adrelid = 'v'::regclass`,
     then: "it is|'x'::text|true",
   },
-  'what a partition has otherwise than its table comes along, and stays': {
+  'the defaults, NOT NULL constraints and trigger states of single partitions are merged': {
     base: `${PARTS}; ALTER TABLE us ALTER a SET DEFAULT 'own'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE us DISABLE TRIGGER g`,
     theirs: `ALTER TABLE ONLY t ALTER a SET DEFAULT 'top'; ALTER TABLE eu ALTER a SET NOT NULL, DISABLE TRIGGER g; ALTER TABLE us ENABLE TRIGGER g;
@@ -326,18 +332,17 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       JOIN pg_trigger ON tgrelid = relid LEFT JOIN pg_attrdef ON adrelid = relid ORDER BY 1`,
     then: "eu||true|D\nt|'top'::text|false|O\nuk|'new'::text|false|O\nus|'own'::text|false|O",
   },
-  'grants on inherited columns, on those of a materialized view and on the sequence of an identity come along, go and stay':
-    {
-      base: `${PARTS}; GRANT SELECT (id), UPDATE (a) ON eu TO PUBLIC; GRANT SELECT (a) ON us TO reader; GRANT SELECT (id) ON eu TO reader WITH GRANT OPTION;
+  'grants on inherited columns, materialized views and identity sequences are merged': {
+    base: `${PARTS}; GRANT SELECT (id), UPDATE (a) ON eu TO PUBLIC; GRANT SELECT (a) ON us TO reader; GRANT SELECT (id) ON eu TO reader WITH GRANT OPTION;
       CREATE TABLE i (n int GENERATED ALWAYS AS IDENTITY)`,
-      theirs: `REVOKE UPDATE (a) ON eu FROM PUBLIC; REVOKE GRANT OPTION FOR SELECT (id) ON eu FROM reader; GRANT INSERT ON us TO reader; GRANT USAGE ON i_n_seq TO reader;
+    theirs: `REVOKE UPDATE (a) ON eu FROM PUBLIC; REVOKE GRANT OPTION FOR SELECT (id) ON eu FROM reader; GRANT INSERT ON us TO reader; GRANT USAGE ON i_n_seq TO reader;
       CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; GRANT SELECT (n) ON m TO reader`,
-      ours: 'ALTER SEQUENCE i_n_seq RENAME TO numbers',
-      sees: `SELECT relname, attname, attacl::text, has_sequence_privilege('reader', 'numbers', 'USAGE') FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    ours: 'ALTER SEQUENCE i_n_seq RENAME TO numbers',
+    sees: `SELECT relname, attname, attacl::text, has_sequence_privilege('reader', 'numbers', 'USAGE') FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
       WHERE relnamespace = current_schema::regnamespace AND attacl IS NOT NULL ORDER BY 1, 2`,
-      then: 'eu|id|{=r/postgres,reader=r/postgres}|true\nm|n|{reader=r/postgres}|true\nus|a|{reader=r/postgres}|true',
-    },
-  'comments come along on whatever has one, and a table that is attached keeps its own': {
+    then: 'eu|id|{=r/postgres,reader=r/postgres}|true\nm|n|{reader=r/postgres}|true\nus|a|{reader=r/postgres}|true',
+  },
+  'comments on columns, indexes and sequences are merged, and an attached table keeps its own': {
     base: `${PARTS}; CREATE TYPE c AS (x int); COMMENT ON COLUMN us.a IS 'gone';
       CREATE TABLE uk (LIKE t); ALTER TABLE uk ALTER a SET DEFAULT 'own'; COMMENT ON COLUMN uk.a IS 'attached'`,
     theirs: `COMMENT ON COLUMN eu.a IS 'partition'; COMMENT ON COLUMN us.a IS NULL; COMMENT ON COLUMN c.x IS 'attribute'; COMMENT ON INDEX t_pkey IS 'index';
@@ -347,7 +352,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       FROM pg_description JOIN pg_class c ON c.oid = objoid WHERE relnamespace = current_schema::regnamespace`,
     then: 'attached attribute index partition sequence view|1',
   },
-  'unlogged sequences, virtual columns and what depends on an extension arrive as that': {
+  'unlogged sequences, virtual columns and extension dependencies keep those properties': {
     base: `${ROWS}; CREATE SEQUENCE old; CREATE FUNCTION f() RETURNS int RETURN 1`,
     theirs: `ALTER SEQUENCE old SET UNLOGGED; CREATE UNLOGGED SEQUENCE new; ALTER FUNCTION f DEPENDS ON EXTENSION plpgsql;
       ALTER TABLE t ADD v int GENERATED ALWAYS AS (id + 1) VIRTUAL, ADD s int GENERATED ALWAYS AS (id + 1) STORED`,
@@ -356,38 +361,38 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: 's\nu\nu\nv\nx',
     note: /new: the value of an unlogged sequence is not merged/,
   },
-  'tables become of a type, change with it, and leave it': {
+  'typed tables follow ALTER TABLE OF, NOT OF and changes to their composite type': {
     base: 'CREATE TYPE c AS (x int); CREATE TYPE gone AS (x int); CREATE TABLE t OF c; CREATE TABLE plain (x int); CREATE TABLE free OF gone; CREATE TYPE d AS (x int); CREATE TABLE renamed OF d',
     theirs: `ALTER TABLE plain OF c; ALTER TYPE c ADD ATTRIBUTE y int CASCADE; CREATE TABLE fresh OF c; ALTER TABLE free NOT OF; DROP TYPE gone;
       ALTER TYPE d RENAME ATTRIBUTE x TO z CASCADE`,
     sees: `SELECT relname, reloftype::regtype, relnatts FROM pg_class WHERE relnamespace = current_schema::regnamespace AND relkind = 'r' ORDER BY 1`,
     then: 'free|-|1\nfresh|c|2\nplain|c|2\nrenamed|d|1\nt|c|2',
   },
-  'what has a new multirange comes after its range': {
+  'objects that use a new multirange type are created after its range type': {
     theirs: `CREATE TYPE r AS RANGE (subtype = float8); CREATE TABLE n (m r_multirange); CREATE DOMAIN d AS r_multirange[]; INSERT INTO n VALUES ('{[1,2)}')`,
     sees: 'SELECT m::text FROM n',
     then: '{[1,2)}',
   },
-  'a composite type got an attribute, and values with it': {
+  'a new attribute of a composite type is merged together with values that use it': {
     base: COMPOSITE,
     theirs: 'ALTER TYPE c ADD ATTRIBUTE z int; INSERT INTO t VALUES (2, ARRAY[(3, 4, 5)::c])',
     sees: 'SELECT a::text FROM t WHERE id = 2',
     then: '{"(3,4,5)"}',
   },
-  'new columns come in their order, though one needs a new type': {
+  'new columns keep their order even if one of them needs a new type': {
     theirs: `CREATE TYPE kind AS ENUM ('k'); ALTER TABLE t ADD z kind DEFAULT 'k', ADD y int DEFAULT 7;
       CREATE TABLE fresh (z kind, y int); INSERT INTO fresh VALUES ('k', 7)`,
     sees: 'SELECT * FROM t, fresh WHERE id = 1',
     then: '1|a|b|k|7|k|7',
   },
-  'by the rule once, what both did alike to rows without a key is done once': {
+  'the once rule applies identical changes to a keyless table only once': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('gone'), ('gone')",
     theirs: "DELETE FROM t WHERE ctid = '(0,1)'; INSERT INTO t VALUES ('x'), ('x'), ('y')",
     ours: "DELETE FROM t WHERE ctid = '(0,1)'; INSERT INTO t VALUES ('x')",
     rules: { t: 'once' },
     then: 'gone\nx\nx\ny',
   },
-  'by the rule renumber, theirs’ rows get new ids, and what refers to them follows': {
+  "the renumber rule gives the source's rows new IDs and updates their foreign keys": {
     base: `CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a text UNIQUE, up int REFERENCES t); INSERT INTO t (a) VALUES ('old');
       CREATE TABLE more (id bigint PRIMARY KEY REFERENCES t); CREATE TABLE loose (of int REFERENCES more, a text); CREATE TABLE child (id serial PRIMARY KEY, of int REFERENCES t, a text);
       INSERT INTO child (of, a) VALUES (1, 'old child')`,
@@ -402,27 +407,27 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: 'old|1|theirs\nours|2|child\nbelow|3|\ntheirs|4|below, child, fresh, loose, old child\nnext|6|',
     note: /t: source row 2 has id 4 in the target branch: IDs that are stored without a foreign key are not updated/,
   },
-  'both changed different cells: both changes': {
+  'changes to different columns of the same row are combined': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: "UPDATE t SET b = 'y' WHERE id = 1",
     then: '1|x|y\n2|a|b',
   },
-  'a row was deleted on both sides: gone': {
+  'a row that both sides deleted stays deleted': {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'DELETE FROM t WHERE id = 1',
     then: '2|a|b',
   },
-  'a key was changed on one side: the row has moved': {
+  'a row whose key changed on one side moves to the new key': {
     theirs: 'UPDATE t SET id = 3 WHERE id = 1',
     then: '2|a|b\n3|a|b',
   },
-  'without a primary key: by a unique index over columns that are not null': {
+  'without a primary key, rows are matched by a unique index on NOT NULL columns': {
     base: "CREATE TABLE t (code text NOT NULL UNIQUE, a text, b text); INSERT INTO t VALUES ('x', 'a', 'b')",
     theirs: "UPDATE t SET a = 'theirs'",
     ours: "UPDATE t SET b = 'ours'",
     then: 'x|theirs|ours',
   },
-  'without any key: theirs deleted many rows, in several partitions, among others that are nearly the same': {
+  'bulk deletes from a keyless partitioned table spare nearly identical rows': {
     base: `CREATE TABLE t (a int, b text, c json) PARTITION BY HASH (a);
       CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1);
       INSERT INTO t SELECT a, b, '{}' FROM generate_series(1, 6000) AS a, unnest(ARRAY['', NULL, 'x', 'x']) AS b`,
@@ -433,40 +438,40 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       count(DISTINCT a) FILTER (WHERE b = 'x'), count(*) FROM t`,
     then: '1|0|6000|14001',
   },
-  'without any key: equal rows are counted': {
+  'in a keyless table, the deletions of duplicate rows on both sides add up': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x'), ('x'), ('x')",
     theirs: 'DELETE FROM t WHERE ctid = (SELECT min(ctid) FROM t)',
     ours: 'DELETE FROM t WHERE ctid = (SELECT min(ctid) FROM t)',
     then: 'x',
     note: /t: the table has no key, .* applied twice: use the once rule/,
   },
-  'without any key, both inserted the same row: both stay': {
+  'in a keyless table, identical rows inserted on both sides are both retained': {
     base: 'CREATE TABLE t (a text)',
     theirs: "INSERT INTO t VALUES ('x')",
     ours: "INSERT INTO t VALUES ('x')",
     then: 'x\nx',
     note: /t: the table has no key, .* applied twice: use the once rule/,
   },
-  'without any key, theirs updated a row that ours has given an id: it gets a new id, with a note': {
+  'a keyless row that the source updated gets a new ID if the target added an ID column': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x')",
     theirs: "UPDATE t SET a = 'y'",
     ours: 'ALTER TABLE t ADD id serial PRIMARY KEY',
     then: 'y|2',
     note: /t\.id: the branches share no key .* gets a new default value/,
   },
-  'a temporal key: the whole of it is the key': {
+  'rows with a temporal key are matched by the whole key, including its period': {
     base: "CREATE TABLE t (id int4range, valid daterange, a text, PRIMARY KEY (id, valid WITHOUT OVERLAPS)); INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'a'), ('[1,2)', '[2026-02-01,2026-03-01)', 'a')",
     theirs: "UPDATE t SET a = 'x' WHERE valid @> '2026-01-05'::date",
     ours: "UPDATE t SET a = 'y' WHERE valid @> '2026-02-05'::date",
     sees: 'SELECT a FROM t ORDER BY valid',
     then: 'x\ny',
   },
-  'a column was added on one side: the other’s rows have the default that was stored': {
+  "a column added on one side gives the other side's rows its original default": {
     theirs: 'ALTER TABLE t ADD c float DEFAULT 7; ALTER TABLE t ALTER c SET DEFAULT 8; UPDATE t SET c = 1 WHERE id = 1',
     ours: "INSERT INTO t VALUES (3, 'new')",
     then: '1|a|b|1\n2|a|b|7\n3|new||7',
   },
-  'both have the same new row, and ours a column more: that is nothing of theirs': {
+  'identical inserted rows are matched even if the target has an extra column': {
     base: SERIAL,
     theirs: "INSERT INTO t (a) VALUES ('x')",
     ours: "ALTER TABLE t ADD c int DEFAULT 100, ADD d int DEFAULT 100; INSERT INTO t (a, c) VALUES ('x', 40)",
@@ -474,7 +479,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|old|100|100\n2|x|40|100',
     note: /both branches inserted an identical row/,
   },
-  'both have the same new row, and theirs a column more: that is nothing of ours': {
+  'identical inserted rows are matched even if the source has an extra column': {
     base: SERIAL,
     theirs: "ALTER TABLE t ADD c int DEFAULT 100, ADD d int DEFAULT 100; INSERT INTO t (a, c) VALUES ('x', 40)",
     ours: "INSERT INTO t (a) VALUES ('x')",
@@ -482,34 +487,34 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|old|100|100\n2|x|40|100',
     note: /both branches inserted an identical row/,
   },
-  'by the rule once, a column that only ours has tells no rows apart': {
+  'the once rule ignores a column that only the target has when it compares rows': {
     base: 'CREATE TABLE t (a text)',
     theirs: "INSERT INTO t VALUES ('x')",
     ours: "ALTER TABLE t ADD c int DEFAULT 100; INSERT INTO t VALUES ('x', 40)",
     rules: { t: 'once' },
     then: 'x|40',
   },
-  'both added the same column: one column': {
+  'a column that both sides added becomes one column': {
     theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 1 WHERE id = 1',
     ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 2 WHERE id = 2',
     then: '1|a|b|1\n2|a|b|2',
     note: /t\.c: both branches added this column/,
   },
-  'a type was changed on one side: cells that are the same are no changes': {
+  'a type change on one side does not count as a change to equal values': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)',
     theirs: 'ALTER TABLE t ALTER a TYPE bigint; UPDATE t SET b = 7; INSERT INTO t VALUES (3, 9000000000)',
     ours: 'UPDATE t SET a = 5 WHERE id = 2',
     then: '1|1|7\n2|5|7\n3|9000000000|',
     note: /^(?:.* with a plain cast: .*\n?){1}$/,
   },
-  'types with a length: nothing is cut off': {
+  'values of types with a length or precision are not truncated': {
     base: "CREATE TABLE t (id char(3) PRIMARY KEY, a char(5), b varchar(5), c numeric(6, 2), d bit(3), e timestamp(0), f varchar(3)[]); INSERT INTO t VALUES ('1', 'a', 'b', 1, '001', '2026-01-01', '{a}'), ('2', 'a', 'b', 1, '001', '2026-01-01', '{a}')",
     theirs: "UPDATE t SET a = 'aaaaa', b = 'bbbbb', c = 1234.56, d = '111', e = '2026-01-01 10:11:12', f = '{aaa,b}'",
     ours: "UPDATE t SET a = 'aaaaa' WHERE id = '2'",
     sees: 'SELECT t::text FROM t ORDER BY id',
     then: '("1  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 10:11:12","{aaa,b}")\n("2  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 10:11:12","{aaa,b}")',
   },
-  'theirs made text shorter: its own is as it cut it, and what fits stays': {
+  'narrowing a text column in the source retains target values that fit': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text, b varchar(9), c char(9) DEFAULT 'c'); INSERT INTO t VALUES (1, 'abcdef', 'abcdef', 'abcdef'), (2, 'a', 'b', 'c')",
     theirs:
       'ALTER TABLE t ALTER a TYPE varchar(3) USING left(a, 3), ALTER b TYPE varchar(3) USING b::varchar(3), ALTER c TYPE char(3) USING c::char(3)',
@@ -517,44 +522,44 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|abc|abc|abc\n2|new|b|c  \n3|abc|abc|abc',
     note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
-  'ours made text shorter: theirs that fits comes': {
+  'narrowing a text column in the target accepts source values that fit': {
     base: "CREATE DOMAIN short AS varchar(3); CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c varchar(9)); INSERT INTO t VALUES (1, 'a', 'b', 'c'), (2, 'a', 'b', 'c')",
     theirs: "UPDATE t SET a = 'abc', b = 'ab', c = 'abc  ' WHERE id = 1",
     ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE short',
     then: '1|abc|ab |abc\n2|a|b  |c',
     note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
-  'nothing, an empty text, and a composite of nothing are three things': {
+  'updates of NULL, an empty string and a composite of NULLs are all merged': {
     base: "CREATE TYPE two AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a text, b two); INSERT INTO t VALUES (1, NULL, NULL), (2, '', ROW(NULL, NULL))",
     theirs: "UPDATE t SET a = 'x', b = ROW(1, 2)",
     then: '1|x|(1,2)\n2|x|(1,2)',
   },
-  'generated columns are computed': {
+  'generated columns are recomputed from the merged values': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int, stored int GENERATED ALWAYS AS (a + b) STORED, virtual int GENERATED ALWAYS AS (a * b) VIRTUAL); INSERT INTO t VALUES (1, 1, 1)',
     theirs: 'UPDATE t SET a = 5',
     ours: 'UPDATE t SET b = 7',
     then: '1|5|7|12|35',
   },
-  'GENERATED ALWAYS AS IDENTITY: rows keep their numbers, and the next is new': {
+  'merged rows keep their identity values, and the next value is unused': {
     base: 'CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a text)',
     theirs: "INSERT INTO t (a) VALUES ('x'), ('y')",
     sees: "INSERT INTO t (a) VALUES ('z') RETURNING id",
     then: '3',
   },
-  'GENERATED ALWAYS AS IDENTITY beside the key: a row that was made again has its new number': {
+  'a reinserted row gets its new value in an identity column outside the key': {
     base: "CREATE TABLE t (code text PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY, a text, b text); INSERT INTO t (code) VALUES ('x'), ('y')",
     theirs: "DELETE FROM t WHERE code = 'x'; INSERT INTO t (code, a) VALUES ('x', 'theirs')",
     ours: "UPDATE t SET b = 'ours'",
     then: 'x|3|theirs|ours\ny|2||ours',
   },
-  'a sequence: the further one, in the direction in which it counts': {
+  'a sequence takes the value that is further along in its direction': {
     base: 'CREATE SEQUENCE up; CREATE SEQUENCE down INCREMENT -1',
     theirs: "SELECT setval('up', 50), setval('down', -50)",
     ours: "SELECT setval('up', 70), setval('down', -30)",
     sees: "SELECT nextval('up'), nextval('down')",
     then: '71|-51',
   },
-  'a sequence that begins again after its last number: ours': {
+  'a cyclic sequence keeps its value in the target, with a note': {
     base: 'CREATE SEQUENCE round MAXVALUE 9 CYCLE',
     theirs: "SELECT setval('round', 7)",
     ours: "SELECT setval('round', 3)",
@@ -562,72 +567,72 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '4',
     note: /round: a cyclic sequence keeps its value in the target branch; the source branch is at 7/,
   },
-  'such a sequence that is new: where theirs is': {
+  'a new cyclic sequence takes its value from the source': {
     theirs: "CREATE SEQUENCE round MAXVALUE 9 CYCLE; SELECT setval('round', 7)",
     sees: "SELECT nextval('round')",
     then: '8',
   },
-  'an extension was made on one side: with what is of its types': {
+  'a new extension is merged together with tables that use its types': {
     theirs: "CREATE EXTENSION citext; CREATE TABLE names (name citext PRIMARY KEY); INSERT INTO names VALUES ('Ann')",
     sees: "SELECT name FROM names WHERE name = 'ANN'",
     then: 'Ann',
   },
-  'an extension was updated on one side: the newer version': {
+  'an extension that one side updated gets the newer version': {
     base: "CREATE EXTENSION pg_trgm VERSION '1.5'",
     theirs: "ALTER EXTENSION pg_trgm UPDATE TO '1.6'",
     sees: "SELECT extversion FROM pg_extension WHERE extname = 'pg_trgm'",
     then: '1.6',
   },
-  'values of a unique index that were swapped': {
+  'values that were swapped in a unique column are merged': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE); INSERT INTO t VALUES (1, 'x'), (2, 'y')",
     theirs: "UPDATE t SET a = 'z' WHERE id = 1; UPDATE t SET a = 'x' WHERE id = 2; UPDATE t SET a = 'y' WHERE id = 1",
     then: '1|y\n2|x',
   },
-  'a row moved to another partition: it is the same table': {
+  'a row that moved to another partition is merged as a row of the parent table': {
     base: PARTS,
     theirs: "UPDATE t SET region = 'us' WHERE id = 1",
     ours: "UPDATE t SET a = 'x' WHERE id = 2",
     sees: "SELECT tableoid::regclass::text ~ 'us$', * FROM t ORDER BY id",
     then: 'true|1|us|a\ntrue|2|us|x',
   },
-  'a partition was added on one side: with its rows': {
+  'a partition that one side added is merged with its rows': {
     base: PARTS,
     theirs: "CREATE TABLE asia PARTITION OF t FOR VALUES IN ('asia'); INSERT INTO t VALUES (3, 'asia', 'a')",
     sees: 'SELECT id FROM t ORDER BY id',
     then: '1\n2\n3',
   },
-  'a row of a table from which others inherit: theirs with the same key stay': {
+  'changes to an inheritance parent do not affect child rows with the same key': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text, b text); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (t); INSERT INTO t SELECT g, 'a', 'b' FROM generate_series(1, 3) g; INSERT INTO heir SELECT * FROM t",
     theirs: "DELETE FROM ONLY t WHERE id = 1; UPDATE ONLY t SET a = 'x' WHERE id > 1",
     ours: "UPDATE ONLY t SET b = 'y' WHERE id = 2; UPDATE heir SET a = 'heir' WHERE id = 3",
     sees: 'SELECT tableoid::regclass, * FROM t ORDER BY 1, 2',
     then: 't|2|x|y\nt|3|x|b\nheir|1|a|b\nheir|2|a|b\nheir|3|heir|b',
   },
-  'a large value that was not changed stays': {
+  'an unchanged large value survives an update of its row': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t SELECT 1, string_agg(md5(i::text), ''), 'b' FROM generate_series(1, 3000) AS i",
     theirs: "UPDATE t SET b = 'theirs'",
     sees: 'SELECT length(a), b FROM t',
     then: '96000|theirs',
   },
-  'triggers do not fire: what they did is in theirs’ rows': {
+  'triggers do not fire during a merge, so their effects are not duplicated': {
     base: `${ROWS}; CREATE TABLE log (a text); CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS 'BEGIN INSERT INTO log VALUES (NEW.a); RETURN NEW; END'; CREATE TRIGGER noted AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION noted()`,
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     sees: 'SELECT * FROM log',
     then: 'x',
   },
-  'row-level security: all rows come, and policies too': {
+  'row-level security hides no rows from a merge, and policies are merged': {
     base: `${ROWS}; ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY`,
     theirs: "UPDATE t SET a = 'x'; CREATE POLICY mine ON t USING (id = 1)",
     sees: "SELECT (SELECT count(*) FROM t WHERE a = 'x'), polname FROM pg_policy WHERE polrelid = 't'::regclass",
     then: '2|mine',
   },
-  'grants come along': {
+  'grants are merged': {
     theirs: 'GRANT SELECT ON t TO reader',
     sees: "SELECT has_table_privilege('reader', 't', 'SELECT'), has_table_privilege('reader', 't', 'DELETE')",
     then: 'true|false',
   },
   ...bothWays(
-    'granted another privilege to the same role',
+    'can grant a privilege while the other side grants another to the same role',
     'GRANT SELECT ON t TO reader',
     'GRANT INSERT ON t TO reader',
     {
@@ -636,12 +641,12 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     },
   ),
   ...bothWays(
-    'revoked one privilege of a role that gained another',
+    "can revoke one of a role's privileges while the other side grants another",
     'REVOKE DELETE ON t FROM reader',
     'GRANT INSERT ON t TO reader WITH GRANT OPTION',
     { base: `${ROWS}; GRANT SELECT, DELETE ON t TO reader`, sees: PRIVILEGES, then: 'INSERT|YES\nSELECT|NO' },
   ),
-  'theirs restarted a sequence: it does not move back, and has a note': {
+  'a sequence that the source restarted does not move back, and gets a note': {
     base: SERIAL,
     theirs: 'TRUNCATE t RESTART IDENTITY',
     sees: "SELECT nextval('t_id_seq')",
@@ -649,7 +654,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /t_id_seq: the source branch set the sequence back to 1,/,
   },
   ...bothWays(
-    'stored a longer value in a widened varchar, and rewrote the table',
+    'can widen a varchar, store a longer value and rewrite the table',
     "ALTER TABLE t ALTER b TYPE varchar(9), ALTER id TYPE bigint; UPDATE t SET b = 'longer' WHERE id = 1",
     "UPDATE t SET b = 'x' WHERE id = 2",
     {
@@ -658,37 +663,37 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       note: /t\.b: one branch widened the column/,
     },
   ),
-  'a materialized view shows what was merged': {
+  'a refreshed materialized view shows the merged rows': {
     base: `${ROWS}; CREATE MATERIALIZED VIEW seen AS SELECT a FROM t WHERE id = 1`,
     theirs: "UPDATE t SET a = 'x'; REFRESH MATERIALIZED VIEW seen",
     ours: "UPDATE t SET b = 'y'",
     sees: 'SELECT * FROM seen',
     then: 'x',
   },
-  'an index of the same name is that of another table by now': {
+  'the name of a dropped index can be reused for an index on another table': {
     base: `${ROWS}; CREATE INDEX named ON t (a)`,
     theirs: 'DROP INDEX named; CREATE TABLE other (a text); CREATE INDEX named ON other (a)',
     sees: "SELECT tablename FROM pg_indexes WHERE schemaname = current_schema AND indexname = 'named'",
     then: 'other',
   },
-  'theirs dropped a table of which ours dropped a column': {
+  'the source can drop a table from which the target dropped a column': {
     theirs: 'DROP TABLE t',
     ours: 'ALTER TABLE t DROP a',
     sees: "SELECT to_regclass('t') IS NULL",
     then: 'true',
   },
-  'theirs dropped a column of rows that ours deleted': {
+  'the source can drop a column while the target deletes rows': {
     theirs: 'ALTER TABLE t DROP a',
     ours: 'DELETE FROM t WHERE id = 1',
     then: '2|b',
   },
-  'rows of an unlogged table stay as they are here, and it is named': {
+  'the rows of an unlogged table are not merged, and a note says so': {
     base: 'CREATE UNLOGGED TABLE t (a text)',
     theirs: "INSERT INTO t VALUES ('x')",
     then: '',
     note: /unlogged/,
   },
-  'a label of an enum was renamed: no row has changed': {
+  'renaming an enum label does not count as a change to rows': {
     base: "CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE TABLE t (id int PRIMARY KEY, a mood); INSERT INTO t VALUES (1, 'good'), (2, 'bad')",
     theirs: "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
     ours: "UPDATE t SET a = 'bad' WHERE id = 1",
@@ -697,12 +702,12 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
 };
 
 const REFUSED_WRITES: Readonly<Record<string, RefusedCase>> = {
-  'ours dropped a column in which a new row of theirs has the value of a different, deleted row': {
+  "the target's DROP COLUMN conflicts with a new source row that reuses a deleted row's value": {
     theirs: "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (3, 'a', 'other')",
     ours: 'ALTER TABLE t DROP a',
     conflicts: ['column_missing a'],
   },
-  'ours made a table unlogged from which theirs deleted rows': {
+  "the target's SET UNLOGGED conflicts with deletes in the source": {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'ALTER TABLE t SET UNLOGGED',
     conflicts: ['schema'],
@@ -710,7 +715,7 @@ const REFUSED_WRITES: Readonly<Record<string, RefusedCase>> = {
 };
 
 const REFUSED: Readonly<Record<string, RefusedCase>> = {
-  'both converted a column alike, and it has the rule sum: the conversion is not added up': {
+  'the same USING conversion on both sides conflicts even under the sum rule': {
     base: COUNTER,
     theirs: 'ALTER TABLE t ALTER n TYPE bigint USING n * 100',
     ours: 'ALTER TABLE t ALTER n TYPE bigint USING n * 100',
@@ -718,106 +723,106 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     conflicts: ['update_update n', 'update_update n'],
     message: /both branches changed the type/,
   },
-  'both inserted different rows with the same key': {
+  'different inserted rows with the same key conflict': {
     theirs: "INSERT INTO t VALUES (3, 'x')",
     ours: "INSERT INTO t VALUES (3, 'y')",
     conflicts: ['insert_exists'],
     message: /^the rows differ in a$/,
   },
-  'both changes together break a check': {
+  'two updates that together violate a check constraint conflict': {
     base: `${ROWS}; ALTER TABLE t ADD CHECK (a <> b)`,
     theirs: "UPDATE t SET a = 'c' WHERE id = 1",
     ours: "UPDATE t SET b = 'c' WHERE id = 1",
     conflicts: ['check'],
   },
-  'both changed the same cell': {
+  'different updates of the same cell conflict': {
     theirs: "UPDATE t SET a = 'x', b = 'x' WHERE id = 1",
     ours: "UPDATE t SET a = 'y' WHERE id = 1",
     conflicts: ['update_update a'],
   },
-  'theirs changed a row that ours deleted': {
+  'an update in the source conflicts with a delete in the target': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: 'DELETE FROM t WHERE id = 1',
     conflicts: ['update_missing'],
     message: /the source branch changed a$/,
   },
-  'theirs deleted a row that ours changed': {
+  'a delete in the source conflicts with an update in the target': {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     conflicts: ['delete_update'],
     message: /the target branch changed a$/,
   },
-  'theirs changed the key of a row that ours changed': {
+  'a key change in the source conflicts with an update in the target': {
     theirs: 'UPDATE t SET id = 3 WHERE id = 1',
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     conflicts: ['key_changed'],
     message: /the key of this row changed to \(id\) = \(3\) in the source branch/,
   },
-  'ours changed the key of a row that theirs changed': {
+  'a key change in the target conflicts with an update in the source': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: 'UPDATE t SET id = 3 WHERE id = 1',
     conflicts: ['key_changed'],
     message: /the key of this row changed to \(id\) = \(3\) in the target branch/,
   },
-  'without any key, theirs deleted more than there are': {
+  'in a keyless table, deleting more copies of a row than the target has is a conflict': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x')",
     theirs: 'DELETE FROM t',
     ours: 'DELETE FROM t',
     conflicts: ['count'],
     message: /resolve with ours to skip the deletion/,
   },
-  'without any key, both deleted a row, and one that inherits is equal': {
+  'deletes of the same keyless row conflict even if a child table has an equal row': {
     base: "CREATE TABLE t (a text); CREATE TABLE heir () INHERITS (t); INSERT INTO t VALUES ('x'); INSERT INTO heir VALUES ('x')",
     theirs: 'DELETE FROM ONLY t',
     ours: 'DELETE FROM ONLY t',
     conflicts: ['count'],
   },
-  'times of a temporal key that overlap': {
+  'inserted rows with overlapping periods in a temporal key conflict': {
     base: 'CREATE TABLE t (id int4range, valid daterange, PRIMARY KEY (id, valid WITHOUT OVERLAPS))',
     theirs: "INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)')",
     ours: "INSERT INTO t VALUES ('[1,2)', '[2026-01-15,2026-03-01)')",
     conflicts: ['exclusion'],
   },
-  'a unique index': {
+  'inserted rows with the same value in a unique index conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE)',
     theirs: "INSERT INTO t VALUES (1, 'x')",
     ours: "INSERT INTO t VALUES (2, 'x')",
     conflicts: ['unique'],
     message: /Conflicts with: \(id\)=\(2\) in t_a_key$/,
   },
-  'several unique indexes, in each another row': {
+  'a row that collides with different rows in several unique indexes is one conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE, b text); CREATE UNIQUE INDEX lowered ON t (lower(b)) WHERE id > 0; INSERT INTO t VALUES (4)',
     theirs: "INSERT INTO t VALUES (1, 'x', 'Y'); UPDATE t SET a = 'v', b = 'w' WHERE id = 4",
     ours: "INSERT INTO t VALUES (2, 'x', 'w'), (3, 'v', 'y')",
     conflicts: ['multiple_unique', 'multiple_unique'],
     message: /Conflicts with: \(id\)=\((2|3)\) in lowered, \(id\)=\((?!\1)[23]\) in t_a_key$/,
   },
-  'three rows break a unique index and two a foreign key: all five are told': {
+  'one merge reports all unique violations and all foreign key violations': {
     base: `${FAMILY}; ALTER TABLE t ADD a int UNIQUE`,
     theirs: 'INSERT INTO t VALUES (3, 3), (4, 4), (5, 5); INSERT INTO child VALUES (1, 1), (2, 2)',
     ours: 'DELETE FROM t; INSERT INTO t VALUES (6, 3), (7, 4), (8, 5)',
     conflicts: ['unique', 'unique', 'unique', 'foreign_key', 'foreign_key'],
   },
-  'theirs wrote what is too long for a type that ours made shorter': {
+  'source values that are too long for a type that the target narrowed are conflicts': {
     base: "CREATE DOMAIN code AS varchar(3); CREATE DOMAIN short AS code; CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c bit varying(9), d text, e varchar(9)[]); INSERT INTO t SELECT g, 'a', 'a', '1', 'a', '{a}' FROM generate_series(1, 7) g",
     theirs:
       "UPDATE t SET a = 'abcd' WHERE id = 1; UPDATE t SET b = 'abcd' WHERE id = 2; UPDATE t SET c = '1010' WHERE id = 3; UPDATE t SET d = 'abcd' WHERE id = 4; UPDATE t SET e = '{abcd}' WHERE id = 5; UPDATE t SET a = 'abc', b = 'abc', c = '101', d = 'abc', e = '{abc}' WHERE id = 6; INSERT INTO t VALUES (8, 'abcd')",
     ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE bit varying(3), ALTER d TYPE short, ALTER e TYPE varchar(3)[]',
     conflicts: ['check', 'check', 'check', 'check', 'check', 'check'],
   },
-  'theirs changed bits that ours made longer': {
+  "an update of a bit string conflicts with the target's change of its length": {
     base: "CREATE TABLE t (id int PRIMARY KEY, a bit(3)); INSERT INTO t VALUES (1, '101')",
     theirs: "UPDATE t SET a = '111'",
     ours: 'ALTER TABLE t ALTER a TYPE bit(5) USING a::bit(5)',
     conflicts: ['update_update a'],
   },
-  'a trigger that keeps rows as they are': {
+  'writes that a trigger in the target suppresses are conflicts': {
     base: `${ROWS}; CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF current_setting('session_replication_role') = 'replica' THEN RETURN NULL; END IF; RETURN COALESCE(NEW, OLD); END $$;
       CREATE TRIGGER keep BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION keep(); ALTER TABLE t ENABLE ALWAYS TRIGGER keep`,
     theirs: "INSERT INTO t VALUES (3, 'x'); UPDATE t SET a = 'x' WHERE id = 1; DELETE FROM t WHERE id = 2",
     conflicts: ['check', 'check', 'check'],
   },
-  'an exclusion constraint': {
+  'inserted rows that together violate an exclusion constraint conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&))',
     theirs: "INSERT INTO t VALUES (1, '[1,5)')",
     ours: "INSERT INTO t VALUES (2, '[3,9)')",
@@ -827,14 +832,14 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
 
 /** Conflicts that are detected only after all rows have been merged. */
 const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
-  'theirs has a child whose parent ours deleted': {
+  "a new child row in the source conflicts with the target's delete of its parent": {
     base: FAMILY,
     theirs: 'INSERT INTO child VALUES (1, 1)',
     ours: 'DELETE FROM t WHERE id = 1',
     conflicts: ['foreign_key'],
     message: /first insert or cherry-pick that row in the target branch/,
   },
-  'theirs has a child whose parent ours deleted, by a key of two columns and an extension’s type': {
+  'a deleted parent row is detected through a two-column key with an extension type': {
     base: `CREATE EXTENSION ltree; CREATE TABLE t (a ltree, b int, PRIMARY KEY (a, b)); INSERT INTO t VALUES ('x.y', 1), ('x.y', 2);
       CREATE TABLE child (a ltree, b bigint, n int, PRIMARY KEY (a, n), FOREIGN KEY (a, b) REFERENCES t)`,
     theirs: "INSERT INTO child VALUES ('x.y', 1, 1), ('x.y', 2, 2)",
@@ -842,14 +847,14 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     conflicts: ['foreign_key'],
     message: /has no row with \(a, b\) = \(x.y,2\)/,
   },
-  'theirs deleted a parent that has a child of ours': {
+  "the source's delete of a parent row conflicts with a new child row in the target": {
     base: FAMILY,
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'INSERT INTO child VALUES (1, 1)',
     conflicts: ['foreign_key'],
     message: /update or delete the referencing row in the target branch/,
   },
-  'a deferrable unique constraint': {
+  'inserted rows that violate a deferrable unique constraint conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE DEFERRABLE INITIALLY DEFERRED)',
     theirs: "INSERT INTO t VALUES (1, 'x')",
     ours: "INSERT INTO t VALUES (2, 'x')",
@@ -859,7 +864,7 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
 
 const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
   ...bothWays(
-    'dropped a default that the other side changed',
+    'cannot drop a default that the other side changed',
     'ALTER TABLE t ALTER n DROP DEFAULT',
     'ALTER TABLE t ALTER n SET DEFAULT 5',
     {
@@ -868,7 +873,7 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
     },
   ),
   ...bothWays(
-    'revoked the last privilege of a role that gained another',
+    "cannot revoke a role's last privilege while the other side grants another",
     'REVOKE SELECT ON t FROM reader',
     'GRANT INSERT ON t TO reader',
     {
@@ -877,69 +882,69 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
       message: /^privileges of reader: /,
     },
   ),
-  'theirs dropped a column in which a new row of ours has the value of a different, deleted row': {
+  "the source's DROP COLUMN conflicts with a new target row that reuses a deleted row's value": {
     theirs: 'ALTER TABLE t DROP a',
     ours: "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (3, 'a', 'other')",
     conflicts: ['column_missing a'],
   },
-  'theirs dropped a column that ours has written': {
+  'the source cannot drop a column that the target wrote to': {
     theirs: 'ALTER TABLE t DROP a',
     ours: "UPDATE t SET a = 'x'",
     conflicts: ['column_missing a'],
   },
-  'theirs dropped a column that ours has written in a table that inherits it': {
+  'the source cannot drop a column that the target wrote to in a child table': {
     base: HEIR,
     theirs: 'ALTER TABLE t DROP a',
     ours: "UPDATE heir SET a = 'x'",
     conflicts: ['column_missing a'],
   },
-  'theirs dropped a column, and left it to a table that inherits it': {
+  'dropping a column from only the inheritance parent is a conflict': {
     base: HEIR,
     theirs: 'ALTER TABLE ONLY t DROP a',
     conflicts: ['schema a'],
   },
-  'theirs dropped a column that a new table of ours inherits': {
+  'the source cannot drop a column that a new child table in the target has values in': {
     base: HEIR,
     theirs: 'ALTER TABLE t DROP a',
     ours: "CREATE TABLE another () INHERITS (heir); INSERT INTO another VALUES (3, 'a')",
     conflicts: ['column_missing a'],
   },
-  'theirs dropped a table that inherits, and ours has written what it inherits': {
+  'the source cannot drop a child table whose inherited column the target wrote to': {
     base: HEIR,
     theirs: 'DROP TABLE heir',
     ours: "UPDATE heir SET a = 'x'",
     conflicts: ['schema'],
   },
-  'theirs dropped a partition in which ours has written': {
+  'the source cannot drop a partition that the target wrote to': {
     base: PARTS,
     theirs: 'DROP TABLE eu',
     ours: "UPDATE eu SET a = 'x'",
     conflicts: ['schema'],
   },
-  'theirs dropped a partitioned table to which ours has added a partition': {
+  'the source cannot drop a partitioned table to which the target added a partition': {
     base: PARTS,
     theirs: 'DROP TABLE t',
     ours: "CREATE TABLE asia PARTITION OF t FOR VALUES IN ('asia'); INSERT INTO t VALUES (3, 'asia', 'a')",
     conflicts: ['schema'],
   },
-  'theirs dropped a table from which a new one of ours inherits': {
+  'the source cannot drop a table from which a new table in the target inherits': {
     base: HEIR,
     theirs: 'DROP TABLE t CASCADE',
     ours: "CREATE TABLE another () INHERITS (heir); INSERT INTO another VALUES (3, 'a')",
     conflicts: ['schema'],
   },
-  'both changed how a column is analysed, each otherwise': {
+  'different statistics targets for the same column conflict': {
     theirs: 'ALTER TABLE t ALTER a SET STATISTICS 1',
     ours: 'ALTER TABLE t ALTER a SET STATISTICS 2',
     conflicts: ['schema a'],
   },
-  'both changed a type, each otherwise': {
+  'different type changes of the same column conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int)',
     theirs: 'ALTER TABLE t ALTER a TYPE bigint',
     ours: 'ALTER TABLE t ALTER a TYPE text',
     conflicts: ['schema a'],
   },
-  'both added a column of the same name with another type': {
+  'added columns with the same name and different types conflict': {
     theirs: 'ALTER TABLE t ADD c int',
     ours: 'ALTER TABLE t ADD c text',
     conflicts: ['schema c'],
@@ -948,19 +953,19 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
 
 const REFUSED_CONVERSIONS: Readonly<Record<string, RefusedCase>> = {
   ...bothWays(
-    'converted one value with USING',
+    'cannot convert a value with USING while the other side inserts rows',
     'ALTER TABLE t ALTER n TYPE text USING NULLIF(n, 1)',
     'INSERT INTO t VALUES (6, 1)',
     { conflicts: ['cast n'] },
   ),
   ...bothWays(
-    'converted one value with USING, and updated all rows',
+    'cannot convert with USING and update all rows while the other side inserts rows',
     "ALTER TABLE t ALTER n TYPE text USING NULLIF(n, 1); UPDATE t SET b = 'x'",
     'INSERT INTO t VALUES (6, 1)',
     { conflicts: ['cast n'] },
   ),
   ...bothWays(
-    'converted one key with USING',
+    'cannot convert a key with USING while the other side inserts rows',
     "ALTER TABLE t ALTER id TYPE text USING replace(id::text, '1', 'x')",
     'INSERT INTO t VALUES (11)',
     { conflicts: ['cast id'] },
@@ -969,20 +974,20 @@ const REFUSED_CONVERSIONS: Readonly<Record<string, RefusedCase>> = {
 
 /** Values that do not fit their column. A merge reports only the first of them. */
 const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
-  'theirs dropped an attribute of a composite type and made it again': {
+  'dropping and recreating an attribute of a composite type is a conflict': {
     base: COMPOSITE,
     theirs: 'ALTER TYPE c DROP ATTRIBUTE y, ADD ATTRIBUTE y int',
     conflicts: ['cast a'],
     message: /c.y was dropped and recreated/,
   },
-  'theirs wrote values of a composite type whose attributes are others here': {
+  'composite values from the source conflict with changed attributes in the target': {
     base: COMPOSITE,
     theirs: 'UPDATE t SET a = ARRAY[(1, 2)::c]',
     ours: 'ALTER TYPE c DROP ATTRIBUTE x, ADD ATTRIBUTE z int',
     conflicts: ['cast a'],
     message: /same attributes in the same order/,
   },
-  'theirs wrote a number that is too large for a type that ours made smaller': {
+  'a source number that overflows a type that the target narrowed is a conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a bigint); INSERT INTO t VALUES (1, 1)',
     theirs: 'UPDATE t SET a = 9000000000',
     ours: 'ALTER TABLE t ALTER a TYPE int',
@@ -1171,18 +1176,23 @@ test('verification finds rows that a trigger altered, which block the merge unti
 
 describe('index lookups of rows and their parents, by key type', () => {
   const keys = [
-    { name: 'text that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
+    { name: 'rows are found by a text key that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
     {
-      name: 'two columns',
+      name: 'rows are found by a two-column key',
       types: ['int', 'text'],
       of: ['i / 10', `CASE i % 10 WHEN 0 THEN 'NULL' ELSE repeat('"', i % 10 - 1) END`],
     },
-    { name: 'citext', setup: 'CREATE EXTENSION citext', types: ['citext'], of: [`'A' || i`] },
-    { name: 'ltree', setup: 'CREATE EXTENSION ltree', types: ['ltree'], of: [`'A.' || i`] },
-    { name: 'an array', types: ['int[]'], of: ['ARRAY[i, NULL]'] },
-    { name: 'a composite', setup: 'CREATE TYPE pair AS (a int, b text)', types: ['pair'], of: [`ROW(i, 'a b')`] },
+    { name: 'rows are found by a citext key', setup: 'CREATE EXTENSION citext', types: ['citext'], of: [`'A' || i`] },
+    { name: 'rows are found by an ltree key', setup: 'CREATE EXTENSION ltree', types: ['ltree'], of: [`'A.' || i`] },
+    { name: 'rows are found by an array key', types: ['int[]'], of: ['ARRAY[i, NULL]'] },
     {
-      name: 'a domain over an enum',
+      name: 'rows are found by a key of a composite type',
+      setup: 'CREATE TYPE pair AS (a int, b text)',
+      types: ['pair'],
+      of: [`ROW(i, 'a b')`],
+    },
+    {
+      name: 'rows are found by a key that includes a domain over an enum',
       setup: `CREATE TYPE e AS ENUM ('x'); CREATE DOMAIN d AS e`,
       types: ['d', 'int'],
       of: [`'x'`, 'i'],

@@ -61,7 +61,7 @@ before(async () => {
 after(() => postgres[Symbol.asyncDispose]());
 
 for (const [at, [name, { rewrites }]] of MIGRATIONS.entries()) {
-  test(`${name}: the merge equals the migration, and rewrites no other table`, () => {
+  test(`merging a migration equals running it, with no extra table rewrite: ${name}`, () => {
     assert.equal(differenceOf(merged.contents.get(`s${at}`), expected.contents.get(`s${at}`)), undefined);
     const needless = merged.rewritten.filter(
       (table) => table.startsWith(`s${at}.`) && !expected.rewritten.includes(table),

@@ -11,16 +11,16 @@ const LOCKED = 'lock: locks table s.t: reads and writes wait until the merge com
 type Case = { base?: string; theirs: string; warnings: string[] };
 
 const CASES: Record<string, Case> = {
-  'changed rows and new objects': {
+  'changed rows and new objects need none': {
     theirs: `UPDATE t SET n = 0; DELETE FROM t WHERE id = 1; CREATE TABLE u (id serial PRIMARY KEY); CREATE VIEW v AS TABLE t`,
     warnings: [],
   },
-  'a dropped table, without its parts': {
+  'a dropped table is listed without its indexes': {
     base: 'CREATE INDEX ON t (n); INSERT INTO t (n) SELECT generate_series(1, 1997); ANALYZE t',
     theirs: 'DROP TABLE t',
     warnings: ['drop: drops table s.t (about 2,000 rows) and all of its rows'],
   },
-  'a dropped partitioned table, without its partitions': {
+  'a dropped partitioned table is listed without its partitions': {
     base: 'CREATE TABLE p (id int) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)',
     theirs: 'DROP TABLE p',
     warnings: ['drop: drops table s.p and all of its rows'],

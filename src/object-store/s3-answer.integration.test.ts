@@ -64,25 +64,29 @@ function answerOnce(isMeant: (request: S3Request) => boolean, answer: S3Answer):
 
 describe('responses that do not come from S3', () => {
   const cases: Record<string, S3Answer> = {
-    'HTML of a portal': PORTAL,
-    'HTML without its type': { status: 200, body: HTML },
-    'HTML that has a tag, as a file of a web server': { ...PORTAL, headers: { ...PORTAL.headers, etag: '"1"' } },
+    "a captive portal's HTML page": PORTAL,
+    'HTML without a content type': { status: 200, body: HTML },
+    'HTML with an ETag': { ...PORTAL, headers: { ...PORTAL.headers, etag: '"1"' } },
     'an empty body': { status: 200 },
-    'an error after a line feed': xml('<Error><Code>InternalError</Code></Error>\n'),
-    'a part of an answer': xml('<ListBucketResult><Name>strata</Name><IsTruncated>false</IsTruncated><Contents>'),
-    'the answer to another question': xml('<ListAllMyBucketsResult/>'),
-    'the redirection of a portal': { status: 302, headers: { location: 'http://portal/', 'content-type': 'text/html' }, body: HTML }, // prettier-ignore
-    'a page that is not found': { status: 404, headers: { 'content-type': 'text/html' }, body: HTML },
-    'nothing, that is not found': { status: 404 },
-    'the page of a proxy that lets nobody through': { ...PORTAL, status: 403 },
-    'a body that was packed on the way': {
+    'an error document with status 200 and a trailing newline': xml('<Error><Code>InternalError</Code></Error>\n'),
+    'a truncated XML document': xml('<ListBucketResult><Name>strata</Name><IsTruncated>false</IsTruncated><Contents>'),
+    'the response to a different operation': xml('<ListAllMyBucketsResult/>'),
+    "a captive portal's redirect": {
+      status: 302,
+      headers: { location: 'http://portal/', 'content-type': 'text/html' },
+      body: HTML,
+    },
+    'an HTML 404 page': { status: 404, headers: { 'content-type': 'text/html' }, body: HTML },
+    'an empty 404 response': { status: 404 },
+    "a proxy's HTML 403 page": { ...PORTAL, status: 403 },
+    'a body that was compressed in transit': {
       status: 200,
       headers: { 'content-encoding': 'gzip', etag: '"1"' },
       body: 'x',
     },
   };
   for (const [title, answer] of Object.entries(cases)) {
-    test(`${title}: the call fails as transient instead of appearing to succeed`, async () => {
+    test(`a call fails with a transient error if it receives ${title}`, async () => {
       const store = open();
       const file = join(directory, 'file');
       const large = join(directory, 'large');
@@ -250,8 +254,8 @@ test("removeUnfinished does not loop, and aborts only uploads under the store's 
 
 describe('a bucket in another region', () => {
   const told: Record<string, S3Answer> = {
-    'by a redirection': { ...s3Error(301, 'PermanentRedirect'), headers: { 'x-amz-bucket-region': 'eu-west-1' } },
-    'by what the signature should have': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),
+    'in a redirect': { ...s3Error(301, 'PermanentRedirect'), headers: { 'x-amz-bucket-region': 'eu-west-1' } },
+    'in a signature error': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),
   };
   for (const [title, answer] of Object.entries(told)) {
     test(`the store switches to the region that the server reports ${title}`, async () => {

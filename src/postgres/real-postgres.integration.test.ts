@@ -59,7 +59,7 @@ async function workload({ sql, connect }: WorkloadSessions): Promise<void> {
 }
 
 for (const pgBinDir of BIN_DIRS) {
-  test(`the WAL of a real ${pgBinDir === undefined ? 'server from npm' : 'server named by path'}`, async (context) => {
+  test(`real WAL is decoded (${pgBinDir === undefined ? 'npm' : 'installed'} Postgres)`, async (context) => {
     using recorded = await recordWal(workload, pgBinDir === undefined ? {} : { pgBinDir });
     const { version } = recorded;
     const dataDir = dirname(recorded.directory);
@@ -76,7 +76,7 @@ for (const pgBinDir of BIN_DIRS) {
       assert.ok(encodeControlFile(controlFile).equals(controlBytes));
     });
 
-    await context.test('every record is whole and CRC-valid, and the last is the shutdown checkpoint', () => {
+    await context.test('every record is complete with a valid CRC, and the last is the shutdown checkpoint', () => {
       assert.equal(last.startLsn, controlFile.checkPoint);
       const tracker = new WalBoundaryTracker(wal.startLsn);
       for (const chunk of chunksOf(wal.bytes.subarray(0, last.endLsn - wal.startLsn), [7, 100_000, 31]))
@@ -84,7 +84,7 @@ for (const pgBinDir of BIN_DIRS) {
       assert.deepEqual([tracker.endLsn, tracker.lastRecordStart], [last.endLsn, last.startLsn]);
     });
 
-    await context.test('ends of transactions are parsed', () => {
+    await context.test('commit and prepare records are parsed', () => {
       const kinds = new Set<string>();
       for (const record of records) {
         const parsed = record.rmid === RM_XACT ? parseXactRecord(record, version) : undefined;
@@ -103,14 +103,14 @@ for (const pgBinDir of BIN_DIRS) {
 
     const waldump = join(pgBinDir ?? '', 'pg_waldump');
     if (pgBinDir !== undefined && existsSync(waldump)) {
-      await context.test('pg_waldump sees the same records', () => {
+      await context.test('the decoded records match the output of pg_waldump', () => {
         const seen = runWaldump(waldump, recorded, wal.startLsn, last.endLsn);
         assert.deepEqual(records.map(describe), seen);
       });
     }
 
     await context.test(
-      'Postgres starts from a forged checkpoint, in mid-segment and at each kind of boundary',
+      'Postgres starts from a synthetic checkpoint in mid-segment and at each kind of boundary',
       async () => {
         const base = segmentStart(last.endLsn) + 2 ** 24;
         const places: readonly Lsn[] = [last.endLsn, base, base + 8192, base + 3 * 8192 - 8, base + 2 ** 24 - 96];

@@ -332,7 +332,7 @@ test('a restarted safekeeper catches up from another one while commits continue'
   }
 });
 
-for (const where of ['in what is read before it is sent', 'in a large record, of which a part is there']) {
+for (const where of ['in a small record', 'in a large record that is already partly copied']) {
   test(`recovery does not copy a flipped byte ${where}`, async (context) => {
     const cluster = await Cluster.start(context);
     const proposer = await cluster.elect({ retainedBytes: 10_000 });

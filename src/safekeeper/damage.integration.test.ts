@@ -64,7 +64,7 @@ async function offer(
 
 const damages: Readonly<Record<string, { readonly at: (directory: string) => Promise<void>; readonly says: RegExp }>> =
   {
-    'control file is changed': {
+    'control file is corrupt': {
       at: (directory) => overwrite(join(directory, CONTROL_FILE_NAME), 60, Buffer.from('?')),
       says: /CRC|JSON/,
     },
@@ -76,7 +76,7 @@ const damages: Readonly<Record<string, { readonly at: (directory: string) => Pro
       },
       says: /EISDIR/,
     },
-    'control file is that of another': {
+    'control file belongs to another timeline': {
       at: async (directory) => {
         const control = (await readControlFile(directory))!;
         assert(control.kind === 'timeline');
@@ -87,17 +87,17 @@ const damages: Readonly<Record<string, { readonly at: (directory: string) => Pro
       },
       says: /has the control of [0-9a-f]{32}\/a{32}/,
     },
-    'control file is the tombstone of another': {
+    "control file is another timeline's tombstone": {
       at: (directory) =>
         writeControlFile(directory, { kind: 'deleted', tenantId: 'b'.repeat(32), timelineId: 'a'.repeat(32) }),
       says: /has the control of b{32}\/a{32}/,
     },
-    'control file is gone': { at: (directory) => rm(join(directory, CONTROL_FILE_NAME)), says: /no control/ },
-    'WAL is gone': { at: (directory) => rm(segmentPath(directory, MID_SEGMENT_LSN)), says: /is not in/ },
+    'control file is missing': { at: (directory) => rm(join(directory, CONTROL_FILE_NAME)), says: /no control/ },
+    'WAL is missing': { at: (directory) => rm(segmentPath(directory, MID_SEGMENT_LSN)), says: /is not in/ },
   };
 
 for (const [what, { at, says }] of Object.entries(damages)) {
-  test(`a log whose ${what} is not served until a leader recreates it`, async (context) => {
+  test(`a timeline whose ${what} is not served until a leader recreates it`, async (context) => {
     const served = await serve(context);
     const [timeline, sound] = [newTimeline(), newTimeline()];
     for (const each of [timeline, sound]) {

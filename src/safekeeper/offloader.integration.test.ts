@@ -316,8 +316,8 @@ class HeldStore extends FaultyStore {
 }
 
 for (const isDeleted of [false, true]) {
-  const what = isDeleted ? 'is deleted leaves nothing there' : 'fails, or is put aside, takes nothing with it there';
-  test(`during a WAL upload, a log that ${what}`, async (context) => {
+  const what = isDeleted ? 'deleting a timeline removes' : 'retiring a timeline preserves';
+  test(`during a WAL upload, ${what} its uploaded segments`, async (context) => {
     const { led, store, log } = await segmentsOnDisk(context);
     const held = new HeldStore(await FileSystemStore.open(store));
     const wal = new OffloadedWal(held);

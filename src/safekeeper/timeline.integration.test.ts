@@ -133,7 +133,7 @@ const failures: Readonly<
   Record<string, { readonly size: number; readonly fail: (context: TestContext) => Restore[] }>
 > = {
   'in the main thread': { size: 500, fail: (context) => [failWrites(context, 0)] },
-  'in the main thread, after a part of it': {
+  'partway through in the main thread': {
     size: 20_000,
     fail: (context) => [failWrites(context, 5_000), failPool(context)],
   },

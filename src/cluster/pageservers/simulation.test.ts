@@ -21,7 +21,7 @@ const withService = (change: (service: Service) => Partial<Service>) => (parts: 
 };
 
 const BUGS: Record<string, [RegExp, (parts: LeaderParts) => void]> = {
-  'a restarted pageserver keeps its generation': [
+  'the simulation detects a restarted pageserver that reuses its generation': [
     /used twice/,
     ({ table }) => {
       const assign = table.assign.bind(table);
@@ -29,22 +29,31 @@ const BUGS: Record<string, [RegExp, (parts: LeaderParts) => void]> = {
         table.rows.get(id)!.node_id === node ? table.rows.get(id)!.generation! : assign(id, node, above);
     },
   ],
-  'every generation is confirmed': [/is confirmed/, ({ table }) => (table.isLatest = () => true)],
-  'a route outlives its generation': [/route leads/, ({ routes }) => (routes.clear = () => {})],
-  'a handover detaches': [
+  'the simulation detects the confirmation of an outdated generation': [
+    /is confirmed/,
+    ({ table }) => (table.isLatest = () => true),
+  ],
+  'the simulation detects a route that outlives its generation': [
+    /route leads/,
+    ({ routes }) => (routes.clear = () => {}),
+  ],
+  'the simulation detects a handover that detaches before a successor is attached': [
     /before a successor/,
     withService((service) => ({
       handOver: (attachment) => service.handOver(attachment).finally(() => service.detach(attachment)),
     })),
   ],
-  'nothing is detached': [/stray/, withService(() => ({ detach: async () => {} }))],
-  'a leader that hears no node counts misses': [
+  'the simulation detects stray attachments that are never detached': [
+    /stray/,
+    withService(() => ({ detach: async () => {} })),
+  ],
+  'the simulation detects an isolated leader that counts missed heartbeats': [
     /isolated leader/,
     ({ members }) => {
       for (const node of members.values()) node.tick = node.tick.bind(node, true);
     },
   ],
-  'a leader resigns one tick late': [
+  'the simulation detects an isolated leader that resigns one tick late': [
     /isolated leader/,
     (parts) => {
       const { decide } = parts;

@@ -29,91 +29,90 @@ const STAYS = `CREATE TABLE rooms (id int4range, open int4range, PRIMARY KEY (id
   INSERT INTO rooms VALUES ('[1,2)', '[10,20)'), ('[1,2)', '[20,30)'), ('[2,3)', '[10,20)'), ('[2,3)', '[20,30)')`;
 
 const CASES: Readonly<Record<string, Case>> = {
-  'a client inserts the same value of a deferrable key': {
+  'a concurrent client inserts the same value into a deferrable key': {
     base: 'CREATE TABLE t (id int CONSTRAINT t_key PRIMARY KEY DEFERRABLE)',
     theirs: 'INSERT INTO t VALUES (3)',
     client: 'INSERT INTO t VALUES (3)',
     breaks: ['unique t_key'],
   },
-  'a client inserts another value of a deferrable key': {
+  'a concurrent client inserts a different value into a deferrable key': {
     base: 'CREATE TABLE t (id int CONSTRAINT t_key PRIMARY KEY DEFERRABLE)',
     theirs: 'INSERT INTO t VALUES (3)',
     client: 'INSERT INTO t VALUES (4)',
     breaks: [],
   },
-  'a client deletes what a new row refers to': {
+  'a concurrent client deletes the parent of a merged row': {
     base: FAMILY,
     theirs: 'INSERT INTO child VALUES (1, 1)',
     client: 'DELETE FROM parent WHERE id = 1',
     breaks: ['foreign_key child_parent_fkey'],
   },
-  'a client deletes what a new row without a key refers to': {
+  'a concurrent client deletes the parent of a merged keyless row': {
     base: `${FAMILY}; ALTER TABLE child DROP CONSTRAINT child_pkey`,
     theirs: 'INSERT INTO child VALUES (1, 1)',
     client: 'DELETE FROM parent WHERE id = 1',
     breaks: ['foreign_key child_parent_fkey'],
   },
-  'a client deletes what two columns of a new row refer to': {
+  'a concurrent client deletes the parent of a merged row with a two-column foreign key': {
     base: 'CREATE TABLE parent (a int, b int, PRIMARY KEY (a, b)); CREATE TABLE child (id int PRIMARY KEY, a int, b int, CONSTRAINT two FOREIGN KEY (a, b) REFERENCES parent); INSERT INTO parent VALUES (1, 1), (1, 2)',
     theirs: 'INSERT INTO child VALUES (1, 1, 1), (2, 1, 2), (3, 3, NULL)',
     client: 'DELETE FROM parent WHERE b = 2',
     breaks: ['foreign_key two'],
   },
-  'a client inserts what refers to a row that is gone in the other': {
+  'a concurrent client inserts a child of a row that the source deleted': {
     base: FAMILY,
     theirs: 'DELETE FROM parent WHERE id = 1',
     client: 'INSERT INTO child VALUES (1, 1)',
     breaks: ['foreign_key child_parent_fkey'],
   },
-  'a deferrable exclusion constraint, in each of its columns, over some rows': {
+  'rows violate a partial, multicolumn, deferrable exclusion constraint': {
     base: `CREATE TABLE t (id int PRIMARY KEY, a int4range, b int4range, CONSTRAINT apart EXCLUDE USING gist (a WITH &&, (b * '[0,100)') WITH =) WHERE (id > 0) DEFERRABLE)`,
     theirs: `INSERT INTO t VALUES (1, '[10,20)', '[1,2)'), (-1, '[30,40)', '[1,2)'), (2, '[50,60)', '[1,2)'), (3, '[70,80)', NULL)`,
     ours: `INSERT INTO t VALUES (4, '[15,25)', '[1,2)'), (5, '[30,40)', '[1,2)'), (6, '[50,60)', '[1,3)'), (7, '[70,80)', NULL)`,
     breaks: ['exclusion apart'],
   },
-  'a client inserts what a deferrable exclusion constraint excludes': {
+  'a concurrent client inserts a row that violates a deferrable exclusion constraint': {
     base: 'CREATE TABLE t (a int4range, CONSTRAINT apart EXCLUDE USING gist (a WITH &&) DEFERRABLE)',
     theirs: "INSERT INTO t VALUES ('[10,20)')",
     client: "INSERT INTO t VALUES ('[15,25)')",
     breaks: ['exclusion apart'],
   },
-  'a deferrable key WITHOUT OVERLAPS': {
+  'rows overlap in a deferrable WITHOUT OVERLAPS key': {
     base: 'CREATE TABLE t (id int4range, during int4range, CONSTRAINT t_key PRIMARY KEY (id, during WITHOUT OVERLAPS) DEFERRABLE)',
     theirs: "INSERT INTO t VALUES ('[1,2)', '[10,20)'), ('[2,3)', '[10,20)')",
     ours: "INSERT INTO t VALUES ('[1,2)', '[15,25)'), ('[2,3)', '[20,30)')",
     breaks: ['exclusion t_key'],
   },
-  'a deferrable key for which nothing is equal to nothing': {
+  'both sides insert NULL into a deferrable NULLS NOT DISTINCT key': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int, CONSTRAINT same UNIQUE NULLS NOT DISTINCT (a) DEFERRABLE, CONSTRAINT other UNIQUE (b) DEFERRABLE)',
     theirs: 'INSERT INTO t VALUES (1)',
     ours: 'INSERT INTO t VALUES (2)',
     breaks: ['unique same'],
   },
-  'three values of a unique index and two foreign keys: all are told at once, and not what refers to a row that is told':
-    {
-      base: `${FAMILY}; ALTER TABLE parent ADD code text UNIQUE; INSERT INTO parent VALUES (3), (4)`,
-      theirs:
-        "INSERT INTO parent VALUES (11, 'a'), (12, 'b'), (13, 'c'); INSERT INTO child VALUES (1, 1), (2, 2), (3, 3), (4, 11)",
-      ours: "DELETE FROM parent WHERE id < 3; INSERT INTO parent VALUES (21, 'a'), (22, 'b'), (23, 'c')",
-      breaks: [
-        ...['unique', 'unique', 'unique'].map(
-          (kind) => `${kind} duplicate key value violates unique constraint "parent_code_key"`,
-        ),
-        ...['foreign_key child_parent_fkey', 'foreign_key child_parent_fkey'],
-      ],
-    },
-  'what refers to a row without a key that is gone in the other': {
+  'rows violate unique and foreign keys, and follow-on violations are not reported': {
+    base: `${FAMILY}; ALTER TABLE parent ADD code text UNIQUE; INSERT INTO parent VALUES (3), (4)`,
+    theirs:
+      "INSERT INTO parent VALUES (11, 'a'), (12, 'b'), (13, 'c'); INSERT INTO child VALUES (1, 1), (2, 2), (3, 3), (4, 11)",
+    ours: "DELETE FROM parent WHERE id < 3; INSERT INTO parent VALUES (21, 'a'), (22, 'b'), (23, 'c')",
+    breaks: [
+      ...['unique', 'unique', 'unique'].map(
+        (kind) => `${kind} duplicate key value violates unique constraint "parent_code_key"`,
+      ),
+      ...['foreign_key child_parent_fkey', 'foreign_key child_parent_fkey'],
+    ],
+  },
+  'the target references a keyless row that the source deleted': {
     base: 'CREATE TABLE parent (code int UNIQUE, a int); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent (code)); INSERT INTO parent VALUES (1), (2), (NULL)',
     theirs: 'DELETE FROM parent',
     ours: 'INSERT INTO child VALUES (1, 1), (2, NULL)',
     breaks: ['foreign_key child_parent_fkey'],
   },
-  'a foreign key that is NOT ENFORCED': {
+  'a row violates a NOT ENFORCED foreign key': {
     base: 'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent NOT ENFORCED)',
     theirs: 'INSERT INTO child VALUES (1, 1)',
     breaks: [],
   },
-  'foreign keys that are NOT VALID, for rows that refer anew and no others': {
+  'only new or changed references count as violations of a NOT VALID foreign key': {
     base: `CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int, a int, b int UNIQUE); CREATE TABLE keyless (parent int, a int);
       INSERT INTO child VALUES (1, 7), (2, 7), (3, 7); INSERT INTO keyless VALUES (7), (NULL)`,
     theirs: `UPDATE child SET a = 1 WHERE id = 1; UPDATE child SET b = 1 WHERE id = 2; UPDATE child SET parent = 8 WHERE id = 3; INSERT INTO child VALUES (4, 7);
@@ -121,37 +120,37 @@ const CASES: Readonly<Record<string, Case>> = {
     ours: 'ALTER TABLE child ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID; ALTER TABLE keyless ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID',
     breaks: ['foreign_key child_parent_fkey', 'foreign_key child_parent_fkey', 'foreign_key keyless_parent_fkey'],
   },
-  'what a new row refers to is in a table that inherits': {
+  'the parent of a merged row exists only in an inheritance child': {
     base: `${FAMILY}; CREATE TABLE heir () INHERITS (parent)`,
     theirs: 'INSERT INTO child VALUES (1, 1)',
     ours: 'DELETE FROM parent WHERE id = 1; INSERT INTO heir VALUES (1)',
     breaks: ['foreign_key child_parent_fkey'],
   },
-  'ranges of a foreign key that no ranges of the parent cover': {
+  'the periods of the parent rows do not cover a merged temporal foreign key': {
     base: `${STAYS}; INSERT INTO stays VALUES (1, '[1,2)', '[11,29)')`,
     theirs: `INSERT INTO stays VALUES (2, '[1,2)', '[15,25)'), (3, '[2,3)', '[10,20)'), (4, '[2,3)', '[10,21)'), (5, NULL, '[10,21)')`,
     ours: "DELETE FROM rooms WHERE id = '[2,3)' AND open = '[20,30)'",
     breaks: ['foreign_key stays_room_during_fkey'],
   },
-  'ranges that were made shorter in the other, to which ours refers': {
+  'the source shortens a period that the target references': {
     base: STAYS,
     theirs: "UPDATE rooms SET open = '[20,25)' WHERE open = '[20,30)'",
     ours: "INSERT INTO stays VALUES (1, '[1,2)', '[15,25)'), (2, '[2,3)', '[15,26)')",
     breaks: ['foreign_key stays_room_during_fkey'],
   },
-  'what refers to a text that is equal in another case': {
+  'a foreign key matches its parent only under a case-insensitive collation': {
     base: `CREATE COLLATION anyhow (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
       CREATE TABLE parent (name text COLLATE anyhow PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent text COLLATE anyhow REFERENCES parent); INSERT INTO parent VALUES ('a'), ('b')`,
     theirs: "INSERT INTO child VALUES (1, 'A')",
     breaks: [],
   },
-  'a table that inherits has the same value of a deferrable key': {
+  "an inheritance child has the same value as its parent's deferrable key": {
     base: 'CREATE TABLE t (id int PRIMARY KEY DEFERRABLE); CREATE TABLE heir () INHERITS (t)',
     theirs: 'INSERT INTO t VALUES (3)',
     ours: 'INSERT INTO heir VALUES (3)',
     breaks: [],
   },
-  'constraints of a partition': {
+  'rows violate constraints that only one partition has': {
     base: `${FAMILY}; CREATE TABLE t (id int, parent int, a int) PARTITION BY LIST (id); CREATE TABLE one PARTITION OF t FOR VALUES IN (1); CREATE TABLE two PARTITION OF t FOR VALUES IN (2);
       ALTER TABLE one ADD CONSTRAINT one_parent FOREIGN KEY (parent) REFERENCES parent, ADD CONSTRAINT one_a UNIQUE (a) DEFERRABLE`,
     theirs: 'INSERT INTO t VALUES (1, 1, 5), (2, 1, 6)',
@@ -215,7 +214,7 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
 }
 
 for (const [at, [name, each]] of Object.entries(CASES).entries()) {
-  test(`${name}: ${each.breaks.length === 0 ? 'merged' : 'a conflict'}`, async () => {
+  test(`${name}: ${each.breaks.length === 0 ? 'the merge succeeds' : 'the merge conflicts'}`, async () => {
     const { other, outcome, isWaiting } = await merge(`case_${at}`, each);
     const [{ conflicts }] = await Promise.all([outcome, isWaiting.then(() => other.query('COMMIT'))]);
     assert.deepEqual(
@@ -226,12 +225,12 @@ for (const [at, [name, each]] of Object.entries(CASES).entries()) {
 }
 
 for (const [at, [name, theirs]] of Object.entries({
-  'changes it': "UPDATE parent SET code = 'x' WHERE id = 1",
-  'swaps its unique value':
+  'updates the row': "UPDATE parent SET code = 'x' WHERE id = 1",
+  "swaps the row's unique value":
     "UPDATE parent SET code = 'x' WHERE id = 1; UPDATE parent SET code = 'a' WHERE id = 2; UPDATE parent SET code = 'b' WHERE id = 1",
-  'gives it another number': "DELETE FROM parent WHERE id = 1; INSERT INTO parent VALUES (1, 'a')",
+  "changes the row's identity value": "DELETE FROM parent WHERE id = 1; INSERT INTO parent VALUES (1, 'a')",
 }).entries()) {
-  test(`a client that references a row while a merge ${name} succeeds, as does the merge`, async () => {
+  test(`a client can reference a row while a merge ${name}, and both succeed`, async () => {
     const { other, outcome, isWaiting } = await merge(`referred_${at}`, {
       base: `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, number int GENERATED ALWAYS AS IDENTITY); CREATE TABLE child (parent int REFERENCES parent); CREATE TABLE unrelated (id int PRIMARY KEY, a int);
         INSERT INTO parent VALUES (1, 'a'), (2, 'b'); INSERT INTO unrelated VALUES (1, 1)`,

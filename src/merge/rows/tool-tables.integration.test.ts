@@ -73,7 +73,7 @@ const migrate = (version: number, isDirty = false): string =>
 const VERSIONS = 'SELECT version FROM schema_migrations ORDER BY 1';
 
 const MERGED: Readonly<Record<string, Case>> = {
-  'Django: each side adds a model, and both add a third': {
+  "Django's tables merge when each side adds a model and both add a third": {
     base: `${DJANGO}; ${model('old')}`,
     ours: `${model('ann')}; ${model('both')}; ${grant('ann', 'Ann')}`,
     theirs: `${model('both')}; ${model('bob')}; ${grant('both', 'Bo')}; ${grant('bob', 'Bob')}`,
@@ -82,14 +82,14 @@ const MERGED: Readonly<Record<string, Case>> = {
     mergedBack: '1 old add_old, 2 both add_both Bo, 3 bob add_bob Bob, 4 ann add_ann Ann',
     note: /django_content_type: source row 2 has id 3 .* without a foreign key[^]*django_migrations: both branches ran migration both:/,
   },
-  'Django: the source renames a model that the target uses': {
+  "Django's tables merge when the source renames a model that the target uses": {
     base: `${DJANGO}; ${model('old')}`,
     ours: grant('old', 'Ann'),
     theirs: `UPDATE django_content_type SET model = 'new'`,
     query: MODELS,
     merged: '1 new add_old Ann',
   },
-  'Knex: the batches of the source come last, and the lock table keeps one row': {
+  "Knex's merged history puts the source's batches last, and keeps one lock row": {
     base: `${KNEX}; ${knex('old', 1)}`,
     ours: `${knex('both', 2)}; ${knex('ann', 3)}`,
     theirs: `${knex('both', 2)}; ${knex('bob', 2)}; ${knex('cy', 3)}; DELETE FROM steps_lock; INSERT INTO steps_lock (is_locked) VALUES (0)`,
@@ -98,14 +98,14 @@ const MERGED: Readonly<Record<string, Case>> = {
     mergedBack: 'old 1 1, both 2 1, bob 2 1, cy 3 1, ann 4 1',
     note: /steps: both branches ran migration both:/,
   },
-  'Knex: the source rolls back one migration, and runs another again': {
+  "Knex's history merges when the source rolls back one migration and reruns another": {
     base: `${KNEX}; ${knex('kept', 1)}; ${knex('gone', 1)}`,
     ours: knex('ann', 2),
     theirs: `DELETE FROM steps; ${knex('kept', 1)}`,
     query: `SELECT name FROM steps ORDER BY name`,
     merged: 'ann, kept',
   },
-  'Flyway: ranks continue, and the last run of a repeatable migration is last': {
+  "Flyway's merged ranks are consecutive, and a repeatable migration's latest run is last": {
     base: `${FLYWAY}; ${flyway('1')}; ${flyway('R')}`,
     ours: `${flyway('2')}; ${flyway('4')}`,
     theirs: `${flyway('2')}; ${flyway('3')}; ${flyway('R', 2)}; ${flyway('R')}`,
@@ -115,7 +115,7 @@ const MERGED: Readonly<Record<string, Case>> = {
       '1 1__it.sql 1, 2 R__it.sql 1, 3 2__it.sql 1, 4 3__it.sql 1, 5 R__it.sql 2, 6 R__it.sql 1, 7 4__it.sql 1',
     note: /both branches ran migration 2__it.sql:/,
   },
-  'Flyway: a migration failed in the source': {
+  "Flyway's history merges when a migration failed in the source": {
     base: FLYWAY,
     ours: '',
     theirs: flyway('1', 1, false),
@@ -123,7 +123,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: '1 1__it.sql 1',
     note: /migration 1__it.sql failed in the source branch: run flyway repair/,
   },
-  'Prisma: a shared migration has one row, and failed attempts keep theirs': {
+  "Prisma's merged history has one row per shared migration, and retains failed attempts": {
     base: `${PRISMA}; ${prisma('retried', 'NULL')}`,
     ours: `${prisma('both')}; ${prisma('ann')}`,
     theirs: `UPDATE _prisma_migrations SET rolled_back_at = now(); ${prisma('retried')}; ${prisma('both')}; ${prisma('bob', 'NULL')}`,
@@ -131,7 +131,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: 'ann, bob failed, both, retried, retried rolled back',
     note: /migration bob failed in the source branch: run prisma migrate resolve/,
   },
-  'Rails: the target keeps its environment': {
+  'the target keeps its own Rails environment after a merge': {
     base: RAILS,
     ours: `INSERT INTO schema_migrations VALUES ('1'), ('2')`,
     theirs: `INSERT INTO schema_migrations VALUES ('1'), ('3'); UPDATE ar_internal_metadata SET value = 'development', updated_at = now()`,
@@ -140,7 +140,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     mergedBack: '1, 2, 3, development',
     note: /both branches ran migration 1:/,
   },
-  'Drizzle: an older migration of the source is recorded too': {
+  "Drizzle's merged history includes an older migration from the source": {
     base: `CREATE TABLE __drizzle_migrations (id serial PRIMARY KEY, hash text NOT NULL, created_at bigint); ${drizzle(1)}`,
     ours: `${drizzle(2)}; ${drizzle(4)}`,
     theirs: `${drizzle(2)}; ${drizzle(3)}`,
@@ -148,7 +148,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: '1, 2, 3, 4, 5',
     note: /keep their "when" values/,
   },
-  'Alembic: two heads': {
+  'diverged Alembic revisions merge into two heads, with a note': {
     base: ALEMBIC,
     ours: `UPDATE alembic_version SET version_num = 'b'`,
     theirs: `UPDATE alembic_version SET version_num = 'c'`,
@@ -156,7 +156,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: 'b, c',
     note: /now has the revisions 'b', 'c': .* alembic merge heads .* DELETE FROM "case_\d+"."alembic_version"/,
   },
-  'golang-migrate: the source has the higher version': {
+  "golang-migrate's version comes from the source if the source's is higher": {
     base: MIGRATE,
     ours: migrate(3),
     theirs: migrate(10),
@@ -164,7 +164,7 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: '10',
     note: /the source branch is at version 10 and the target branch at 3/,
   },
-  'golang-migrate: the target has the higher version': {
+  "golang-migrate's version stays unchanged if the target's is higher": {
     base: MIGRATE,
     ours: migrate(4),
     theirs: migrate(3),
@@ -172,14 +172,14 @@ const MERGED: Readonly<Record<string, Case>> = {
     merged: '4',
     note: /skips versions below/,
   },
-  'golang-migrate: only the source migrates, downwards': {
+  "golang-migrate's version decreases if only the source migrated down": {
     base: MIGRATE,
     ours: '',
     theirs: migrate(1),
     query: VERSIONS,
     merged: '1',
   },
-  'both sides create the tables': {
+  'migration tables that both sides created are merged': {
     base: '',
     ours: `${KNEX}; ${knex('ann', 1)}`,
     theirs: `${KNEX}; ${knex('bob', 1)}`,
@@ -190,7 +190,7 @@ const MERGED: Readonly<Record<string, Case>> = {
 
 /** Cases with a conflict. `merged` is the result with `--theirs`, and `note` matches the conflict's message. */
 const CONFLICTS: Readonly<Record<string, Case>> = {
-  'Flyway: two migrations have the same version': {
+  'two Flyway migrations with the same version conflict': {
     base: FLYWAY,
     ours: `${flyway('1')}; ${flyway('2')}`,
     theirs: flyway('2', 7),
@@ -198,7 +198,7 @@ const CONFLICTS: Readonly<Record<string, Case>> = {
     merged: '1 1__it.sql 1, 2 2__it.sql 7',
     note: /^the rows differ in checksum; .* change the version/,
   },
-  'Prisma: a migration failed in the target and succeeded in the source': {
+  'a Prisma migration that failed in the target and succeeded in the source conflicts': {
     base: PRISMA,
     ours: prisma('both', 'NULL'),
     theirs: prisma('both'),
@@ -206,7 +206,7 @@ const CONFLICTS: Readonly<Record<string, Case>> = {
     merged: 'both',
     note: /^the rows differ in finished_at;/,
   },
-  'golang-migrate: both sides migrated, and one failed': {
+  'golang-migrate versions conflict if both sides migrated and one failed': {
     base: MIGRATE,
     ours: migrate(4, true),
     theirs: migrate(3),

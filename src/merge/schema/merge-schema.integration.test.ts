@@ -331,7 +331,7 @@ for (const [name, theirs, ours, side] of [
   ['theirs', IN_CENTS, IN_EUROS, 'ours'],
   ['ours', IN_EUROS, IN_CENTS, 'theirs'],
 ] as const) {
-  test(`a USING type change in ${name} conflicts with the other side's new values`, async () => {
+  test(`a USING type change on the "${name}" side conflicts with the other side's new values`, async () => {
     await sidesOf(`using_${name}`, theirs, ours, PRICES);
     const columns = ['added.price', 'keyless.price', 'nulled.price', 'rekeyed.id', 'written.price'];
     assert.deepEqual(
@@ -417,7 +417,7 @@ for (const [name, theirs, ours] of [
   ['theirs', REPARTITIONED, IN_PARTITIONS],
   ['ours', IN_PARTITIONS, REPARTITIONED],
 ] as const) {
-  test(`rows follow the partitions that ${name} attached and detached`, async () => {
+  test(`rows follow the partitions that the "${name}" side attached and detached`, async () => {
     await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
     assert.deepEqual(told(await merge(`partitions_${name}`)), []);
     assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
@@ -518,7 +518,7 @@ for (const [name, theirs, ours] of [
   ['theirs', ADDING, WRITING],
   ['ours', WRITING, ADDING],
 ] as const) {
-  test(`columns added in ${name} give the other side's rows the same value as old rows`, async () => {
+  test(`columns added by "${name}" give the other side's rows the same value as old rows`, async () => {
     await sidesOf(`added_${name}`, theirs, ours, OLDER);
     assert.deepEqual(told(await merge(`added_${name}`)), []);
     assert.deepEqual(await Promise.all(Object.keys(YOUNGER).map((table) => rowsOf(`added_${name}_ours`, table))), [

@@ -28,24 +28,24 @@ const LINK_WRITES = `INSERT INTO link (a, b) VALUES (2, 2); DELETE FROM link WHE
 const OTHER_LINK = 'INSERT INTO link (a, b) VALUES (9, 9)';
 
 const TYPES: Readonly<Record<string, ToolMigration>> = {
-  'a longer varchar': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20)' },
-  'a longer varchar with a default': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(20)' },
-  'a longer varchar with an index': { theirs: 'ALTER TABLE users ALTER email TYPE varchar(254)' },
-  'a longer varchar with a collation': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20) COLLATE "C"' },
+  'a varchar is widened': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20)' },
+  'a varchar with a default is widened': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(20)' },
+  'an indexed varchar is widened': { theirs: 'ALTER TABLE users ALTER email TYPE varchar(254)' },
+  'a varchar with a collation is widened': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20) COLLATE "C"' },
   'varchar to text': { theirs: 'ALTER TABLE users ALTER name TYPE text' },
-  'a more precise numeric, timestamp and varbit': {
+  'a numeric, a timestamp and a varbit gain precision': {
     theirs:
       'ALTER TABLE users ALTER price TYPE numeric(10, 2), ALTER seen TYPE timestamp(5), ALTER flags TYPE varbit(8)',
   },
-  'varchar to a domain over a longer one': {
+  'a varchar becomes a domain over a longer varchar': {
     theirs: 'CREATE DOMAIN label AS varchar(20); ALTER TABLE users ALTER name TYPE label',
   },
-  'a new column whose default is dropped, beside a longer varchar': {
+  'a new column loses its default, and a varchar is widened': {
     theirs: `ALTER TABLE users ADD stock int DEFAULT 5 NOT NULL; ALTER TABLE users ALTER stock DROP DEFAULT;
       ALTER TABLE users ALTER name TYPE varchar(20)`,
   },
-  'a shorter varchar': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(5)' },
-  'a shorter varchar with a default': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(5)' },
+  'a varchar is narrowed': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(5)' },
+  'a varchar with a default is narrowed': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(5)' },
   'int keys to bigint': {
     theirs: `ALTER TABLE users ALTER id TYPE bigint; ALTER SEQUENCE users_id_seq AS bigint; ALTER TABLE posts ALTER author TYPE bigint`,
   },
@@ -76,7 +76,7 @@ const TYPES: Readonly<Record<string, ToolMigration>> = {
     theirs: `${AS_ENUM}; CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'::status;
       CREATE TRIGGER quiet BEFORE UPDATE ON users FOR EACH ROW WHEN (old.state = 'new') EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
   },
-  'a new type for a column of a trigger': {
+  'a column that a trigger uses changes its type': {
     base: `CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
     theirs: `DROP TRIGGER quiet ON users; ALTER TABLE users ALTER name TYPE text;
       CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,

@@ -152,7 +152,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   for (const [number, step] of [...REMOTE_STEPS, ...LOCAL].entries()) {
     const isOfStart = REMOTE_STEPS.indexOf(step as (typeof REMOTE_STEPS)[number]) < 5;
     const count = isOfStart ? 1 : 1 + ((seed + number) % 2);
-    test(`recovery at "${step}"${count === 1 ? '' : `, the ${count}. time`}`, { timeout: 5 * REACH_MS }, async () => {
+    test(`a crash at "${step}", occurrence ${count}, loses no data`, { timeout: 5 * REACH_MS }, async () => {
       if (!existsSync(join(directory, 'store'))) await write('index uploaded', 3);
       if (step === 'local timeline removed') use(await diskOfBefore());
       if (OF_EMPTY_DISKS.includes(step)) use(newDisk());

@@ -11,10 +11,10 @@ import { ALL_KEYS, KEY_KIND } from '../key.ts';
 import type { KeyImage } from '../timeline/read.ts';
 
 for (const [when, isSeenThen] of [
-  ['then', true],
-  ['when it is read, as one that was uploaded so before', false],
+  ['during the upload', true],
+  ['on a later read', false],
 ] as const)
-  test(`a layer corrupted before upload is rebuilt from WAL: ${when}`, async (context) => {
+  test(`a layer corrupted before upload is rebuilt from WAL ${when}`, async (context) => {
     const root = mkdtempSync(join(tmpdir(), 'strata-damaged-upload-'));
     const plain = await FileSystemStore.open(join(root, 'store'));
     const generations = new TestGenerations();

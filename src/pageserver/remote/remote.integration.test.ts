@@ -496,7 +496,7 @@ describe('a pageserver with an object store', () => {
     assert(empty.timelines.find(id(3)) !== undefined);
   });
 
-  for (const what of ['whole', 'emptied', 'away'] as const) {
+  for (const what of ['intact', 'empty', 'unavailable'] as const) {
     test(`a corrupt local index is recovered when the store is ${what}`, async () => {
       write(node, 100);
       await node.timelines.get(id(1)).flush();
@@ -509,10 +509,10 @@ describe('a pageserver with an object store', () => {
       const index = readFileSync(path);
       index[100]! ^= 1;
       writeFileSync(path, index);
-      if (what === 'emptied') await plain.deleteMany(await names(''));
-      if (what === 'away') store.plan = () => ({ kind: 'error', errorKind: 'transient' });
+      if (what === 'empty') await plain.deleteMany(await names(''));
+      if (what === 'unavailable') store.plan = () => ({ kind: 'error', errorKind: 'transient' });
       await start('a');
-      if (what === 'away') {
+      if (what === 'unavailable') {
         assert.throws(() => node.timelines.get(id(1)), { code: 'internal', message: /is corrupt/ });
         await node.abandon();
         store.plan = () => undefined;

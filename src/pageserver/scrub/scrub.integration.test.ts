@@ -161,7 +161,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.deepEqual(readdirSync(join(directory, 'scratch')), []);
     });
 
-    testOnce('every flipped byte of a layer is found, with the file, wherever it is', async () => {
+    testOnce('scrub detects a flipped byte anywhere in a layer, and names the file', async () => {
       await fc.assert(
         fc.asyncProperty(fc.nat(2), fc.nat(), fc.integer({ min: 1, max: 255 }), async (which, at, bits) => {
           const path = pathOf(layerNames()[which]!);
@@ -178,60 +178,54 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     });
 
-    testOnce(
-      'a damaged block is named with its offset, and others of the file are looked at all the same',
-      async () => {
-        const path = pathOf(layerNames()[1]!);
-        const bytes = readFileSync(path);
-        bytes[100]! ^= 1;
-        const middle = Math.floor(bytes.length / 2);
-        bytes[middle]! ^= 1;
-        writeFileSync(path, bytes);
+    testOnce('scrub reports the offset of a corrupt block, and checks the rest of the file', async () => {
+      const path = pathOf(layerNames()[1]!);
+      const bytes = readFileSync(path);
+      bytes[100]! ^= 1;
+      const middle = Math.floor(bytes.length / 2);
+      bytes[middle]! ^= 1;
+      writeFileSync(path, bytes);
+      const { findings } = await scrub();
+      assert(
+        findings.some(({ offset, reason }) => offset === 16 && /checksum/.test(reason)),
+        JSON.stringify(findings),
+      );
+      assert(findings.some(({ offset }) => offset > 16 && offset <= middle));
+    });
+
+    testOnce('scrub detects missing, truncated, misnamed and wrongly sized layers', async () => {
+      const [first, second, third] = layerNames() as [string, string, string];
+      const saved = [first, second, third].map((name) => [pathOf(name), readFileSync(pathOf(name))] as const);
+      const reset = (): void => saved.forEach(([path, bytes]) => writeFileSync(path, bytes));
+      const finds = async (name: string, words: RegExp): Promise<void> => {
         const { findings } = await scrub();
         assert(
-          findings.some(({ offset, reason }) => offset === 16 && /checksum/.test(reason)),
+          findings.some((finding) => finding.name === pathOf(name) && words.test(finding.reason)),
           JSON.stringify(findings),
         );
-        assert(findings.some(({ offset }) => offset > 16 && offset <= middle));
-      },
-    );
-
-    testOnce(
-      'layers that are missing, cut off, under another name or of another length than the index says are found',
-      async () => {
-        const [first, second, third] = layerNames() as [string, string, string];
-        const saved = [first, second, third].map((name) => [pathOf(name), readFileSync(pathOf(name))] as const);
-        const reset = (): void => saved.forEach(([path, bytes]) => writeFileSync(path, bytes));
-        const finds = async (name: string, words: RegExp): Promise<void> => {
-          const { findings } = await scrub();
-          assert(
-            findings.some((finding) => finding.name === pathOf(name) && words.test(finding.reason)),
-            JSON.stringify(findings),
-          );
-          reset();
-        };
-        rmSync(pathOf(second));
-        await finds(second, /is missing/);
-        truncateSync(pathOf(second), 1000);
-        await finds(second, /it has 1000 bytes, but the timeline's index specifies \d+/);
-        truncateSync(pathOf(second), 20);
-        await finds(second, /too short/);
-        copyFileSync(pathOf(third), pathOf(second));
-        await finds(second, /kind or range in its footer does not match its name/);
-        const indexPath = pathOf('index');
-        const index = decodeTimelineIndex(readFileSync(indexPath), indexPath);
-        const layers = index.layers.map((layer, i) => (i === 1 ? { ...layer, sizeBytes: layer.sizeBytes + 1 } : layer));
-        const wholeIndex = readFileSync(indexPath);
-        writeFileSync(indexPath, encodeTimelineIndex({ ...index, layers }));
-        await finds(second, /the timeline's index specifies/);
-        const broken = Buffer.from(wholeIndex);
-        broken[200]! ^= 1;
-        writeFileSync(indexPath, broken);
-        await finds('index', /is corrupt/);
-        writeFileSync(indexPath, wholeIndex);
-        assert.deepEqual((await scrub()).findings, []);
-      },
-    );
+        reset();
+      };
+      rmSync(pathOf(second));
+      await finds(second, /is missing/);
+      truncateSync(pathOf(second), 1000);
+      await finds(second, /it has 1000 bytes, but the timeline's index specifies \d+/);
+      truncateSync(pathOf(second), 20);
+      await finds(second, /too short/);
+      copyFileSync(pathOf(third), pathOf(second));
+      await finds(second, /kind or range in its footer does not match its name/);
+      const indexPath = pathOf('index');
+      const index = decodeTimelineIndex(readFileSync(indexPath), indexPath);
+      const layers = index.layers.map((layer, i) => (i === 1 ? { ...layer, sizeBytes: layer.sizeBytes + 1 } : layer));
+      const wholeIndex = readFileSync(indexPath);
+      writeFileSync(indexPath, encodeTimelineIndex({ ...index, layers }));
+      await finds(second, /the timeline's index specifies/);
+      const broken = Buffer.from(wholeIndex);
+      broken[200]! ^= 1;
+      writeFileSync(indexPath, broken);
+      await finds('index', /is corrupt/);
+      writeFileSync(indexPath, wholeIndex);
+      assert.deepEqual((await scrub()).findings, []);
+    });
 
     test('scrub reports exactly the corrupt, truncated, missing and mislisted objects', async () => {
       await upload();
@@ -331,7 +325,7 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     });
 
-    testOnce('there is no false alarm while layers are flushed, merged and collected', async () => {
+    testOnce('scrub reports no false positives during flushes and compaction', async () => {
       let isOver = false;
       const writing = (async () => {
         while (!isOver) {

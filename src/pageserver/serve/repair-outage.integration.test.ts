@@ -74,10 +74,10 @@ test('readWalOfAny skips a silent safekeeper, and times out if all are silent', 
 });
 
 for (const [name, aheadBytes] of [
-  ['as much as', 0],
-  ['more than', 1_000],
+  ['the same amount of WAL', 0],
+  ['more WAL', 1_000],
 ] as const) {
-  test(`ingest switches from a silent safekeeper to one that has committed ${name} it has`, async (context) => {
+  test(`ingest switches from a silent safekeeper to one that has committed ${name}`, async (context) => {
     const { timelines, timeline } = await openSpoiled(context, () => {});
     // The first safekeeper to get a read request never responds.
     let lost: number | undefined;

@@ -45,7 +45,7 @@ describe(`crash safety of the local store (seed ${seed})`, () => {
 
   for (const [number, step] of LOCAL_STEPS.entries()) {
     const count = ONCE.includes(step) ? 1 : 1 + ((seed + number) % 3);
-    test(`recovery from a crash at "${step}", occurrence ${count}`, { timeout: 2 * REACH_MS }, async () => {
+    test(`a crash at "${step}", occurrence ${count}, loses no data`, { timeout: 2 * REACH_MS }, async () => {
       const { lines, wasItself } = await runUntilKilled(WRITER, [directory, seed, step, count], REACH_MS);
       assert(wasItself, `it never came to "${step}"`);
       await check(lines, step);

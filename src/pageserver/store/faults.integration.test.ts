@@ -97,7 +97,7 @@ class Writer {
 // Run the tests concurrently, because they mostly wait for flush retries.
 describe(`a store on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
-    test(`the store survives brief and lasting ${fault}`, async (context) => {
+    test(`the store survives a brief and a lasting disk fault: ${fault}`, async (context) => {
       const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
       context.after(() => rmSync(scratch, { recursive: true, force: true }));
       const directory = join(scratch, 'store');
@@ -126,32 +126,28 @@ describe(`a store on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
   }
 });
 
-test(
-  'a full disk blocks only writes, which resume once there is space',
-  { timeout: 120_000 },
-  async (context) => {
-    const directory = mkdtempSync(join(tmpdir(), 'strata-full-'));
-    try {
-      execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=16m', 'tmpfs', directory], { stdio: 'pipe' });
-    } catch {
-      rmSync(directory, { recursive: true });
-      return context.skip('a file system cannot be mounted here');
-    }
-    try {
-      const store = join(directory, 'store');
-      const ballast = join(directory, 'ballast');
-      mkdirSync(store);
-      const writer = new Writer(store, {});
-      await writer.confirms(2);
-      assert.throws(() => writeFileSync(ballast, Buffer.alloc(17 * 1024 * 1024)), { code: 'ENOSPC' });
-      await writer.confirmsNothingFor(1500);
-      rmSync(ballast);
-      await writer.confirms(3);
-      await writer.kill();
-      await checkStore(store, { seed, confirmedLsn: writer.confirmedLsn, model: newModel(), what: 'full disk' });
-    } finally {
-      execFileSync('umount', [directory]);
-      rmSync(directory, { recursive: true });
-    }
-  },
-);
+test('a full disk blocks only writes, which resume once there is space', { timeout: 120_000 }, async (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-full-'));
+  try {
+    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=16m', 'tmpfs', directory], { stdio: 'pipe' });
+  } catch {
+    rmSync(directory, { recursive: true });
+    return context.skip('a file system cannot be mounted here');
+  }
+  try {
+    const store = join(directory, 'store');
+    const ballast = join(directory, 'ballast');
+    mkdirSync(store);
+    const writer = new Writer(store, {});
+    await writer.confirms(2);
+    assert.throws(() => writeFileSync(ballast, Buffer.alloc(17 * 1024 * 1024)), { code: 'ENOSPC' });
+    await writer.confirmsNothingFor(1500);
+    rmSync(ballast);
+    await writer.confirms(3);
+    await writer.kill();
+    await checkStore(store, { seed, confirmedLsn: writer.confirmedLsn, model: newModel(), what: 'full disk' });
+  } finally {
+    execFileSync('umount', [directory]);
+    rmSync(directory, { recursive: true });
+  }
+});

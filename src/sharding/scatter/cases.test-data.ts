@@ -7,10 +7,10 @@ const where = (...conditions: readonly string[]): string[] =>
   conditions.map((each) => `SELECT id FROM a WHERE ${each}`);
 
 export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
-  'NULLs sort as in one Postgres': ['', 'DESC', 'NULLS FIRST', 'DESC NULLS LAST'].map(
+  'a scatter read sorts NULLs as a single Postgres does': ['', 'DESC', 'NULLS FIRST', 'DESC NULLS LAST'].map(
     (order) => `SELECT x, id FROM a ORDER BY x ${order}, id LIMIT 15`,
   ),
-  'conditions do not fail on outdated rows, such as that with ID 70': [
+  'the conditions of a scatter read do not fail on rows that await cleanup': [
     ...where('100 / (id - 70) < -2', 'x = 1 OR NOT (id - 70) ^ -1 IN (0, x)', 'sqrt(69 - id) > 4'),
     'SELECT count(*) FROM a JOIN r ON r.x = a.x AND 100 / (id - 70) BETWEEN -3 AND 0',
     'SELECT id, label FROM r, a WHERE r.x = 1 AND r.x = 100 / (70 - id) ORDER BY id',
@@ -21,7 +21,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT * FROM ONLY empty ORDER BY x LIMIT 1',
     'SELECT avg(span), avg(n), count(*) FROM a WHERE id = 3',
   ],
-  'collations of columns, domains and expressions apply': [
+  'a scatter read applies the collations of columns, domains and expressions': [
     ...['t', 'tc', 'ti', 'tn', 'nm', 'd', 'words', 'nm COLLATE "default"', 'tc COLLATE "und-x-icu"'].map(
       (key) => `SELECT id FROM a ORDER BY ${key}, id`,
     ),
@@ -29,20 +29,20 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT count(*) FROM a GROUP BY tn ORDER BY tn',
     'SELECT ti FROM a GROUP BY ti ORDER BY ti COLLATE "C"',
   ],
-  'sums and averages have the exact type and scale': [
+  'sums and averages of a scatter read have the same type and scale as in Postgres': [
     'SELECT avg(x), avg(id), avg(big), avg(n), avg(span), avg(n / 1e20), avg(n * 1e20), avg(f::numeric) FROM a',
     'SELECT sum(x), sum(id), sum(big), sum(n), sum(span), sum(cash), min(f), max(f4) FROM a',
     `SELECT avg(CASE id WHEN 3 THEN 'NaN' ELSE n END), sum(CASE id WHEN 3 THEN 'Infinity' ELSE n END) FROM a`,
     'SELECT round(avg(n), 2), coalesce(sum(x), 0), max(id) - min(id), count(*) > 0 FROM a',
   ],
-  'values of all types pass through unchanged': [
+  'a scatter read returns values of all types unchanged': [
     'SELECT * FROM a',
     'SELECT * FROM a ORDER BY m, ch, bits, list, span, id',
     `SELECT a, ARRAY[m], ARRAY[d], ARRAY[ch], 'x', NULL, 'c'::"char" FROM a ORDER BY id LIMIT 9`,
     'SELECT * FROM a JOIN r USING (x) ORDER BY 3, label',
     'SELECT r.*, a.* FROM a LEFT JOIN r ON r.x = a.x ORDER BY -id, label LIMIT 20',
   ],
-  'names resolve as in Postgres': [
+  'a scatter read resolves names as Postgres does': [
     'SELECT -id AS id FROM a ORDER BY id LIMIT 5',
     'SELECT -id AS id FROM a ORDER BY a.id LIMIT 5',
     'SELECT -id AS id FROM a ORDER BY id + 0 LIMIT 5',
@@ -68,7 +68,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     ['SELECT id FROM a ORDER BY id LIMIT $1::int OFFSET $2', null, null],
     ['SELECT count(*) + $1, $2::text FROM a WHERE k = ANY ($3) HAVING min(id) < $4', '1', 'x', '{1,5,9}', '9'],
   ],
-  'an invalid statement has the error of Postgres': [
+  'an invalid scatter read fails with the same error as in Postgres': [
     'SELECT id FROM a ORDER BY id LIMIT -1',
     'SELECT id FROM a ORDER BY id LIMIT 5 OFFSET -1',
     'SELECT id AS y, x AS y FROM a ORDER BY y',
@@ -76,7 +76,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT id FROM a ORDER BY j',
     'SELECT missing FROM a',
   ],
-  'partitions, children, views of reference tables and lateral items are read once': [
+  'a scatter read reads partitions, child tables, views and lateral items exactly once': [
     'SELECT count(*) FROM parts',
     'SELECT count(*) FROM empty',
     'SELECT FROM part',
@@ -84,7 +84,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT count(*), sum(e) FROM a, unnest(list) e',
     'SELECT id, s.top FROM a, LATERAL (SELECT max(label) AS top FROM r WHERE r.x <= a.x) s',
   ],
-  'conditions keep their meaning': where(
+  'the conditions of a scatter read select the same rows as in Postgres': where(
     `t LIKE 'b%' OR t = E'\\\\N\\t\\n' OR t = 'it''s'`,
     'id - (x - 1) > (k + 1) * 2',
     '(x = 1) IS NOT TRUE AND (x > 1 OR k > 3) IS NOT NULL',
@@ -95,7 +95,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     `extract(month FROM at) = 2 OR at < date '2020-01-01' + interval '20' day`,
     `ch = 'a'::char(4) OR bits = B'101' OR t::varchar(1) = 'b'`,
   ),
-  'queries of Django': [
+  'queries that Django generates work as scatter reads': [
     'SELECT COUNT(*) AS "__count" FROM "a"',
     `SELECT 1 AS "a" FROM "a" WHERE UPPER("a"."t"::text) LIKE UPPER('%b%') LIMIT 1`,
     `SELECT "a"."id", "a"."t" FROM "a" INNER JOIN "r" ON ("a"."x" = "r"."x") WHERE ("r"."label" = 'B' AND NOT
@@ -104,7 +104,7 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     `SELECT "a"."id" FROM "a" WHERE EXISTS(SELECT 1 AS "a" FROM "r" U0 WHERE U0."x" = ("a"."x") LIMIT 1)
       AND ("a"."at" AT TIME ZONE 'UTC')::date > '2020-02-01'::date`,
   ],
-  'queries of Drizzle and Prisma': [
+  'queries that Drizzle and Prisma generate work as scatter reads': [
     'select cast(count(*) as integer) from "a"',
     [
       'select "id", "t" from "a" where ("a"."k" in ($1, $2) and ("a"."id" > $3 and "a"."x" is not null)) order by "a"."id" desc limit $4',

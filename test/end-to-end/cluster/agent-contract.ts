@@ -39,7 +39,9 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
   const cleanup = new Cleanup();
   try {
     const { agent, directory, newSpec } = await startLocalAgent(cluster, cleanup);
-    await context.test('in process', async () => checkContract(agent, agent, await newSpec()));
+    await context.test('an in-process agent satisfies the agent contract', async () =>
+      checkContract(agent, agent, await newSpec()),
+    );
 
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
@@ -52,7 +54,9 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const service = new AgentService({ agent, directory, isDiskFull: () => false, notify: () => own.sendHeartbeat() });
     own.offer({ services: service.services, report: () => service.report() });
     await link.until(() => link.nodes()[0]?.state === 'up', context.signal);
-    await context.test('remote', async () => checkContract(remoteAgent({ link, table, log }), agent, await newSpec()));
+    await context.test('a remote agent satisfies the agent contract', async () =>
+      checkContract(remoteAgent({ link, table, log }), agent, await newSpec()),
+    );
   } finally {
     await cleanup.run();
   }

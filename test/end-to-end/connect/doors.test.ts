@@ -229,7 +229,7 @@ describe('agent gateways', () => {
     await network.admin.query('DROP DATABASE dropped');
   });
 
-  for (const cause of ['moves', 'has a silent host'] as const) {
+  for (const cause of ['moves', 'has an unresponsive host'] as const) {
     test(`when an endpoint ${cause}, its sessions are cut and idle pooled clients stay`, async () => {
       const { spliced, tunnelled, pooled } = ways();
       const cut = [ended(await network.connect(spliced)), ended(await network.connect(tunnelled))];

@@ -48,7 +48,7 @@ function writeMigrations() {
 }
 
 export const tests = {
-  async 'migrations, relations, transactions and prepared statements'(uri) {
+  async 'Drizzle runs migrations, relational queries, transactions and prepared statements'(uri) {
     const db = drizzle(uri, { schema });
     const migrationsFolder = writeMigrations();
     await migrate(db, { migrationsFolder });

@@ -18,7 +18,7 @@ const migrationSource = {
 };
 
 export const tests = {
-  async 'migrations up and down, and transactions'(connection) {
+  async 'Knex runs migrations up and down, and transactions'(connection) {
     const db = knex({ client: 'pg', connection, migrations: { migrationSource } });
     assert.deepEqual(await db.migrate.latest(), [1, ['1_parts', '2_name']]);
     await db.batchInsert(
@@ -39,7 +39,7 @@ export const tests = {
     await db.destroy();
   },
 
-  async 'cancelling with SQL'(connection) {
+  async 'Knex can cancel a query through SQL'(connection) {
     const db = knex({ client: 'pg', connection });
     const slow = db.raw('SELECT pg_sleep(1000)').timeout(200, { cancel: true });
     await assert.rejects(slow, { name: 'KnexTimeoutError' });

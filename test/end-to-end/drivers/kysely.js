@@ -26,7 +26,7 @@ const migrations = {
 };
 
 export const tests = {
-  async 'migrations up and down, transactions, and rows as they come'(connectionString) {
+  async 'Kysely runs migrations up and down, transactions and streaming queries'(connectionString) {
     const db = new Kysely({ dialect: new PostgresDialect({ pool: new Pool({ connectionString }), cursor: Cursor }) });
     const migrator = new Migrator({ db, provider: { getMigrations: () => Promise.resolve(migrations) } });
     // Migrate twice concurrently, as when several instances of an application start at once.
@@ -67,7 +67,7 @@ export const tests = {
     await db.destroy();
   },
 
-  async 'cancelling with SQL'(connectionString) {
+  async 'Kysely can cancel a query through SQL'(connectionString) {
     const db = new Kysely({ dialect: new PostgresDialect({ pool: new Pool({ connectionString }) }) });
     const asleep = sql`SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'`;
     const givenUp = new AbortController();

@@ -18,7 +18,7 @@ async function withClient(options, use) {
 }
 
 export const tests = {
-  async 'a pool with prepared statements, transactions and errors'(connectionString) {
+  async 'a node-postgres pool handles prepared statements, transactions and errors'(connectionString) {
     const pool = new pg.Pool({ connectionString });
     await pool.query(
       'CREATE TABLE pg_items (id int PRIMARY KEY, body jsonb, at timestamptz DEFAULT now(), tags text[])',
@@ -63,7 +63,7 @@ export const tests = {
     });
   },
 
-  async 'COPY in and out, and a cursor'(connectionString) {
+  async 'node-postgres can use COPY in both directions, and cursors'(connectionString) {
     await withClient({ connectionString }, async (client) => {
       await client.query('CREATE TABLE pg_copied (id int, text text)');
       const lines = Array.from({ length: 20_000 }, (_, id) => `${id}\t${'x'.repeat(id % 100)}\n`);
@@ -83,7 +83,7 @@ export const tests = {
     });
   },
 
-  async 'LISTEN and NOTIFY'(connectionString) {
+  async 'node-postgres receives notifications after LISTEN'(connectionString) {
     await withClient({ connectionString }, async (listener) => {
       await listener.query('LISTEN pg_news');
       const heard = once(listener, 'notification');
@@ -92,7 +92,7 @@ export const tests = {
     });
   },
 
-  async 'timeouts and cancelling'(connectionString) {
+  async 'node-postgres queries can time out and be cancelled'(connectionString) {
     await withClient({ connectionString, statement_timeout: 200 }, async (client) => {
       await assert.rejects(client.query('SELECT pg_sleep(60)'), { code: '57014' });
       assert.equal((await client.query('SELECT 1 AS one')).rows[0].one, 1);
@@ -110,7 +110,7 @@ export const tests = {
     });
   },
 
-  async 'a wrong password and a database that is not there'(connectionString) {
+  async 'node-postgres reports a wrong password and a missing database'(connectionString) {
     const connect = (string) => withClient({ connectionString: string }, () => {});
     await assert.rejects(connect(withPassword(connectionString, 'wrong')), { code: '28P01' });
     await assert.rejects(connect(withDatabase(connectionString, 'nowhere')), { code: '3D000' });

@@ -14,7 +14,7 @@ async function withSql(uri, use) {
 }
 
 export const tests = {
-  'prepared statements, pipelined, and transactions with savepoints': (uri) =>
+  'Postgres.js runs pipelined prepared statements and transactions with savepoints': (uri) =>
     withSql(uri, async (sql) => {
       await sql`CREATE TABLE js_items (id int PRIMARY KEY, body jsonb, tags text[])`;
       const items = Array.from({ length: 200 }, (_, id) => ({ id, body: { id }, tags: [`t${id}`] }));
@@ -46,7 +46,7 @@ export const tests = {
       assert.equal((await sql`SELECT id FROM js_items`).length, 200);
     }),
 
-  'COPY in and out, and a cursor': (uri) =>
+  'Postgres.js can use COPY in both directions, and cursors': (uri) =>
     withSql(uri, async (sql) => {
       await sql`CREATE TABLE js_copied (id int, text text)`;
       const lines = Array.from({ length: 20_000 }, (_, id) => `${id}\t${'x'.repeat(id % 100)}\n`);
@@ -60,7 +60,7 @@ export const tests = {
       assert.equal(count, lines.length);
     }),
 
-  'LISTEN and NOTIFY': (uri) =>
+  'Postgres.js receives notifications after LISTEN': (uri) =>
     withSql(uri, async (sql) => {
       const heard = Promise.withResolvers();
       const { unlisten } = await sql.listen('js_news', heard.resolve);
@@ -69,7 +69,7 @@ export const tests = {
       await unlisten();
     }),
 
-  'cancelling, which hits no other statement': (uri) =>
+  'Postgres.js cancels only the intended statement': (uri) =>
     withSql(uri, async (sql) => {
       for (let round = 0; round < 20; round++) {
         const query = sql`SELECT pg_sleep(60)`;
@@ -81,6 +81,6 @@ export const tests = {
       }
     }),
 
-  'a wrong password': (uri) =>
+  'Postgres.js reports a wrong password': (uri) =>
     withSql(withPassword(uri, 'wrong'), (sql) => assert.rejects(sql`SELECT 1`, { code: '28P01' })),
 };

@@ -36,7 +36,7 @@ async function migrate(connectionString) {
 }
 
 export const tests = {
-  async 'migrations, relations, transactions and errors'(connectionString) {
+  async 'Prisma handles migrations, relations, transactions and errors'(connectionString) {
     await migrate(connectionString);
     const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString }) });
     const ada = await prisma.user.create({
@@ -75,7 +75,7 @@ export const tests = {
     await prisma.$disconnect();
   },
 
-  async 'a wrong password'(uri) {
+  async 'Prisma reports a wrong password'(uri) {
     const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: withPassword(uri, 'wrong') }) });
     await assert.rejects(prisma.user.count(), { code: 'P1000' });
     await prisma.$disconnect();

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { DataTypes, Sequelize, UniqueConstraintError } from 'sequelize';
 
 export const tests = {
-  async 'a schema made from models, and transactions'(uri) {
+  async 'Sequelize creates a schema from models and runs transactions'(uri) {
     const sequelize = new Sequelize(uri, { logging: false });
     const Team = sequelize.define('Team', { name: { type: DataTypes.STRING, unique: true }, info: DataTypes.JSONB });
     const Player = sequelize.define('Player', { role: DataTypes.ENUM('goal', 'field') });

@@ -30,7 +30,7 @@ class AddShelf1700000000000 {
 }
 
 export const tests = {
-  async 'a schema made from entities, migrations and transactions'(url) {
+  async 'TypeORM creates a schema from entities, and runs migrations and transactions'(url) {
     const options = { type: 'postgres', url, entities: [Author, Book], migrations: [AddShelf1700000000000] };
     const source = await new DataSource({ ...options, synchronize: true }).initialize();
     assert.deepEqual(

@@ -28,7 +28,7 @@ test('the platform stops cleanly when its services also receive termination sign
   await platform.start();
   assert.equal(await platform.psql('SELECT count(*) FROM t'), '1000');
 
-  await context.test('so is "strata stop", which returns when the services have exited', async () => {
+  await context.test('"strata stop" stops the platform cleanly, and waits for the services to exit', async () => {
     const running = platform.descendants().filter(({ command }) => /main\.[jt]s /.test(command));
     const stop = () => platform.cliJson<{ was_running: boolean }>(['stop']);
     const results = await Promise.all([stop(), stop()]);

@@ -28,17 +28,17 @@ interface State {
 const STATES: Readonly<Record<string, State>> = {
   'a setting': { set: `SET work_mem = '7MB'`, look: 'SHOW work_mem', clean: '4MB' },
   'a setting that Postgres reports': { set: `SET TimeZone = 'Asia/Tokyo'`, look: 'SHOW TimeZone', clean: undefined },
-  'a setting of the application': {
+  'a custom setting': {
     set: `SET app.tenant_id = 'seven'`,
     look: `SELECT current_setting('app.tenant_id', true)`,
     clean: null,
   },
-  'a setting by set_config': {
+  'a set_config value': {
     set: `DO $$ BEGIN PERFORM set_config('search_path', 'pg_catalog', false); END $$`,
     look: 'SHOW search_path',
     clean: '"$user", public',
   },
-  'a timeout that a reset must outlive': {
+  'a statement timeout': {
     set: 'SET statement_timeout = 5000',
     look: 'SHOW statement_timeout',
     clean: '0',
@@ -60,12 +60,12 @@ const STATES: Readonly<Record<string, State>> = {
     look: 'SELECT count(*)::int FROM pg_cursors WHERE is_holdable',
     clean: 0,
   },
-  'a statement of PREPARE': {
+  'a PREPARE statement': {
     set: 'PREPARE secret AS SELECT 7',
     look: `SELECT count(*)::int FROM pg_prepared_statements WHERE name = 'secret'`,
     clean: 0,
   },
-  'a channel that is listened to': {
+  'a LISTEN registration': {
     set: 'LISTEN secrets',
     look: 'SELECT count(*)::int FROM pg_listening_channels()',
     clean: 0,
@@ -101,7 +101,7 @@ for (const [name, { set, look, clean = isolated, retires = false }] of Object.en
     'by a statement': [set],
     'in a function': [`SELECT quietly_${id}()`],
     'in a trigger': [`INSERT INTO things VALUES (${id})`],
-    'in a trigger, beside a prepared statement of its driver': [`INSERT INTO things VALUES (${id})`],
+    'in a trigger fired by a prepared statement': [`INSERT INTO things VALUES (${id})`],
   };
   for (const [way, statements] of Object.entries(ways)) {
     test(`${name}, set ${way}, does not reach the next client`, async () => {

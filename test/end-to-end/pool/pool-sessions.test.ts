@@ -86,7 +86,7 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
     { text: 'SELECT set_config($1, $2, false)', values: ['App.Tenant', 'bound ü'] },
     `SELECT run('RESET ALL')`,
   ],
-  'custom settings that are empty, and those that are unknown': [
+  'empty and undefined custom settings': [
     `SHOW app.local`,
     `BEGIN; SET LOCAL app.local = 7; COMMIT`,
     `SHOW app.local`,
@@ -95,13 +95,13 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
     `SET app.tenant = ''`,
     'DISCARD ALL',
   ],
-  'settings of savepoints and rolled-back transactions': [
+  'settings changed in savepoints and rolled-back transactions': [
     `BEGIN; SET work_mem = '6MB'; SAVEPOINT s; SET work_mem = '7MB'; SET app.tenant = 1; ROLLBACK TO s; COMMIT`,
     `BEGIN; SET work_mem = '8MB'; ROLLBACK`,
     'SET transaction_read_only = on',
     'INSERT INTO defaults VALUES (NULL)',
   ],
-  'settings of the startup message and the role': [
+  'settings from the startup message and the role': [
     `SET work_mem = '1GB'; SET app.of_startup = 'own'; SET app.of_role = ''`,
     'RESET work_mem; RESET app.of_startup',
     'DISCARD ALL',
@@ -142,7 +142,7 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
     'DISCARD SEQUENCES',
     'SELECT lastval()',
   ],
-  'prepared statements of the protocol': [
+  'protocol-level prepared statements': [
     { name: 'mine', text: 'SELECT 1' },
     { name: 'same', text: 'SELECT 1' },
     STATEMENTS,
@@ -153,7 +153,7 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
     STATEMENTS,
     { name: 'mine', text: 'SELECT 1' },
   ],
-  'the traces of temporary tables': ['BEGIN; CREATE TEMP TABLE t ON COMMIT DROP AS SELECT 1; COMMIT'],
+  'state left by dropped temporary tables': ['BEGIN; CREATE TEMP TABLE t ON COMMIT DROP AS SELECT 1; COMMIT'],
 };
 
 /** The queries that the second client runs after each step. */

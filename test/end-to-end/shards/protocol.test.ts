@@ -79,7 +79,7 @@ before(async () => {
 after(() => twins.platform.destroy());
 
 onEachShard(
-  'named and unnamed statements follow their parameter from shard to shard',
+  'named and unnamed statements are routed by their parameter on each execution',
   (key) => ['named', ''].flatMap((name) => [bind(name, `${key}`), DESCRIBE_PORTAL, EXECUTE, describe(name), SYNC]),
   [parse('named', BY_KEY), parse('', BY_KEY), SYNC],
 );
@@ -179,7 +179,7 @@ onEachShard('savepoints undo DDL and writes to reference tables on all shards', 
   );
 });
 
-scenario('the name of a portal is taken on all shards', async (twin) => {
+scenario('a portal name that is in use cannot be reused on another shard', async (twin) => {
   await twin.run([query(SETTINGS), parse('s', BY_KEY), SYNC]);
   const first = [query('BEGIN'), bindPortal('p', 's', [keys[0]!]), SYNC];
   for (const key of keys) {
@@ -197,7 +197,7 @@ scenario('LOCK needs a transaction block', (twin) =>
   ]),
 );
 
-onEachShard('cursors stay on their shard', (key) => [
+onEachShard('a cursor keeps reading from the shard on which it was declared', (key) => [
   ...queries(
     'BEGIN',
     `DECLARE c SCROLL CURSOR FOR ${read(key)}`,
@@ -305,12 +305,12 @@ scenario('a scatter read can be fetched in parts', async (twin) => {
   await twin.run([parse('', 'SELECT count(*) FROM items'), bind(''), execute('', 1), EXECUTE, SYNC]);
 });
 
-scenario('only the home shard draws from a small sequence', async (twin) => {
+scenario('only the home shard can take values from a sequence with a small range', async (twin) => {
   await twin.run(queries('CREATE SEQUENCE small AS int'));
   for (const key of keys) await twin.run(queries('BEGIN', read(key), "SELECT nextval('small')", 'COMMIT'));
 });
 
-scenario('large statements and large scatter results have the same responses', async (twin) => {
+scenario('large statements and large scatter results get the same responses as in Postgres', async (twin) => {
   const ids = Array.from({ length: 5000 }, (_, id) => id).join();
   for (const key of keys) await twin.query(`SELECT count(*) FROM items WHERE k = ${key} AND id IN (${ids})`);
   await twin.query(`SELECT '${'é'.repeat(100_000)}' = ''; ${read(keys[0]!)}`);

@@ -61,13 +61,13 @@ async function succeed(twin: TwinSession, ...statements: string[]): Promise<void
 const rejects = (sql: string, message: RegExp) => assert.rejects(twins.platform.psql(sql, twins.url), message);
 
 const ON_OUTDATED_ROWS = {
-  'a condition beside the key': [
+  'a condition on a non-key column': [
     "SELECT n FROM rules WHERE k = :k AND 'a' ~ pattern",
     'UPDATE rules SET n = n WHERE flag::boolean AND 10 / n > 0 AND k = :k::bigint',
     "SELECT b.n FROM rules a LEFT JOIN rules b ON 'a' ~ b.pattern AND b.k = a.k WHERE a.k = :k",
   ],
   'a lateral subquery': ["SELECT n FROM rules, LATERAL (SELECT 'a' ~ pattern AS hit) s WHERE hit AND k = :k"],
-  'a policy': ['SET ROLE reader', 'SELECT n FROM secrets WHERE k = :k'],
+  'a row security policy': ['SET ROLE reader', 'SELECT n FROM secrets WHERE k = :k'],
   'a lateral subquery of a scatter read': [
     'SET strata.scatter = on',
     'SELECT k FROM rules, LATERAL (SELECT 10 / n AS q) s WHERE q > 0 ORDER BY k',

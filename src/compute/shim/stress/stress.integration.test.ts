@@ -259,35 +259,35 @@ async function run(args: readonly string[], cwd: string, env: Record<string, str
 
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 
-test(`no fetched page overwrites a written one, none comes back after a truncation (seed ${seed})`, async (t) => {
+test(`a fetched page never overwrites a written page or undoes a truncation (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'plain', blocks: 6000, rounds: 7, fault: () => 'none' }));
 });
 
-test(`nor when pages leave all the time (seed ${seed})`, async (t) => {
+test(`pages stay correct under constant eviction (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'limit', blocks: 3000, rounds: 4, fault: () => 'none', limit: 1000 }));
 });
 
-test(`nor when the file and the map grow meanwhile (seed ${seed})`, async (t) => {
+test(`pages stay correct while the file and its map grow (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'grows', blocks: 3000, rounds: 8, fault: () => 'none', limit: 100, grows: true }));
 });
 
-test(`nor with a base that other computes fill until they are killed (seed ${seed})`, async (t) => {
+test(`pages stay correct when computes that fill a shared base are killed (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'base', blocks: 3000, rounds: 2, fault: () => 'none', baseLimit: 0 }));
 });
 
-test(`nor when pages leave both the base and the compute's file (seed ${seed})`, async (t) => {
+test(`pages stay correct under eviction from both the base and the compute's file (seed ${seed})`, async (t) => {
   const limits = { limit: 100, baseLimit: 300 };
   t.diagnostic(await stress({ name: 'base-limit', blocks: 3000, rounds: 2, fault: () => 'none', ...limits }));
 });
 
-test(`nor when the pageserver lies, stalls and hangs up (seed ${seed})`, async (t) => {
+test(`pages stay correct when the pageserver sends bad responses, stalls or disconnects (seed ${seed})`, async (t) => {
   const random = seededRandom(seed);
   const faults: Fault[] = ['disconnect', 'short', 'wrong-id', 'wrong-length', 'error', 'slow'];
   const fault = (): Fault => (random() < 0.2 ? faults[Math.floor(random() * faults.length)]! : 'none');
   t.diagnostic(await stress({ name: 'faults', blocks: 6000, rounds: 4, fault }));
 });
 
-test(`nor when it is killed and started again (seed ${seed})`, async (t) => {
+test(`pages stay correct when the pageserver is killed and restarted (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'restarts', blocks: 20_000, rounds: 4, fault: () => 'none', restartEveryMs: 60 }));
 });
 
