@@ -27,7 +27,8 @@ async function createMigration(branches: MergedBranches, size: number): Promise<
   await branches.create(base);
   await branches.run(
     base,
-    `CREATE TABLE items WITH (autovacuum_enabled = off) AS SELECT id, 'item ' || id AS name FROM generate_series(1, ${size}) AS id;
+    `CREATE TABLE items WITH (autovacuum_enabled = off) AS
+       SELECT id, 'item ' || id AS name FROM generate_series(1, ${size}) AS id;
      ALTER TABLE items ADD PRIMARY KEY (id)`,
   );
   await branches.create(migrated, base);

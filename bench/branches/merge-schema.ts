@@ -74,7 +74,8 @@ async function createProject(platform: TestPlatform, tableCount: number): Promis
   }
   // Vacuum the catalogs now, so that autovacuum does not run during the measurements.
   await client.query(
-    'VACUUM ANALYZE pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_index, pg_sequence, pg_trigger, pg_type',
+    'VACUUM ANALYZE pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, ' +
+      'pg_index, pg_sequence, pg_trigger, pg_type',
   );
   await client.end();
   return created;

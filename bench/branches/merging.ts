@@ -55,7 +55,8 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     for (const size of sizes) {
       await onBoth(
         `CREATE TABLE of_${size} (id int PRIMARY KEY, name text, price int);
-         INSERT INTO of_${size} SELECT i, 'item ' || i, i FROM generate_series(1, ${size}) AS i; CREATE INDEX ON of_${size} (price)`,
+         INSERT INTO of_${size} SELECT i, 'item ' || i, i FROM generate_series(1, ${size}) AS i;
+         CREATE INDEX ON of_${size} (price)`,
       );
       await onBoth(`VACUUM of_${size}`);
     }
@@ -69,7 +70,8 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
         await platform.psql('INSERT INTO moves DEFAULT VALUES');
         const { id } = await changed(
           `few-${randomUUID()}`,
-          `UPDATE of_${size} SET price = price + 1 WHERE id = ANY (ARRAY(SELECT generate_series(${step}, ${size}, ${step})))`,
+          `UPDATE of_${size} SET price = price + 1
+           WHERE id = ANY (ARRAY(SELECT generate_series(${step}, ${size}, ${step})))`,
         );
         await platform.psql('INSERT INTO moves DEFAULT VALUES');
         const ms = await ask(id);
@@ -136,13 +138,15 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     for (const [what, sql] of Object.entries({
       new: `INSERT INTO ${table} SELECT i, 'item ' || i, i FROM generate_series(${size + 1}, ${size + count}) AS i`,
       deleted: `DELETE FROM ${table} WHERE id > ${size}`,
-      'each tenth, in the indexed column': `UPDATE ${table} SET price = price + 1 WHERE id BETWEEN ${size - count * 10 + 1} AND ${size} AND id % 10 = 1`,
+      'each tenth, in the indexed column': `UPDATE ${table} SET price = price + 1
+        WHERE id BETWEEN ${size - count * 10 + 1} AND ${size} AND id % 10 = 1`,
     })) {
       await beside(`${note}: ${what}`, sql);
     }
     await onBoth(
       `CREATE TABLE log AS SELECT i, 'line ' || i AS line FROM generate_series(1, ${count * 10}) AS i;
-       CREATE TABLE pairs AS SELECT i / 10 AS a, 'k' || i % 10 AS b, i AS n FROM generate_series(1, ${count * 10}) AS i; ALTER TABLE pairs ADD PRIMARY KEY (a, b)`,
+       CREATE TABLE pairs AS SELECT i / 10 AS a, 'k' || i % 10 AS b, i AS n FROM generate_series(1, ${count * 10}) AS i;
+       ALTER TABLE pairs ADD PRIMARY KEY (a, b)`,
     );
     const shapes = await changed('shapes', 'SELECT');
     await beside(`${count} rows without a key: each tenth deleted`, 'DELETE FROM log WHERE i % 10 = 0', shapes);

@@ -156,7 +156,8 @@ async function withColdPages<T>(use: (readPage: () => Promise<void>, client: Cli
   const table = `cold_${++tableCount}`;
   await cluster.sql(
     main,
-    `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT repeat('x', 600) FROM generate_series(1, ${COLD_PAGES})`,
+    `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS
+       SELECT repeat('x', 600) FROM generate_series(1, ${COLD_PAGES})`,
   );
   await suspend(); // Suspend the parent first, because a new branch would prefetch the pages of a running parent.
   const body = { branch: {}, endpoints: [{ type: 'read_write' }] };

@@ -9,7 +9,9 @@ import { median, type Row } from '../harness/measure.ts';
 
 const ENDPOINTS = 50;
 /** A workload on pgbench's tables. */
-const WORK = `UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 500 = 0; SELECT count(*) FROM pgbench_accounts WHERE aid < 10000`;
+const WORK =
+  `UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 500 = 0; ` +
+  `SELECT count(*) FROM pgbench_accounts WHERE aid < 10000`;
 
 export async function awakeEndpoints({ strata }: Contenders): Promise<Row[]> {
   const own = (): number[] =>

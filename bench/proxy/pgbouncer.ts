@@ -48,8 +48,9 @@ export async function startPgBouncer(connectionString: string, socketPath: strin
   if (user !== undefined) chownSync(folder, user.uid, user.gid);
   const child = spawn('pgbouncer', [join(folder, 'ini')], { stdio: 'ignore', ...user });
   await waitUntil(() => answers(port), 'PgBouncer listens');
+  const credentials = `${postgres.username}:${postgres.password}`;
   return {
-    connectionString: `postgresql://${postgres.username}:${postgres.password}@127.0.0.1:${port}/postgres?sslmode=disable`,
+    connectionString: `postgresql://${credentials}@127.0.0.1:${port}/postgres?sslmode=disable`,
     pid: child.pid!,
     stop: async () => {
       const gone = once(child, 'exit');

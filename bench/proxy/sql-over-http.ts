@@ -62,7 +62,9 @@ class SqlConnection {
   constructor(host: string, port: number, connectionString: string) {
     const body = '{"query":"SELECT $1::int AS one","params":["1"]}';
     const headers = ['neon-raw-text-output: true', 'neon-array-mode: true', `content-length: ${body.length}`];
-    this.#request = `POST /sql HTTP/1.1\r\nhost: ${host}\r\nneon-connection-string: ${connectionString}\r\n${headers.join('\r\n')}\r\n\r\n${body}`;
+    this.#request =
+      `POST /sql HTTP/1.1\r\nhost: ${host}\r\nneon-connection-string: ${connectionString}\r\n` +
+      `${headers.join('\r\n')}\r\n\r\n${body}`;
     this.#socket = connect({ host, port, noDelay: true });
     this.#socket.setEncoding('latin1').on('data', (chunk: string) => this.#take(chunk));
   }

@@ -21,10 +21,12 @@ const DOCUMENT_BYTES = 1000;
 const DOCUMENTS_PER_STATEMENT = 250_000;
 
 const SCHEMA = `
-  CREATE TABLE accounts (tenant_id bigint NOT NULL, id int, balance int NOT NULL DEFAULT 0, PRIMARY KEY (tenant_id, id));
+  CREATE TABLE accounts (
+    tenant_id bigint NOT NULL, id int, balance int NOT NULL DEFAULT 0, PRIMARY KEY (tenant_id, id));
   CREATE TABLE receipts (tenant_id bigint NOT NULL, id bigserial, account_id int, PRIMARY KEY (tenant_id, id));
   CREATE TABLE documents (tenant_id bigint NOT NULL, body text);
-  INSERT INTO accounts SELECT t, a FROM generate_series(1, ${TENANT_COUNT}) t, generate_series(1, ${ACCOUNTS_PER_TENANT}) a`;
+  INSERT INTO accounts
+    SELECT t, a FROM generate_series(1, ${TENANT_COUNT}) t, generate_series(1, ${ACCOUNTS_PER_TENANT}) a`;
 
 export class Tenants {
   readonly platform: TestPlatform;

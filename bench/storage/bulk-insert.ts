@@ -12,7 +12,8 @@ import { inTurns, processorSeconds, type Row } from '../harness/measure.ts';
 import { tps } from '../harness/pgbench.ts';
 
 const ROWS = 20_000;
-const INSERT = `INSERT INTO pgbench_history SELECT 1, 1, n, 1, now(), repeat('x', 22) FROM generate_series(1, ${ROWS}) n;\n`;
+const NEW_ROWS = `SELECT 1, 1, n, 1, now(), repeat('x', 22) FROM generate_series(1, ${ROWS}) n`;
+const INSERT = `INSERT INTO pgbench_history ${NEW_ROWS};\n`;
 
 export async function bulkInsert({ vanilla, strata, rounds, seconds }: Contenders): Promise<Row[]> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-bulk-'));

@@ -117,7 +117,10 @@ async function runWorkload(
     `INSERT INTO bench SELECT i, i, 'row ' || md5(i::text) || md5((i * 7)::text) FROM generate_series(1, ${rows}) i`,
   );
   await client.query(`CREATE PROCEDURE change(count int) LANGUAGE plpgsql AS $$ BEGIN
-    FOR i IN 1..count LOOP UPDATE bench SET n = n + 1 WHERE id = 1 + (i::bigint * 7919) % ${rows}; COMMIT; END LOOP; END $$`);
+    FOR i IN 1..count LOOP
+      UPDATE bench SET n = n + 1 WHERE id = 1 + (i::bigint * 7919) % ${rows};
+      COMMIT;
+    END LOOP; END $$`);
   await client.query(`CALL change(${Math.floor(rows / 2)})`);
   if (pagesOfTenRecords !== undefined) {
     await client.query('CREATE TABLE ten (id int, pad text)');

@@ -18,7 +18,8 @@ interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
  */
 const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DISTINCT FROM '${NO_PASSWORD}'),
   databases AS (
-    SELECT *, datallowconn AND datconnlimit NOT IN (0, -2) AND pg_encoding_to_char(encoding) <> 'SQL_ASCII' AS is_compared
+    SELECT *,
+      datallowconn AND datconnlimit NOT IN (0, -2) AND pg_encoding_to_char(encoding) <> 'SQL_ASCII' AS is_compared
     FROM pg_database WHERE datname NOT IN ('template0', 'template1') AND datdba IN (SELECT oid FROM roles)),
   definitions (description, value) AS (
     SELECT format('role %I', rolname), '' FROM roles WHERE oid >= 16384
@@ -30,14 +31,22 @@ const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DIS
         concat(bool_or(admin_option), max(to_jsonb(a) ->> 'inherit_option'), max(to_jsonb(a) ->> 'set_option'))
       FROM pg_auth_members a JOIN roles m ON m.oid = member JOIN roles r ON r.oid = roleid
       WHERE member >= 16384 GROUP BY m.rolname, r.rolname
-    UNION ALL SELECT format('database %I', datname), concat_ws(' ', pg_get_userbyid(datdba), datconnlimit, datallowconn, datistemplate)
+    UNION ALL SELECT format('database %I', datname),
+        concat_ws(' ', pg_get_userbyid(datdba), datconnlimit, datallowconn, datistemplate)
       FROM databases
-    UNION ALL SELECT concat('setting ', split_part(config, '=', 1), ' of role ' || quote_ident(rolname), ' in database ' || quote_ident(datname)), config
-      FROM pg_db_role_setting LEFT JOIN roles r ON r.oid = setrole LEFT JOIN databases d ON d.oid = setdatabase, unnest(setconfig) AS config
+    UNION ALL
+      SELECT concat('setting ', split_part(config, '=', 1),
+          ' of role ' || quote_ident(rolname), ' in database ' || quote_ident(datname)),
+        config
+      FROM pg_db_role_setting
+        LEFT JOIN roles r ON r.oid = setrole
+        LEFT JOIN databases d ON d.oid = setdatabase,
+        unnest(setconfig) AS config
       WHERE (setrole = 0 OR r.oid >= 16384) AND (setdatabase = 0 OR d.oid IS NOT NULL))
   SELECT (SELECT json_object_agg(description, encode(sha256(textsend(value)), 'hex')) FROM definitions) AS definitions,
     ARRAY(SELECT datname::text FROM databases WHERE is_compared ORDER BY oid) AS "databaseNames",
-    ARRAY(SELECT json_build_object('description', format('the contents of database %I', datname), 'databaseOid', oid::int8)
+    ARRAY(SELECT json_build_object(
+        'description', format('the contents of database %I', datname), 'databaseOid', oid::int8)
       FROM databases WHERE NOT is_compared) AS "uncomparedRows",
     ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1) AS "logicalSlots",
     ARRAY(SELECT subname::text FROM pg_subscription WHERE subenabled ORDER BY 1) AS "enabledSubscriptions",
@@ -52,10 +61,12 @@ const UNMERGED_OBJECTS = UNMERGED_CATALOGS.map(
 ).join(' UNION ALL ');
 
 const DATABASE = `SELECT (
-    SELECT COALESCE(json_object_agg(format('%s in database %I', pg_describe_object(catalog, id, 0), current_database()), ''), '{}')
+    SELECT COALESCE(
+      json_object_agg(format('%s in database %I', pg_describe_object(catalog, id, 0), current_database()), ''), '{}')
     FROM (${UNMERGED_OBJECTS}) AS objects (catalog, id)
     WHERE NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e')) AS definitions,
-  ARRAY(SELECT json_build_object('schema', nspname, 'name', relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+  ARRAY(SELECT json_build_object('schema', nspname, 'name', relname)
+    FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY nspname, relname) AS "unloggedTables",
   ARRAY(SELECT json_build_object('description', format('the rows of materialized view %s', c.oid::regclass),
       'databaseOid', d.oid::int8, 'relfilenode', relfilenode::int8)

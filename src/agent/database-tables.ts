@@ -13,7 +13,10 @@ const namesOf = (table: string, numbers: string): string => `(
 const TABLES = `
   SELECT nspname AS schema, relname AS name,
     (SELECT coalesce(json_agg(json_build_object(
-        'name', attname, 'type', format_type(atttypid, atttypmod), 'nullable', NOT attnotnull, 'generated', attgenerated <> ''
+        'name', attname,
+        'type', format_type(atttypid, atttypmod),
+        'nullable', NOT attnotnull,
+        'generated', attgenerated <> ''
       ) ORDER BY attnum), '[]')
       FROM pg_attribute WHERE attrelid = t.oid AND attnum > 0 AND NOT attisdropped) AS columns,
     (SELECT coalesce(json_agg(json_strip_nulls(json_build_object(

@@ -1,5 +1,12 @@
 /** Formats JSON log lines (log.ts) for people to read. */
-const LEVELS: Readonly<Record<number, string>> = { 10: 'TRACE', 20: 'DEBUG', 30: 'INFO', 40: 'WARN', 50: 'ERROR', 60: 'FATAL' }; // prettier-ignore
+const LEVELS: Readonly<Record<number, string>> = {
+  10: 'TRACE',
+  20: 'DEBUG',
+  30: 'INFO',
+  40: 'WARN',
+  50: 'ERROR',
+  60: 'FATAL',
+};
 /**
  * Fields that are not listed separately: they are already shown, implied by the file's name, or of no use to a reader.
  */

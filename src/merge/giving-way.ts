@@ -117,10 +117,12 @@ function watching(pids: readonly number[], key: number, limitMs: number): string
     BEGIN
       LOOP
         SELECT bool_or(locktype = 'advisory' AND pid = pids[1] AND objid = ${key}),
-            min(CASE WHEN NOT granted THEN CASE WHEN pg_blocking_pids(pid) && pids THEN COALESCE(waitstart, clock_timestamp()) END END)
+            min(CASE WHEN NOT granted THEN
+              CASE WHEN pg_blocking_pids(pid) && pids THEN COALESCE(waitstart, clock_timestamp()) END END)
           INTO is_watched, waits_since FROM pg_locks;
         EXIT WHEN is_watched IS NOT TRUE;
-        since := CASE WHEN waits_since IS NOT NULL THEN COALESCE(since, GREATEST(waits_since, clock_timestamp() - interval '${LOOK_MS} ms')) END;
+        since := CASE WHEN waits_since IS NOT NULL
+          THEN COALESCE(since, GREATEST(waits_since, clock_timestamp() - interval '${LOOK_MS} ms')) END;
         longest := GREATEST(longest, extract(epoch FROM clock_timestamp() - since) * 1000);
         IF longest >= '${limitMs}' THEN
           PERFORM pg_terminate_backend(pid) FROM unnest(pids) AS pid;

@@ -14,10 +14,12 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
   FROM (SELECT relnamespace, relname, relkind, relpersistence FROM pg_catalog.pg_class c
       WHERE relkind = 'f' OR relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS (
         SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_class t ON t.oid = refobjid
-        WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid AND t.relpersistence = 'u' OFFSET 0))
+        WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid
+          AND t.relpersistence = 'u' OFFSET 0))
     UNION ALL SELECT relnamespace, relname, relkind, relpersistence FROM pg_class c
       WHERE relkind = 'r' AND relpersistence = 'p' AND c.oid >= 16384 AND CASE
-        WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+        WHEN EXISTS (
+          SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
         THEN false ELSE pg_relation_size(c.oid) > 0 END
   ) AS left_out JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 1`;
 

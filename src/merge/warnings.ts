@@ -46,20 +46,24 @@ interface NamedObject {
   readonly identity: string;
 }
 
-const LOCKS = `SELECT classid AS catalog, COALESCE(relation, objid) AS oid, bool_or(mode = 'AccessExclusiveLock') AS "blocksReads"
+const LOCKS = `SELECT classid AS catalog, COALESCE(relation, objid) AS oid,
+    bool_or(mode = 'AccessExclusiveLock') AS "blocksReads"
   FROM pg_locks WHERE pid = pg_backend_pid() AND database <> 0 AND locktype IN ('relation', 'object')
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
   GROUP BY 1, 2`;
 
-const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kind, identity, relfilenode AS file, reltuples AS "estimatedRows",
+const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kind, identity,
+    relfilenode AS file, reltuples AS "estimatedRows",
     (SELECT min(refobjid) FROM pg_depend
-      WHERE classid = c.tableoid AND objid = c.oid AND refclassid = classid AND refobjid <> objid AND deptype IN ('a', 'i')) AS "parentOid",
+      WHERE classid = c.tableoid AND objid = c.oid AND refclassid = classid AND refobjid <> objid
+        AND deptype IN ('a', 'i')) AS "parentOid",
     (SELECT COALESCE(json_agg(part), '[]') FROM (
       SELECT 'column', attnum::int8, quote_ident(attname), attgenerated = '' FROM pg_attribute
         WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attislocal AND relkind IN ('r', 'p')
       UNION ALL SELECT 'constraint', oid::int8, quote_ident(conname), false FROM pg_constraint
         WHERE conrelid = c.oid AND conislocal AND contype NOT IN ('n', 't')
-      UNION ALL SELECT 'index', i.oid::int8, quote_ident(i.relname), false FROM pg_index JOIN pg_class i ON i.oid = indexrelid
+      UNION ALL SELECT 'index', i.oid::int8, quote_ident(i.relname), false
+        FROM pg_index JOIN pg_class i ON i.oid = indexrelid
         WHERE indrelid = c.oid AND NOT i.relispartition
           AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND conindid = i.oid AND contype <> 'f')
       UNION ALL SELECT 'trigger', oid::int8, quote_ident(tgname), false FROM pg_trigger
@@ -73,8 +77,10 @@ const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kin
 const OBJECTS = `SELECT concat(catalog, '/', object) AS id, type AS kind, identity,
     COALESCE((SELECT proname FROM pg_proc WHERE oid = object), (SELECT typname FROM pg_type WHERE oid = object)) AS name
   FROM unnest($1::oid[], $2::oid[]) AS locked (catalog, object), pg_identify_object(catalog, object, 0)
-  WHERE catalog = ANY ('{pg_proc, pg_type, pg_namespace, pg_extension, pg_publication, pg_event_trigger, pg_foreign_server}'::regclass[])
-    AND identity IS NOT NULL AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = object AND deptype IN ('i', 'e'))
+  WHERE catalog = ANY (
+    '{pg_proc, pg_type, pg_namespace, pg_extension, pg_publication, pg_event_trigger, pg_foreign_server}'::regclass[])
+    AND identity IS NOT NULL
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = object AND deptype IN ('i', 'e'))
   ORDER BY identity`;
 
 /** Selects the routines and types with these names, because some changes drop and recreate them. */

@@ -74,7 +74,15 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
     test('a range read is exact, and a range past the end is reported as corruption', async () => {
       const bytes = Buffer.from(Array.from({ length: 1000 }, (_, index) => index & 255));
       await store.put('range/object', bytes);
-      const ranges: [number, number][] = [[0, 1], [0, 1000], [1, 2], [999, 1000], [100, 900], [5, 5], [1000, 1000]]; // prettier-ignore
+      const ranges: [number, number][] = [
+        [0, 1],
+        [0, 1000],
+        [1, 2],
+        [999, 1000],
+        [100, 900],
+        [5, 5],
+        [1000, 1000],
+      ];
       for (const [start, end] of ranges) {
         const range = await store.getRange('range/object', start, end);
         assert.deepEqual(range, bytes.subarray(start, end), `[${start}, ${end})`);
@@ -154,7 +162,26 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
     });
 
     test('names that escape the store or are not portable between stores are rejected', async () => {
-      const bad = ['', '/', 'a/', '/a', 'a//b', '.', '..', '../a', 'a/../b', 'a/./b', '.partial/a', 'a\\b', 'a\0b', 'ä', 'a b', '-a', 'x'.repeat(901), `a/${'x'.repeat(256)}`]; // prettier-ignore
+      const bad = [
+        '',
+        '/',
+        'a/',
+        '/a',
+        'a//b',
+        '.',
+        '..',
+        '../a',
+        'a/../b',
+        'a/./b',
+        '.partial/a',
+        'a\\b',
+        'a\0b',
+        'ä',
+        'a b',
+        '-a',
+        'x'.repeat(901),
+        `a/${'x'.repeat(256)}`,
+      ];
       for (const name of bad) {
         await rejectsWith(store.put(name, Buffer.from('x')), 'rejected');
         await rejectsWith(store.get(name), 'rejected');
@@ -234,9 +261,23 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       const command = fc.oneof(
         { weight: 4, arbitrary: fc.record({ kind: fc.constant('put' as const), name, size: fc.nat(40) }) },
         { weight: 1, arbitrary: fc.record({ kind: fc.constant('put-file' as const), name, size: fc.nat(5000) }) },
-        { weight: 2, arbitrary: fc.record({ kind: fc.constant('delete' as const), names: fc.array(name, { maxLength: 4 }) }) }, // prettier-ignore
-        { weight: 2, arbitrary: fc.record({ kind: fc.constant('get' as const), name, start: fc.nat(30), end: fc.nat(60) }) }, // prettier-ignore
-        { weight: 3, arbitrary: fc.record({ kind: fc.constant('list' as const), name, cut: fc.nat(12), limit: fc.integer({ min: 1, max: 5 }) }) }, // prettier-ignore
+        {
+          weight: 2,
+          arbitrary: fc.record({ kind: fc.constant('delete' as const), names: fc.array(name, { maxLength: 4 }) }),
+        },
+        {
+          weight: 2,
+          arbitrary: fc.record({ kind: fc.constant('get' as const), name, start: fc.nat(30), end: fc.nat(60) }),
+        },
+        {
+          weight: 3,
+          arbitrary: fc.record({
+            kind: fc.constant('list' as const),
+            name,
+            cut: fc.nat(12),
+            limit: fc.integer({ min: 1, max: 5 }),
+          }),
+        },
       );
       let run = 0;
       const property = fc.asyncProperty(fc.array(command, { minLength: 5, maxLength: 30 }), async (commands) => {

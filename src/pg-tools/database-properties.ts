@@ -52,31 +52,41 @@ export interface PropertyStatement {
  * The last character code of the sort and case samples. They cover Latin, Greek and Cyrillic in UTF-8, all codes in a
  * single-byte encoding, and ASCII otherwise.
  */
-const LAST_CHARACTER = `CASE WHEN pg_encoding_to_char(encoding) = 'UTF8' THEN 1327 WHEN pg_encoding_max_length(encoding) = 1 THEN 255 ELSE 126 END`;
+const LAST_CHARACTER = `CASE
+  WHEN pg_encoding_to_char(encoding) = 'UTF8' THEN 1327
+  WHEN pg_encoding_max_length(encoding) = 1 THEN 255
+  ELSE 126 END`;
 /**
  * Returns the properties as one JSON value, on Postgres 9.4 and later. It reads the pg_database row as a whole, because
  * newer versions have more columns. The result is in UTF-8, except that SQL_ASCII bytes are passed unconverted.
  */
 export const PROPERTIES_QUERY = `
   SELECT json_build_object(
-    'client_encoding', set_config('client_encoding', CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END, false),
+    'client_encoding', set_config(
+      'client_encoding', CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END, false),
     'row', row_to_json(d),
     'encoding', pg_encoding_to_char(encoding),
     'tablespace', (SELECT spcname FROM pg_tablespace AS t WHERE t.oid = dattablespace),
     'comment', shobj_description(d.oid, 'pg_database'),
     'order', (SELECT json_agg(number ORDER BY text)
                 FROM (SELECT 2 * c AS number, chr(c) AS text FROM generate_series(33, ${LAST_CHARACTER}) AS c
-                      UNION ALL SELECT 2 * c + 1, 'a' || chr(c) || 'b' FROM generate_series(33, ${LAST_CHARACTER}) AS c) AS texts),
+                      UNION ALL
+                      SELECT 2 * c + 1, 'a' || chr(c) || 'b'
+                        FROM generate_series(33, ${LAST_CHARACTER}) AS c) AS texts),
     'folding', (SELECT json_agg(format('%s %s %s', c, ascii(upper(chr(c))), ascii(lower(chr(c)))) ORDER BY c)
                   FROM generate_series(33, ${LAST_CHARACTER}) AS c),
     'settings', (SELECT coalesce(json_agg(json_build_object('role', rolname, 'config', config)), '[]')
-                   FROM pg_db_role_setting LEFT JOIN pg_roles AS r ON r.oid = setrole, unnest(setconfig) AS config WHERE setdatabase = d.oid),
+                   FROM pg_db_role_setting LEFT JOIN pg_roles AS r ON r.oid = setrole, unnest(setconfig) AS config
+                  WHERE setdatabase = d.oid),
     'labels', (SELECT coalesce(json_agg(json_build_object('provider', provider, 'label', label)), '[]')
                  FROM pg_shseclabel WHERE classoid = 'pg_database'::regclass AND objoid = d.oid),
-    'grants', (SELECT coalesce(json_agg(json_build_object('grantee', CASE WHEN grantee <> 0 THEN pg_get_userbyid(grantee) END,
-                                                          'privileges', privileges, 'option', is_grantable)), '[]')
-                 FROM (SELECT grantee, is_grantable, string_agg(privilege_type, ', ' ORDER BY privilege_type) AS privileges
-                         FROM aclexplode(coalesce(datacl, acldefault('d', datdba))) WHERE grantee <> datdba GROUP BY 1, 2) AS g))
+    'grants', (SELECT coalesce(json_agg(json_build_object(
+                          'grantee', CASE WHEN grantee <> 0 THEN pg_get_userbyid(grantee) END,
+                          'privileges', privileges, 'option', is_grantable)), '[]')
+                 FROM (SELECT grantee, is_grantable,
+                             string_agg(privilege_type, ', ' ORDER BY privilege_type) AS privileges
+                         FROM aclexplode(coalesce(datacl, acldefault('d', datdba)))
+                        WHERE grantee <> datdba GROUP BY 1, 2) AS g))
     FROM pg_database AS d WHERE datname = current_database()`;
 
 interface PropertiesAnswer extends Pick<

@@ -107,7 +107,8 @@ export function textDifferences(there: DatabaseProperties, here: DatabasePropert
   const notes: string[] = [];
   if (formThere !== formHere) {
     const isLocaleMissing = there.provider === 'libc' && there.collate !== here.collate;
-    const advice = `; to match the source, install the locale ${there.collate} on this machine and import into a new project`;
+    const install = `install the locale ${there.collate} on this machine`;
+    const advice = `; to match the source, ${install} and import into a new project`;
     const isSame = swapped === undefined && folded === undefined;
     notes.push(
       `the database uses ${formHere}, but the source uses ` +

@@ -28,15 +28,22 @@ export interface RestoredStatement {
   readonly isFromPgDump: boolean;
 }
 
+const ALTER_DROP = /ALTER\s[^]*\sDROP (?:DEFAULT|CONSTRAINT (?:IF EXISTS )?(?:"(?:[^"]|"")+"|[^\s",]+))$/;
+const VIEW_OF_NULLS = /CREATE OR REPLACE VIEW .* AS\s+SELECT\n {4}NULL::/;
 /**
  * Matches the statements that `pg_dump --clean` writes. These include replacing a view with one of NULLs, to break a
  * dependency cycle.
  */
-const REMOVAL =
-  /^(?:DROP\s|ALTER\s[^]*\sDROP (?:DEFAULT|CONSTRAINT (?:IF EXISTS )?(?:"(?:[^"]|"")+"|[^\s",]+))$|SELECT pg_catalog\.lo_unlink\(|CREATE OR REPLACE VIEW .* AS\s+SELECT\n {4}NULL::)/i;
+const REMOVAL = new RegExp(
+  `^(?:DROP\\s|${ALTER_DROP.source}|SELECT pg_catalog\\.lo_unlink\\(|${VIEW_OF_NULLS.source})`,
+  'i',
+);
 /** Statements whose failure is not fatal in any script. */
-const OPTIONAL =
-  /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|COMMENT|SECURITY LABEL|CREATE EXTENSION|CREATE EVENT TRIGGER|CREATE PUBLICATION)(?=\s)/i;
+const OPTIONAL = new RegExp(
+  '^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|COMMENT|SECURITY LABEL|' +
+    'CREATE EXTENSION|CREATE EVENT TRIGGER|CREATE PUBLICATION)(?=\\s)',
+  'i',
+);
 /**
  * Definitions, whose failure is not fatal if pg_dump wrote them. The same applies to `STORAGE_SETTING` and
  * `STATISTICS`.

@@ -1,5 +1,6 @@
 /** SQL fragments that look up operators in the system catalogs. */
 
+const TAKES_OWN_TYPE = 'amoplefttype = opcintype AND amoprighttype = opcintype';
 const BTREE = 403;
 
 /**
@@ -7,7 +8,7 @@ const BTREE = 403;
  * class's OID.
  */
 export const equalityOf = (opclass: string): string => `(
-  SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3)
+  SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND ${TAKES_OWN_TYPE} AND amopstrategy = 3)
   FROM pg_opclass WHERE oid = ${opclass} AND opcmethod = ${BTREE})`;
 
 /**

@@ -20,10 +20,15 @@ export const hasRoomFor = (value: string): string => `(${value} BETWEEN seqmin A
   WHERE classid = 'pg_attrdef'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = seqrelid
     AND atttypid IN ('int2'::regtype, 'int4'::regtype) AND abs(${value}) >= 2::numeric ^ (8 * attlen - 1)))`;
 
+const MOVE_FORMAT =
+  'SELECT setval(%s::regclass, (last_value + %s)::bigint, is_called) ' +
+  'FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s';
+
 /** Cyclic sequences, and sequences without room for the steps (such as smallint sequences), are not advanced. */
 const moves = (steps: number): string => `
-  SELECT format('SELECT setval(%s::regclass, (last_value + %s)::bigint, is_called) FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s',
-    seqrelid::int8, move, seqrelid::regclass, move, seqrelid::int8, ${literal(hasRoomFor('last_value::numeric + move'))}) AS statement
+  SELECT format('${MOVE_FORMAT}',
+    seqrelid::int8, move, seqrelid::regclass, move, seqrelid::int8,
+    ${literal(hasRoomFor('last_value::numeric + move'))}) AS statement
   FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid, LATERAL (SELECT ${STEP} * ${steps} AS move) AS m
   WHERE NOT seqcycle AND c.relpersistence <> 't'`;
 

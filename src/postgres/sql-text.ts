@@ -72,7 +72,7 @@ export function settingStatement(whose: string, config: string): { readonly name
  * src/bin/pg_dump/dumputils.c).
  */
 const LISTS_OF_NAMES =
-  /^(?:local_preload_libraries|search_path|session_preload_libraries|shared_preload_libraries|temp_tablespaces|unix_socket_directories)$/i;
+  /^(?:(?:local|session|shared)_preload_libraries|search_path|temp_tablespaces|unix_socket_directories)$/i;
 
 function settingValue(name: string, value: string): string {
   if (!LISTS_OF_NAMES.test(name)) return escapeLiteral(value);

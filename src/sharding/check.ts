@@ -108,7 +108,8 @@ const FOREIGN_KEY_CHECK = /^SELECT \$\d+ FROM (?:ONLY )?".+" x WHERE .+ FOR KEY 
 /** Reads pg_stat_statements, excluding Strata's own statements, which run as a superuser or have a marker comment. */
 async function liveStatements(client: Client): Promise<CountedStatement[]> {
   const { rows: installed } = await client.query<{ schema: string }>(
-    `SELECT ${OWN_QUERY} extnamespace::regnamespace::text AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'`,
+    `SELECT ${OWN_QUERY} extnamespace::regnamespace::text AS schema
+     FROM pg_extension WHERE extname = 'pg_stat_statements'`,
   );
   if (installed.length === 0) throw noStatistics();
   try {

@@ -77,7 +77,8 @@ export function describeRebuiltLog(rebuilt: RebuiltLog): string {
   const after =
     lostLsn === undefined ? '' : `; commits acknowledged after that point, up to ${formatLsn(lostLsn)}, are lost`;
   const found = damage.map((each) => `; ${describeDamage(each)}`).join('');
-  return `${lost}: rebuilt from ${from} up to ${formatLsn(keptLsn)}${when}; nothing before that is lost${after}${found}`;
+  const repair = `rebuilt from ${from} up to ${formatLsn(keptLsn)}${when}`;
+  return `${lost}: ${repair}; nothing before that is lost${after}${found}`;
 }
 
 const REMEDIES = {

@@ -86,7 +86,8 @@ export function certificateProblem(socket: Socket, error: Error): string | undef
   const { code, cert } = error as Error & { code?: string; cert?: { subjectaltname?: string } };
   if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') {
     const role = ROLES.find((each) => cert?.subjectaltname?.includes(`DNS:${certifiedName(each)}`));
-    return `the peer is not the expected role or node: its certificate is for role ${role ?? 'none'}; check the address`;
+    const reason = `its certificate is for role ${role ?? 'none'}`;
+    return `the peer is not the expected role or node: ${reason}; check the address`;
   }
   if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID') {
     return `the peer's certificate is not valid now (${error.message}): check the clocks`;

@@ -104,7 +104,8 @@ const TEMPLATE_ROLE = 'stratadb_owner';
 const TEMPLATE_DATABASE = 'stratadb';
 /** A SCRAM verifier that matches no password. Roles with this verifier belong to the platform. */
 export const NO_PASSWORD =
-  'SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=';
+  'SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$' +
+  'AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=';
 /** SQL condition that matches the roles that a user may have logged in as. */
 const USED_ROLES = `oid >= 16384 AND rolname <> '${OWNER_GROUP}' AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}'`;
 
@@ -163,7 +164,8 @@ function passwordStatement({ name, scramVerifier }: RoleSpec): string {
  * rename the template's role and database, still have those besides their own; the query omits them.
  */
 const CATALOG_QUERY = `
-  SELECT (SELECT json_agg(json_build_array(rolname, coalesce(rolpassword, ''), rolcanlogin) ORDER BY rolname) FROM pg_authid WHERE ${USED_ROLES}) AS roles,
+  SELECT (SELECT json_agg(json_build_array(rolname, coalesce(rolpassword, ''), rolcanlogin) ORDER BY rolname)
+            FROM pg_authid WHERE ${USED_ROLES}) AS roles,
          (SELECT json_agg(json_build_array(datname, pg_database.oid::int8, CASE WHEN datdba <> 10 THEN rolname END)
                           ORDER BY datistemplate, datname = '${ADMIN_DATABASE}', pg_database.oid)
             FROM pg_database JOIN pg_authid ON pg_authid.oid = datdba
@@ -196,13 +198,15 @@ export async function readCatalog(client: Client): Promise<ClusterCatalog> {
 const DEFAULT_ROLE = `
   SELECT string_agg(target.oid::text, ',') FROM unnest(setconfig) AS setting, pg_authid AS target
    WHERE setting LIKE 'role=%' AND target.rolname = substr(setting, 6)::name
-     AND pg_has_role(r.oid, target.oid, CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END)`;
+     AND pg_has_role(r.oid, target.oid,
+                     CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END)`;
 
 /** `dathasloginevt` exists since Postgres 17. */
 const ROLE_QUERY = `
   SELECT CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END AS verifier,
          coalesce(rolvaliduntil BETWEEN now() AND now() + interval '2 s', false) AS expires_soon,
-         coalesce(rolcanlogin AND datallowconn AND has_database_privilege(r.oid, d.oid, 'CONNECT'), false) AS is_admitted,
+         coalesce(rolcanlogin AND datallowconn AND has_database_privilege(r.oid, d.oid, 'CONNECT'), false)
+           AS is_admitted,
          (SELECT coalesce(md5(string_agg(concat(s, (${DEFAULT_ROLE})), ';' ORDER BY setdatabase, setrole)), '')
             FROM pg_db_role_setting AS s WHERE setrole IN (0, r.oid) AND setdatabase IN (0, d.oid)) AS settings_id,
          r.oid AS role_oid, d.oid AS database_oid, ARRAY[rolconnlimit, datconnlimit] AS connection_limits,
@@ -245,8 +249,10 @@ export async function readRoleLogin(client: Client, user: string, database: stri
  */
 const ACTIVITY_QUERY = `
   SELECT count(*) FILTER (WHERE usesysid <> 10
-           OR backend_type IN ('client backend', 'walsender') AND xact_start IS NOT NULL AND pid <> pg_backend_pid())::int AS clients,
-         (SELECT coalesce(array_agg(subname::text ORDER BY subname), '{}') FROM pg_subscription WHERE subenabled) AS subscriptions,
+           OR backend_type IN ('client backend', 'walsender')
+             AND xact_start IS NOT NULL AND pid <> pg_backend_pid())::int AS clients,
+         (SELECT coalesce(array_agg(subname::text ORDER BY subname), '{}')
+            FROM pg_subscription WHERE subenabled) AS subscriptions,
          count(*) FILTER (WHERE backend_type = 'autovacuum worker')::int AS autovacuum,
          (SELECT sum(sessions) FROM pg_stat_database)::text AS sessions,
          (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END)::text AS lsn

@@ -68,7 +68,8 @@ export async function prepareAdoption(
     // A multi-statement string runs as one transaction.
     [
       `SET LOCAL password_encryption = 'scram-sha-256'`,
-      `ALTER ROLE ${ADMIN_ROLE} LOGIN SUPERUSER REPLICATION PASSWORD ${escapeLiteral(adminPassword)} VALID UNTIL 'infinity' CONNECTION LIMIT -1`,
+      `ALTER ROLE ${ADMIN_ROLE} LOGIN SUPERUSER REPLICATION PASSWORD ${escapeLiteral(adminPassword)} ` +
+        `VALID UNTIL 'infinity' CONNECTION LIMIT -1`,
       `ALTER ROLE ${ADMIN_ROLE} RESET ALL`,
       // Users may create functions in the databases that the platform's role connects to.
       `ALTER ROLE ${ADMIN_ROLE} SET search_path = pg_catalog, pg_temp`,
@@ -76,7 +77,8 @@ export async function prepareAdoption(
     ].join('; '),
     ...(found.has('admin_database') ? [] : [`CREATE DATABASE ${ADMIN_DATABASE} TEMPLATE template0`]),
   ];
-  const check = `SELECT 'yes' AS done FROM pg_authid WHERE oid = 10 AND rolname = '${ADMIN_ROLE}' AND rolpassword LIKE 'SCRAM-%'
+  const check = `SELECT 'yes' AS done FROM pg_authid
+    WHERE oid = 10 AND rolname = '${ADMIN_ROLE}' AND rolpassword LIKE 'SCRAM-%'
     AND EXISTS (SELECT FROM pg_database WHERE datname = '${ADMIN_DATABASE}')`;
   const { values: after, complaints } = await runSingleUser(session, [...statements, check]);
   if (!new Map(after).has('done')) {
@@ -94,7 +96,8 @@ function handOver(bootstrap: string): string {
   return [
     `UPDATE pg_authid SET rolname = '${ADMIN_ROLE}' WHERE oid = 10`,
     `CREATE ROLE ${heir} LOGIN CREATEDB CREATEROLE BYPASSRLS`,
-    `UPDATE pg_authid AS heir SET rolpassword = old.rolpassword, rolvaliduntil = old.rolvaliduntil, rolcanlogin = old.rolcanlogin
+    `UPDATE pg_authid AS heir
+        SET rolpassword = old.rolpassword, rolvaliduntil = old.rolvaliduntil, rolcanlogin = old.rolcanlogin
        FROM pg_authid AS old WHERE old.oid = 10 AND heir.rolname = ${escapeLiteral(bootstrap)}`,
     `UPDATE pg_db_role_setting SET setrole = ${heirOid} WHERE setrole = 10`,
     `UPDATE pg_auth_members SET roleid = ${heirOid} WHERE roleid = 10`,
@@ -159,7 +162,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
 
 async function findHeir(client: Client): Promise<string | undefined> {
   const { rows } = await client.query<{ rolname: string }>(
-    `SELECT rolname FROM pg_roles WHERE rolname = substr(shobj_description(10, 'pg_authid'), ${HEIR_PREFIX.length + 1})`,
+    `SELECT rolname FROM pg_roles
+      WHERE rolname = substr(shobj_description(10, 'pg_authid'), ${HEIR_PREFIX.length + 1})`,
   );
   return rows[0]?.rolname;
 }
@@ -240,7 +244,8 @@ async function grantOwnersRights(client: Client, owners: readonly string[]): Pro
 async function checkRoles(client: Client, ownerName: string): Promise<string[]> {
   const { rows } = await client.query<{ rolname: string; kind: string }>(
     `SELECT rolname, CASE WHEN rolpassword IS NULL THEN 'none' ELSE 'md5' END AS kind FROM pg_authid
-      WHERE rolcanlogin AND oid <> 10 AND oid >= $1 AND rolname <> $2 AND (rolpassword IS NULL OR rolpassword LIKE 'md5%')
+      WHERE rolcanlogin AND oid <> 10 AND oid >= $1 AND rolname <> $2
+        AND (rolpassword IS NULL OR rolpassword LIKE 'md5%')
       ORDER BY rolname`,
     [FIRST_NORMAL_OID, ownerName],
   );
@@ -273,7 +278,9 @@ async function checkLocaleSettings(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ name: string; value: string; owner: string }>(
     `SELECT split_part(config, '=', 1) AS name, substr(config, strpos(config, '=') + 1) AS value,
             concat_ws(' in ', 'role ' || rolname, 'database ' || datname) AS owner
-       FROM pg_db_role_setting LEFT JOIN pg_roles AS r ON r.oid = setrole LEFT JOIN pg_database AS d ON d.oid = setdatabase,
+       FROM pg_db_role_setting
+            LEFT JOIN pg_roles AS r ON r.oid = setrole
+            LEFT JOIN pg_database AS d ON d.oid = setdatabase,
             unnest(setconfig) AS config
       WHERE config LIKE 'lc\\_%'`,
   );
@@ -322,7 +329,9 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
       const name = escapeIdentifier(heir);
       await client.query(`GRANT ALL ON DATABASE ${ADMIN_DATABASE} TO ${name}`);
       await client.query(
-        `DO $$ BEGIN IF to_regnamespace('public') IS NOT NULL THEN GRANT ALL ON SCHEMA public TO ${name}; END IF; END $$`,
+        `DO $$ BEGIN
+           IF to_regnamespace('public') IS NOT NULL THEN GRANT ALL ON SCHEMA public TO ${name}; END IF;
+         END $$`,
       );
     }
     notes.push(...(await checkDatabase(client)));

@@ -8,6 +8,11 @@ import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';
 import { ANSWER_BYTES_MAX, QUESTION_BYTES_MAX } from './questions.ts';
 
+const LONGEST_FIELD = 'jsonb_each_text(question) ORDER BY length(value) DESC NULLS LAST LIMIT 1';
+const NAME_TOO_LONG = `'the name given as % is too long: it has % characters'`;
+const QUESTION_PATH = `'strata-question/' || encode(asked, 'hex')`;
+const NO_PLATFORM = `'cannot compare branches: this server is not run by a Strata platform'`;
+
 const FUNCTIONS = [
   {
     signature: 'ask_platform(question jsonb)',
@@ -19,12 +24,12 @@ const FUNCTIONS = [
         note text;
       BEGIN
         IF length(asked) > ${QUESTION_BYTES_MAX} THEN
-          SELECT key, length(value) AS characters INTO longest FROM jsonb_each_text(question) ORDER BY length(value) DESC NULLS LAST LIMIT 1;
-          RAISE EXCEPTION 'the name given as % is too long: it has % characters', longest.key, longest.characters USING ERRCODE = 'name_too_long';
+          SELECT key, length(value) AS characters INTO longest FROM ${LONGEST_FIELD};
+          RAISE EXCEPTION ${NAME_TOO_LONG}, longest.key, longest.characters USING ERRCODE = 'name_too_long';
         END IF;
-        answer := convert_from(pg_read_binary_file('strata-question/' || encode(asked, 'hex'), 0, ${ANSWER_BYTES_MAX}, true), 'UTF8');
+        answer := convert_from(pg_read_binary_file(${QUESTION_PATH}, 0, ${ANSWER_BYTES_MAX}, true), 'UTF8');
         IF answer IS NULL THEN
-          RAISE EXCEPTION 'cannot compare branches: this server is not run by a Strata platform' USING ERRCODE = 'feature_not_supported';
+          RAISE EXCEPTION ${NO_PLATFORM} USING ERRCODE = 'feature_not_supported';
         ELSIF answer ? 'message' THEN
           RAISE EXCEPTION USING MESSAGE = answer ->> 'message', ERRCODE = answer ->> 'sqlstate';
         END IF;
@@ -55,8 +60,9 @@ const FUNCTIONS = [
 ];
 
 function asking(columns: string, question: string): string {
+  const answer = `neon_local_pg.ask_platform(jsonb_build_object(${question}))`;
   return `RETURNS TABLE (${columns}) LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM jsonb_to_recordset(neon_local_pg.ask_platform(jsonb_build_object(${question}))) AS found (${columns}) $$`;
+    SELECT * FROM jsonb_to_recordset(${answer}) AS found (${columns}) $$`;
 }
 
 /** Replaces the function definitions. Existing functions keep their privileges. */
@@ -84,7 +90,8 @@ const CREATE_FUNCTIONS = [
 export async function createBranchFunctions(client: Client): Promise<void> {
   const { rows } = await client.query<{ are_there: boolean }>(
     `SELECT to_regprocedure('neon_local_pg.ask_platform(jsonb)') IS NOT NULL AS are_there
-       FROM pg_depend WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e'`,
+       FROM pg_depend
+      WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e'`,
   );
   // A multi-statement string runs as one transaction.
   if (rows[0] !== undefined) await client.query(rows[0].are_there ? RENEW_FUNCTIONS : CREATE_FUNCTIONS);

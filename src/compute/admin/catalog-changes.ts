@@ -111,7 +111,8 @@ function adviceFor(sqlState: string | undefined, change: CatalogChange): string 
     );
   }
   if (sqlState === '55006' && 'name' in change) {
-    const sessions = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = ${escapeLiteral(change.name)}`;
+    const database = escapeLiteral(change.name);
+    const sessions = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = ${database}`;
     return `close the sessions, or terminate them from another database: ${sessions}`;
   }
   if (sqlState === '57014')

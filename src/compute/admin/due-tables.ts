@@ -26,13 +26,16 @@ function dueTablesQuery(pgVersion: PgVersion): string {
                       FROM pg_options_to_table(coalesce(c.reloptions, main.reloptions))) AS own,
            LATERAL (SELECT coalesce((options ->> 'autovacuum_enabled')::bool, true) AS is_enabled,
                            ${isOlder('age(c.relfrozenxid)', 'c.relfrozenxid', 'freeze_max_age')}
-                             OR ${isOlder('mxid_age(c.relminmxid)', 'c.relminmxid', 'multixact_freeze_max_age')} AS is_forced,
+                             OR ${isOlder('mxid_age(c.relminmxid)', 'c.relminmxid', 'multixact_freeze_max_age')}
+                             AS is_forced,
                            pg_stat_get_dead_tuples(c.oid) > least(${threshold('vacuum')}, ${deadMax})
                              OR ${parameter('vacuum_insert_threshold')} >= 0
-                               AND pg_stat_get_ins_since_vacuum(c.oid) > ${threshold('vacuum_insert')} * ${unfrozenShare}::float4
+                               AND pg_stat_get_ins_since_vacuum(c.oid)
+                                 > ${threshold('vacuum_insert')} * ${unfrozenShare}::float4
                              AS needs_vacuum,
                            c.relkind <> 't' AND c.oid <> 'pg_statistic'::regclass
-                             AND pg_stat_get_mod_since_analyze(c.oid) > ${threshold('analyze')} AS needs_analyze) AS state
+                             AND pg_stat_get_mod_since_analyze(c.oid) > ${threshold('analyze')}
+                             AS needs_analyze) AS state
      WHERE c.relkind IN ('r', 'm', 't') AND c.relpersistence <> 't'
        AND ((is_forced OR is_enabled AND needs_vacuum) AND (pg_stat_get_last_autovacuum_time(c.oid) >= $1) IS NOT TRUE
             OR is_enabled AND needs_analyze AND (pg_stat_get_last_autoanalyze_time(c.oid) >= $1) IS NOT TRUE)`;

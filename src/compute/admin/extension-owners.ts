@@ -23,7 +23,8 @@ const RESTORE_EXTENSION_OWNERS = `
       LEFT JOIN pg_roles AS r ON rolname = old.owner
      WHERE extowner = 10 AND extname <> 'plpgsql'
   ), restored AS (
-    UPDATE pg_extension AS e SET extowner = owner FROM wanted WHERE wanted.oid = e.oid AND owner <> 10 RETURNING wanted.*
+    UPDATE pg_extension AS e SET extowner = owner FROM wanted WHERE wanted.oid = e.oid AND owner <> 10
+    RETURNING wanted.*
   )
   INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
   SELECT database, 'pg_extension'::regclass, oid, 0, 'pg_authid'::regclass, owner, 'o' FROM restored`;

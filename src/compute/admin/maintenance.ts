@@ -61,7 +61,8 @@ const DATABASES_QUERY = `
                       OR mxid_age(datminmxid) > current_setting('autovacuum_multixact_freeze_max_age')::int
                       OR (SELECT count(*) FROM pg_ls_dir('pg_multixact/members')) > ${MEMBER_FILES_MAX}
                       AS nears_wraparound) AS aged
-   WHERE current_setting('autovacuum')::bool AND datconnlimit <> -2 AND (changes > 0 OR oid >= 16384 OR nears_wraparound)`;
+   WHERE current_setting('autovacuum')::bool AND datconnlimit <> -2
+     AND (changes > 0 OR oid >= 16384 OR nears_wraparound)`;
 
 export class Maintenance {
   readonly #options: MaintenanceOptions;

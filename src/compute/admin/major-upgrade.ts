@@ -37,7 +37,8 @@ const CLUSTER = `SELECT
   (SELECT coalesce(json_agg(settings), '[]') FROM (${SETTINGS}) AS settings) AS settings,
   ARRAY(${MEMBERS_OF_OWNERS}) AS "membersOfOwners",
   ARRAY(${OTHER_ROLE_MANAGERS}) AS "otherRoleManagers",
-  ARRAY(SELECT datname::text FROM pg_database WHERE NOT (${IS_OPEN}) AND datname <> 'template0' ORDER BY 1) AS "closedDatabases",
+  ARRAY(SELECT datname::text FROM pg_database WHERE NOT (${IS_OPEN}) AND datname <> 'template0' ORDER BY 1)
+    AS "closedDatabases",
   ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1) AS "logicalSlots",
   ARRAY(SELECT subname::text FROM pg_subscription WHERE subenabled ORDER BY 1) AS "enabledSubscriptions",
   ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY 1) AS "preparedTransactions"`;

@@ -32,7 +32,8 @@ END $$`;
 export async function hidePlatformSchema(client: Client): Promise<void> {
   const { rows } = await client.query<{ name: string }>(
     `SELECT unnest(${OBJECTS}) AS name FROM pg_class, pg_extension
-      WHERE pg_class.oid = to_regclass('neon_local_pg.compute_nodes') AND relowner = 10 AND extname = 'plpgsql' AND NOT ${IS_MEMBER}`,
+      WHERE pg_class.oid = to_regclass('neon_local_pg.compute_nodes') AND relowner = 10
+        AND extname = 'plpgsql' AND NOT ${IS_MEMBER}`,
   );
   if (rows.length > 0) await client.query(rows.map(({ name }) => `ALTER EXTENSION plpgsql ADD ${name}`).join(';'));
 }

@@ -32,7 +32,8 @@ const QUERY = `
                  sum(deadlocks)::float8 AS deadlocks, sum(blks_hit)::float8 AS "bufferHits",
                  sum(blks_read)::float8 AS "bufferReads", sum(temp_bytes)::float8 AS "temporaryBytes"
             FROM pg_stat_database) AS databases,
-         (SELECT count(*) FILTER (WHERE state = 'active')::int AS active, count(*) FILTER (WHERE state = 'idle')::int AS idle,
+         (SELECT count(*) FILTER (WHERE state = 'active')::int AS active,
+                 count(*) FILTER (WHERE state = 'idle')::int AS idle,
                  count(*) FILTER (WHERE state LIKE 'idle in transaction%')::int AS "idleInTransaction"
             FROM pg_stat_activity WHERE backend_type = 'client backend' AND usesysid <> 10) AS sessions`;
 

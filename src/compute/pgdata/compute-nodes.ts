@@ -12,10 +12,12 @@ export const NODES_FILE = 'compute-nodes.json';
 
 const CREATE_VIEW = `
   CREATE SCHEMA neon_local_pg;
-  CREATE FUNCTION neon_local_pg.read_compute_nodes() RETURNS json LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+  CREATE FUNCTION neon_local_pg.read_compute_nodes() RETURNS json
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
     AS $$ SELECT coalesce(pg_catalog.pg_read_file('../${NODES_FILE}', 0, 100000000, true), '[]')::pg_catalog.json $$;
   CREATE VIEW neon_local_pg.compute_nodes AS
-    SELECT * FROM pg_catalog.json_to_recordset(neon_local_pg.read_compute_nodes()) AS node (endpoint text, branch text, kind text, state text, size text,
+    SELECT * FROM pg_catalog.json_to_recordset(neon_local_pg.read_compute_nodes()) AS node (
+      endpoint text, branch text, kind text, state text, size text,
       address text, started timestamptz, last_active timestamptz, lsn pg_lsn);
   GRANT USAGE ON SCHEMA neon_local_pg TO PUBLIC;
   GRANT SELECT ON neon_local_pg.compute_nodes TO PUBLIC;

@@ -133,8 +133,9 @@ export function standbySettings(options: {
   const hosts = safekeepers.map(({ host }) => host).join(',');
   const ports = safekeepers.map(({ port }) => port).join(',');
   const file = passwordFile.replace(/[\\']/g, '\\$&');
+  const unencrypted = 'sslmode=disable gssencmode=disable';
   return {
-    primary_conninfo: `host=${hosts} port=${ports} user=${timelineId} passfile='${file}' sslmode=disable gssencmode=disable`,
+    primary_conninfo: `host=${hosts} port=${ports} user=${timelineId} passfile='${file}' ${unencrypted}`,
     hot_standby: 'on',
     max_standby_streaming_delay: '30s',
     wal_retrieve_retry_interval: '200ms',

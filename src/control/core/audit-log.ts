@@ -44,8 +44,9 @@ const FILE: SideFileKind = {
   version: 1,
   schema: `
   CREATE TABLE entries (
-    id INTEGER PRIMARY KEY AUTOINCREMENT, at INTEGER NOT NULL, request_id TEXT NOT NULL, key_id INTEGER NOT NULL, key_name TEXT NOT NULL, address TEXT NOT NULL,
-    method TEXT NOT NULL, path TEXT NOT NULL, project_id TEXT, entity TEXT NOT NULL, fields TEXT NOT NULL, status INTEGER NOT NULL, error TEXT
+    id INTEGER PRIMARY KEY AUTOINCREMENT, at INTEGER NOT NULL, request_id TEXT NOT NULL, key_id INTEGER NOT NULL,
+    key_name TEXT NOT NULL, address TEXT NOT NULL, method TEXT NOT NULL, path TEXT NOT NULL, project_id TEXT,
+    entity TEXT NOT NULL, fields TEXT NOT NULL, status INTEGER NOT NULL, error TEXT
   ) STRICT;
   CREATE INDEX entries_project ON entries (project_id, id);
 `,

@@ -23,12 +23,12 @@ export function withoutEffects(tables: readonly string[]): string {
 BEGIN
   IF EXISTS (SELECT FROM pg_trigger WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND NOT tgisinternal)
     OR EXISTS (SELECT FROM pg_constraint JOIN pg_index ON indexrelid = conindid
-      WHERE contype = 'f' AND ${isWritten('confrelid')} AND NOT indisprimary AND concat(confupdtype, confdeltype) ~ '[cnd]')
+      WHERE contype = 'f' AND ${isWritten('confrelid')} AND NOT indisprimary AND ${HAS_ACTION})
     OR EXISTS (SELECT FROM pg_rewrite WHERE ${isWritten('ev_class')}) THEN
     SET LOCAL session_replication_role = replica;
   END IF;
 EXCEPTION WHEN insufficient_privilege THEN
-  RAISE WARNING 'triggers and foreign key actions may make additional changes because this role cannot set session_replication_role';
+  RAISE WARNING '${EFFECTS_WARNING}';
 END`)
   );
 }
@@ -48,11 +48,18 @@ BEGIN
     EXECUTE format('LOCK %s IN SHARE MODE', rule.locked);
     EXECUTE format('SELECT EXISTS (%s)', rule.breaking) INTO is_broken;
     IF is_broken THEN
-      RAISE integrity_constraint_violation USING MESSAGE = format('the patch would violate constraint %I, so nothing was changed: generate the patch again, or use a merge', rule.conname);
+      RAISE integrity_constraint_violation USING MESSAGE = format('${VIOLATION}', rule.conname);
     END IF;
   END LOOP;
 END`);
 }
+
+const HAS_ACTION = `concat(confupdtype, confdeltype) ~ '[cnd]'`;
+const EFFECTS_WARNING =
+  'triggers and foreign key actions may make additional changes ' +
+  'because this role cannot set session_replication_role';
+const VIOLATION =
+  'the patch would violate constraint %I, so nothing was changed: generate the patch again, or use a merge';
 
 const declared = (tables: readonly string[]): string => `DECLARE written regclass[] = ${arrayLiteral(tables)};`;
 
@@ -61,28 +68,38 @@ const isWritten = (oid: string): string => `COALESCE(pg_partition_root(${oid}), 
 const ownRowsOf = (oid: string): string =>
   `(SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || oid::regclass FROM pg_class WHERE oid = ${oid})`;
 
+const ORPHANS = 'SELECT FROM %s c WHERE (%s) AND NOT EXISTS (SELECT FROM %s p WHERE %s %s)';
+const MATCH_CONNECTIVE = `CASE confmatchtype WHEN 'f' THEN ' OR ' ELSE ' AND ' END`;
+const KEY_OPERATOR = operatorNamed('conpfeqop[place]');
+const IS_PERIOD = `to_json(k) ->> 'conperiod' = 'true' AND place = cardinality(conkey)`;
+const ARE_PAIRED =
+  '(c.attrelid, c.attnum, p.attrelid, p.attnum) = (conrelid, conkey[place], confrelid, confkey[place])';
+
 /** For a temporal foreign key (PERIOD), the union of the parent's ranges must cover the child's range. */
 const FOREIGN_KEYS = `SELECT conname, child || ', ' || parent AS locked,
-      format('SELECT FROM %s c WHERE (%s) AND NOT EXISTS (SELECT FROM %s p WHERE %s %s)', child, refers, parent, matches, covers) AS breaking
+      format('${ORPHANS}', child, refers, parent, matches, covers) AS breaking
     FROM pg_constraint k, LATERAL (
       SELECT ${ownRowsOf('conrelid')} AS child,
         ${ownRowsOf('confrelid')} AS parent,
-        string_agg(format('c.%I IS NOT NULL', c.attname), CASE confmatchtype WHEN 'f' THEN ' OR ' ELSE ' AND ' END) AS refers,
-        string_agg(format('p.%I %s c.%I', p.attname, ${operatorNamed('conpfeqop[place]')}, c.attname), ' AND ') AS matches,
-        min(format('HAVING c.%I <@ range_agg(p.%I)', c.attname, p.attname)) FILTER (WHERE to_json(k) ->> 'conperiod' = 'true' AND place = cardinality(conkey)) AS covers
+        string_agg(format('c.%I IS NOT NULL', c.attname), ${MATCH_CONNECTIVE}) AS refers,
+        string_agg(format('p.%I %s c.%I', p.attname, ${KEY_OPERATOR}, c.attname), ' AND ') AS matches,
+        min(format('HAVING c.%I <@ range_agg(p.%I)', c.attname, p.attname)) FILTER (WHERE ${IS_PERIOD}) AS covers
       FROM generate_subscripts(conkey, 1) AS place, pg_attribute c, pg_attribute p
-      WHERE (c.attrelid, c.attnum, p.attrelid, p.attnum) = (conrelid, conkey[place], confrelid, confkey[place])) AS parts
+      WHERE ${ARE_PAIRED}) AS parts
     WHERE contype = 'f' AND convalidated AND conparentid = 0
       AND (${isWritten('conrelid')} OR ${isWritten('confrelid')})`;
 
+const PREDICATE = `COALESCE(pg_get_expr(indpred, indrelid), 'true')`;
+const INDEX_OPERATOR = operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`);
+
 const DEFERRABLE = `SELECT conname, own,
       format('SELECT FROM (%s) a, (%1$s) b WHERE (a.tableoid, a.ctid) <> (b.tableoid, b.ctid) AND %s',
-        format('SELECT tableoid, ctid, %s FROM %s WHERE %s', cells, own, COALESCE(pg_get_expr(indpred, indrelid), 'true')), excludes)
+        format('SELECT tableoid, ctid, %s FROM %s WHERE %s', cells, own, ${PREDICATE}), excludes)
     FROM pg_constraint JOIN pg_index ON indexrelid = conindid, LATERAL (
       SELECT ${ownRowsOf('conrelid')} AS own,
         string_agg(format('%s AS v%s', pg_get_indexdef(indexrelid, place, true), place), ', ') AS cells,
         string_agg(format('(a.v%s %s b.v%1$s OR %3$L AND a.v%1$s IS NULL AND b.v%1$s IS NULL)', place,
-          ${operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`)}, indnullsnotdistinct), ' AND ') AS excludes
+          ${INDEX_OPERATOR}, indnullsnotdistinct), ' AND ') AS excludes
       FROM generate_series(1, indnkeyatts) AS place) AS parts
     WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${isWritten('conrelid')}`;
 

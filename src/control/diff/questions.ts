@@ -134,6 +134,7 @@ function findBranch({ branches, context: { state } }: QuestionParts, own: Branch
   const all = state.all(listed.select('name').orderBy('created_at'));
   const names = all.slice(0, NAMES_SHOWN).map(({ name }) => name);
   const others = all.length > NAMES_SHOWN ? `, and ${all.length - NAMES_SHOWN} more` : '';
-  const message = `branch ${JSON.stringify(wanted)} does not exist in this project: specify one of ${names.join(', ')}${others}`;
+  const advice = `specify one of ${names.join(', ')}${others}`;
+  const message = `branch ${JSON.stringify(wanted)} does not exist in this project: ${advice}`;
   throw new StrataError('not-found', message);
 }

@@ -36,7 +36,9 @@ function textOf(name: string, value: unknown): string {
   if (!isSetting(name)) {
     throw new StrataError(
       'bad-request',
-      `${name} cannot be set for an endpoint. Set session parameters for a database (ALTER DATABASE … SET ${name} = …) or a role (ALTER ROLE … SET ${name} = …); the platform manages all other parameters`,
+      `${name} cannot be set for an endpoint. Set session parameters for a database ` +
+        `(ALTER DATABASE … SET ${name} = …) or a role (ALTER ROLE … SET ${name} = …); ` +
+        'the platform manages all other parameters',
     );
   }
   const text =

@@ -47,7 +47,8 @@ export function admit(request: FastifyRequest, keys: ApiKeys): void {
   if (key.project_id === null || config.reach === 'own') return;
   const { project } = request.params as { readonly project?: string };
   if (project === undefined || config.reach === 'platform') {
-    const message = `${who} is limited to one project, but ${request.method} ${url} requires a key for the whole platform`;
+    const requirement = `${request.method} ${url} requires a key for the whole platform`;
+    const message = `${who} is limited to one project, but ${requirement}`;
     throw new StrataError('forbidden', message);
   }
   if (project !== key.project_id) throw new StrataError('not-found', `project ${project} does not exist`);

@@ -111,7 +111,10 @@ function servicesOf(metrics: readonly Metric[], isCluster: boolean): Service[] {
   const children = (metrics.find(({ name }) => name === 'strata_process_up')?.samples ?? []).toSorted((a, b) =>
     a.labels['process']! < b.labels['process']! ? -1 : 1,
   );
-  const states = new Map([['platform', true], ...children.map(({ labels, value }) => [labels['process']!, value === 1] as const)]); // prettier-ignore
+  const states = new Map([
+    ['platform', true],
+    ...children.map(({ labels, value }) => [labels['process']!, value === 1] as const),
+  ]);
   return [...states].map(([name, isUp]) => {
     const startedAt = valueOf('process_start_time_seconds', name);
     return {

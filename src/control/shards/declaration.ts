@@ -36,7 +36,8 @@ export async function initShards(
     catalog.database(home.id, database);
     const [subscription] = (await computes.activity(id)).subscriptionNames;
     if (subscription === undefined) return computeShards.install(id, database, declaration);
-    const message = `cannot shard branch ${home.name} because subscription ${subscription} is enabled: disable or drop it first`;
+    const reason = `subscription ${subscription} is enabled`;
+    const message = `cannot shard branch ${home.name} because ${reason}: disable or drop it first`;
     throw new StrataError('conflict', message);
   });
   if (current !== undefined) return skipUsedNumbers(parts, home, database);

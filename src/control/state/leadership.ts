@@ -49,7 +49,8 @@ const QUERY_TIMEOUT_MS = 5_000;
 const LOCK_HOLDER = `SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1
   AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
   AND (classid::bigint << 32 | objid::bigint) = ${STATE_LOCK}`;
-const SAMPLE = `SELECT host, commits, pid, CASE WHEN wait_event_type = 'Client' AND state <> 'disabled' THEN state_change::text END AS idle_since
+const SAMPLE = `SELECT host, commits, pid,
+    CASE WHEN wait_event_type = 'Client' AND state <> 'disabled' THEN state_change::text END AS idle_since
   FROM state_holder LEFT JOIN pg_stat_activity ON pid = (${LOCK_HOLDER}) WHERE platform = $1`;
 
 /**

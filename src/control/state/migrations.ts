@@ -179,7 +179,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE databases ADD COLUMN position INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN catalog_is_seen INTEGER NOT NULL DEFAULT 0;
   UPDATE branches SET catalog_is_seen = 1
-   WHERE (catalog_applied = 0 AND parent_id IS NULL) OR (catalog_applied > 0 AND project_id IN (SELECT project_id FROM imports));
+   WHERE (catalog_applied = 0 AND parent_id IS NULL) ` +
+    `OR (catalog_applied > 0 AND project_id IN (SELECT project_id FROM imports));
   ALTER TABLE branches DROP COLUMN catalog_version;
   ALTER TABLE branches DROP COLUMN catalog_applied;
   `,
@@ -187,7 +188,8 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE endpoints ADD COLUMN address TEXT;
   UPDATE endpoints SET address = printf('127.%d.%d.%d', 16 + (number >> 16), (number >> 8) & 255, number & 255)
-    FROM (SELECT id AS numbered_id, row_number() OVER (ORDER BY created_at, id) AS number FROM endpoints) WHERE id = numbered_id;
+    FROM (SELECT id AS numbered_id, row_number() OVER (ORDER BY created_at, id) AS number FROM endpoints) ` +
+    `WHERE id = numbered_id;
   CREATE UNIQUE INDEX endpoints_address ON endpoints (address);
   INSERT INTO settings (name, value) SELECT 'last-endpoint-number', count(*) FROM endpoints HAVING count(*) > 0;
   `,
@@ -302,7 +304,8 @@ export const MIGRATIONS: readonly string[] = [
   // Sequence offsets are never reused, and the offset of each past state is known (ids-apart.ts).
   `
   ALTER TABLE projects ADD COLUMN ids_taken INTEGER NOT NULL DEFAULT 0;
-  UPDATE projects SET ids_taken = COALESCE((SELECT max(max(ids_ahead, ids_apart)) FROM branches WHERE project_id = projects.id), 0);
+  UPDATE projects SET ids_taken = COALESCE((SELECT max(max(ids_ahead, ids_apart)) ` +
+    `FROM branches WHERE project_id = projects.id), 0);
   CREATE TABLE ids_moves (
     timeline_id TEXT NOT NULL,
     lsn INTEGER NOT NULL,
@@ -333,7 +336,8 @@ export const MIGRATIONS: readonly string[] = [
     is_partial INTEGER NOT NULL DEFAULT 0
   ) STRICT;
   INSERT INTO ordered_merges
-    SELECT rowid, from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at, is_partial FROM merges;
+    SELECT rowid, from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, ` +
+    `undone_at, is_partial FROM merges;
   DROP TABLE merges;
   ALTER TABLE ordered_merges RENAME TO merges;
   CREATE INDEX merges_from ON merges (from_timeline_id);
@@ -359,7 +363,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
   UPDATE merges SET undone_lsn = COALESCE((
       SELECT max(later.from_lsn) + 1 FROM merges AS later
-      WHERE later.from_timeline_id = merges.into_timeline_id AND later.from_lsn >= merges.after_lsn AND later.merged_at <= merges.undone_at
+      WHERE later.from_timeline_id = merges.into_timeline_id AND later.from_lsn >= merges.after_lsn ` +
+    `AND later.merged_at <= merges.undone_at
     ), after_lsn) WHERE undone_at IS NOT NULL;
   `,
   // An operation stores its branch's label, because it outlives the branch (branch-labels.ts).

@@ -77,18 +77,24 @@ const NOTHING: Answer = { rows: [], count: 0 };
 const SETTINGS = `
   SELECT set_config('search_path', quote_ident(current_schema()), false);
   SELECT set_config(name, '0', false) FROM pg_settings
-    WHERE name IN ('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_session_timeout', 'idle_in_transaction_session_timeout');
+    WHERE name IN (
+      'statement_timeout', 'lock_timeout', 'transaction_timeout',
+      'idle_session_timeout', 'idle_in_transaction_session_timeout');
   SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';
-  SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3; SET client_min_messages = warning;
-  SET standard_conforming_strings = on; SET bytea_output = hex`;
+  SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
+  SET client_min_messages = warning; SET standard_conforming_strings = on; SET bytea_output = hex`;
 const HOLDER = `CREATE TABLE IF NOT EXISTS state_holder (
   schema_version BIGINT NOT NULL, platform TEXT NOT NULL, is_in_use BIGINT NOT NULL,
-  session TEXT NOT NULL, host TEXT NOT NULL, process_id BIGINT NOT NULL, since TIMESTAMPTZ NOT NULL, commits BIGINT NOT NULL)`;
+  session TEXT NOT NULL, host TEXT NOT NULL, process_id BIGINT NOT NULL, since TIMESTAMPTZ NOT NULL,
+  commits BIGINT NOT NULL)`;
 
 /** Selects one relation of another program in the schema, if there is any. Relations of extensions are ignored. */
-const STRANGER = `SELECT relname AS name FROM pg_class WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
-  AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
-  AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e') ORDER BY relname LIMIT 1`;
+const STRANGER = `SELECT relname AS name FROM pg_class
+  WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
+    AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
+    AND NOT EXISTS (
+      SELECT 1 FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e')
+  ORDER BY relname LIMIT 1`;
 
 /**
  * The SQLSTATEs with which the server ends a session, including its timeouts
@@ -206,9 +212,12 @@ class StateSession {
   async #take(): Promise<Answer> {
     await this.#inSession(async (client) => {
       await client.query(HOLDER);
-      const make = `INSERT INTO state_holder SELECT 0, '', 0, '', '', 0, now(), 0 WHERE NOT EXISTS (SELECT 1 FROM state_holder)`;
+      const make = `INSERT INTO state_holder SELECT 0, '', 0, '', '', 0, now(), 0
+        WHERE NOT EXISTS (SELECT 1 FROM state_holder)`;
       await client.query(make);
-      const take = `UPDATE state_holder SET session = $1, host = $2, process_id = $3, since = now(), commits = greatest(commits, $4) RETURNING commits`;
+      const take = `UPDATE state_holder
+        SET session = $1, host = $2, process_id = $3, since = now(), commits = greatest(commits, $4)
+        RETURNING commits`;
       const values = [SESSION, hostname(), process.pid, this.#remembered?.read() ?? 0];
       const { rows } = await client.query<{ commits: number }>({ text: take, values, types });
       this.#commitCount = rows[0]!.commits;
@@ -365,7 +374,8 @@ class StateSession {
   async #lock(client: Client): Promise<void> {
     const deadline = performance.now() + LOCK_WAIT_MS;
     for (;;) {
-      const asked = `SELECT pg_try_advisory_lock(${STATE_LOCK}) AS has_lock, current_schema() AS schema, pg_backend_pid() AS process_id`;
+      const asked = `SELECT pg_try_advisory_lock(${STATE_LOCK}) AS has_lock, current_schema() AS schema,
+        pg_backend_pid() AS process_id`;
       const { rows } = await client.query<{ has_lock: boolean; schema: string | null; process_id: number }>(asked);
       const { has_lock: hasLock, schema, process_id: processId } = rows[0]!;
       if (schema === null) throw new Error('no schema in search_path exists');
@@ -415,7 +425,8 @@ async function inTime<T>(client: Client, work: () => Promise<T>): Promise<T> {
 }
 
 async function readHolder(client: Client): Promise<string> {
-  const sql = `SELECT host, process_id, to_char(since AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') AS since FROM state_holder`;
+  const sql = `SELECT host, process_id, to_char(since AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') AS since
+    FROM state_holder`;
   const { rows } = await client.query<{ host: string; process_id: string; since: string }>(sql);
   const [row] = rows;
   if (row === undefined) return 'another platform is starting to use the database';

@@ -37,7 +37,8 @@ const FILE: SideFileKind = {
   schema: `
   CREATE TABLE consumption (
     project_id TEXT NOT NULL, unit TEXT NOT NULL, start INTEGER NOT NULL, branch_id TEXT NOT NULL,
-    active_ms INTEGER NOT NULL, compute_ms REAL NOT NULL, written_bytes INTEGER NOT NULL, stored_byte_hours REAL NOT NULL, stored_bytes INTEGER NOT NULL,
+    active_ms INTEGER NOT NULL, compute_ms REAL NOT NULL, written_bytes INTEGER NOT NULL,
+    stored_byte_hours REAL NOT NULL, stored_bytes INTEGER NOT NULL,
     PRIMARY KEY (project_id, unit, start, branch_id)
   ) STRICT, WITHOUT ROWID;
   CREATE INDEX consumption_start ON consumption (unit, start);

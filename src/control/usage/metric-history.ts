@@ -53,7 +53,8 @@ const FILE: SideFileKind = {
   version: 1,
   schema: `
   CREATE TABLE samples (
-    step_ms INTEGER NOT NULL, start INTEGER NOT NULL, subject TEXT NOT NULL, ms INTEGER NOT NULL, ${NAMES.map((name) => `${name} REAL`).join(', ')},
+    step_ms INTEGER NOT NULL, start INTEGER NOT NULL, subject TEXT NOT NULL, ms INTEGER NOT NULL,
+    ${NAMES.map((name) => `${name} REAL`).join(', ')},
     PRIMARY KEY (step_ms, start, subject)
   ) STRICT, WITHOUT ROWID;
 `,

@@ -26,21 +26,33 @@ export interface NumberedColumn {
  * references, so those are skipped.
  */
 const GIVING = `(
-  SELECT refobjid, refobjsubid, objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype = 'i'
+  SELECT refobjid, refobjsubid, objid FROM pg_depend
+  WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype = 'i'
   UNION ALL
-  SELECT adrelid, adnum, refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid AND refclassid = 'pg_class'::regclass
+  SELECT adrelid, adnum, refobjid FROM pg_attrdef d
+    JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid AND refclassid = 'pg_class'::regclass
   WHERE CASE WHEN adbin::text NOT LIKE '%{VAR %' THEN pg_get_expr(adbin, 0) LIKE 'nextval(%::regclass)' END
 ) AS giving (relation, number, sequence) JOIN pg_sequence ON seqrelid = sequence`;
 
 const SEQUENCE = `SELECT sequence::regclass::text AS name FROM ${GIVING} WHERE relation = $1 AND number = $2`;
 
-const NUMBERED = `SELECT json_build_object('table', json_build_object('schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p'),
-    'name', attname, 'bareType', ${bareTypeOf('atttypid')}, 'isIdentity', attidentity <> '',
-    'sequence', json_build_object('oid', s.oid::int8, 'schema', sn.nspname, 'name', s.relname, 'isRising', seqincrement > 0, 'isCyclic', seqcycle,
+const NUMBERED = `SELECT json_build_object(
+    'table', json_build_object('schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p'),
+    'name', attname,
+    'bareType', ${bareTypeOf('atttypid')},
+    'isIdentity', attidentity <> '',
+    'sequence', json_build_object(
+      'oid', s.oid::int8, 'schema', sn.nspname, 'name', s.relname,
+      'isRising', seqincrement > 0, 'isCyclic', seqcycle,
       'min', seqmin::text, 'max', seqmax::text))::text
-  FROM ${GIVING} JOIN pg_class s ON s.oid = sequence JOIN pg_namespace sn ON sn.oid = s.relnamespace
-    JOIN pg_attribute ON attrelid = relation AND attnum = number JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence = 'p' AND s.relpersistence = 'p' AND ${IS_USERS}`;
+  FROM ${GIVING}
+    JOIN pg_class s ON s.oid = sequence
+    JOIN pg_namespace sn ON sn.oid = s.relnamespace
+    JOIN pg_attribute ON attrelid = relation AND attnum = number
+    JOIN pg_class c ON c.oid = relation
+    JOIN pg_namespace n ON n.oid = c.relnamespace
+  WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence = 'p' AND s.relpersistence = 'p'
+    AND ${IS_USERS}`;
 
 /** Returns the SQL name of the column's sequence, or undefined if it has none. */
 export async function sequenceOf(client: Client, table: Table, column: Column): Promise<string | undefined> {

@@ -21,12 +21,15 @@ export type WithPath = <T>(work: () => Promise<T>) => Promise<T>;
  */
 export const OWN_PATH = 'SET search_path = pg_catalog, pg_temp';
 
-const RELATION_OWNER = `SELECT relowner FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
-const DOMAIN_OWNER = `SELECT typowner FROM pg_type JOIN pg_namespace n ON n.oid = typnamespace WHERE nspname = $1 AND typname = $2`;
+const RELATION_OWNER = `SELECT relowner FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE nspname = $1 AND relname = $2`;
+const DOMAIN_OWNER = `SELECT typowner FROM pg_type JOIN pg_namespace n ON n.oid = typnamespace
+  WHERE nspname = $1 AND typname = $2`;
 /** Selects the owner's search path. As at login, the most specific setting wins. */
 const pathOf = (owner: string): string => `SELECT replace(COALESCE((
     SELECT substr(setting, length('search_path=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS setting
-    WHERE setting LIKE 'search\\_path=%' AND setrole IN (0, r.oid) AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+    WHERE setting LIKE 'search\\_path=%' AND setrole IN (0, r.oid)
+      AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
     ORDER BY setrole DESC, setdatabase DESC LIMIT 1), '"$user", public'), '"$user"', quote_ident(rolname)) AS path
   FROM pg_roles r WHERE r.oid = (${owner}) AND NOT rolsuper`;
 

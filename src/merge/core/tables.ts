@@ -86,10 +86,11 @@ export interface Table extends Key {
 }
 
 /** Condition that a relation belongs to users. This includes the configuration tables of extensions. */
-export const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname !~ '^pg_(toast|temp)' AND NOT EXISTS (
-  SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
-  WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
-    AND c.oid <> ALL (COALESCE(e.extconfig, '{}')))`;
+export const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname !~ '^pg_(toast|temp)'
+  AND NOT EXISTS (
+    SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
+    WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_extension'::regclass
+      AND d.deptype = 'e' AND c.oid <> ALL (COALESCE(e.extconfig, '{}')))`;
 
 /** Returns SQL that computes `Column.bareType`. `type` is a SQL expression for the type's OID. */
 export const bareTypeOf = (type: string): string => `(WITH RECURSIVE over (type, base) AS (
@@ -97,28 +98,46 @@ export const bareTypeOf = (type: string): string => `(WITH RECURSIVE over (type,
     UNION ALL SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base) FROM over WHERE base <> 0)
   SELECT format_type(type, -1) FROM over WHERE base = 0)`;
 
-const MISSING_IN_PARTS = `SELECT p.attmissingval::text FROM pg_partition_tree(c.oid) JOIN pg_attribute p ON p.attrelid = relid
+const MISSING_IN_PARTS = `SELECT p.attmissingval::text
+  FROM pg_partition_tree(c.oid) JOIN pg_attribute p ON p.attrelid = relid
   WHERE p.attname = a.attname AND p.atthasmissing ORDER BY relid LIMIT 1`;
 
-const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', attnum, 'type', format_type(atttypid, atttypmod), 'bareType', ${bareTypeOf('atttypid')},
+const COLUMNS = `SELECT json_agg(json_build_object(
+    'name', attname,
+    'number', attnum,
+    'type', format_type(atttypid, atttypmod),
+    'bareType', ${bareTypeOf('atttypid')},
     'collation', CASE WHEN attcollation NOT IN (0, ${DEFAULT_COLLATION}) THEN attcollation::regcollation::text END,
     'missing', (COALESCE(attmissingval::text, CASE WHEN c.relkind = 'p' THEN (${MISSING_IN_PARTS}) END)::text[])[1],
-    'default', CASE WHEN attidentity <> '' THEN 'GENERATED AS IDENTITY' WHEN atthasdef THEN (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
+    'default', CASE
+      WHEN attidentity <> '' THEN 'GENERATED AS IDENTITY'
+      WHEN atthasdef THEN (
+        SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
       ELSE (SELECT typdefault FROM pg_type WHERE oid = atttypid) END,
-    'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
+    'isNotNull', attnotnull,
+    'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
   FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
 
 const KEYS = `SELECT json_agg(key ORDER BY indisprimary DESC, indexrelid) FROM pg_index i, LATERAL (
-    SELECT json_build_object('keyIndex', (SELECT relname FROM pg_class WHERE oid = i.indexrelid), 'key', json_agg(a.attname ORDER BY place),
+    SELECT json_build_object(
+      'keyIndex', (SELECT relname FROM pg_class WHERE oid = i.indexrelid),
+      'key', json_agg(a.attname ORDER BY place),
       'keyOperators', json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place)) AS key
-    FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place) JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
+    FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place)
+      JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
     WHERE k.place <= i.indnkeyatts HAVING bool_and(a.attnotnull AND a.attgenerated = '')) AS found
-  WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL`;
+  WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid
+    AND i.indpred IS NULL AND i.indexprs IS NULL`;
 const NO_KEY: Key = { key: null, keyIndex: null, keyOperators: [] };
 
-const PARTS = `SELECT json_agg(json_build_object('schema', pn.nspname, 'name', p.relname, 'relfilenode', pg_relation_filenode(p.oid)::int8) ORDER BY p.oid)
+const PARTS = `SELECT json_agg(json_build_object(
+    'schema', pn.nspname,
+    'name', p.relname,
+    'relfilenode', pg_relation_filenode(p.oid)::int8) ORDER BY p.oid)
   FROM pg_class p JOIN pg_namespace pn ON pn.oid = p.relnamespace
-  WHERE p.relkind = 'r' AND p.oid = ANY (CASE c.relkind WHEN 'r' THEN ARRAY[c.oid] ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid) WHERE isleaf) END)`;
+  WHERE p.relkind = 'r' AND p.oid = ANY (CASE c.relkind
+    WHEN 'r' THEN ARRAY[c.oid]
+    ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid) WHERE isleaf) END)`;
 
 const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
   WHERE a.attrelid = c.oid AND a.attnum > 0 AND (a.attidentity = 'a' OR EXISTS (
@@ -126,42 +145,57 @@ const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
     WHERE i.indrelid = c.oid AND (i.indisunique OR i.indisexclusion) AND NOT i.indisprimary
       AND (a.attnum = ANY (i.indkey) OR i.indexprs IS NOT NULL OR i.indpred IS NOT NULL)))`;
 
-const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
+const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint
+  WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
 
 /**
  * Condition that a foreign key references the table. It reads the catalogs without the merge's scope, because the
  * referencing table may be outside it.
  */
 const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
-  WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
-    AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
+  WHERE refclassid = 'pg_class'::regclass
+    AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
+    AND classid = 'pg_constraint'::regclass
+    AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
 
 const EXTENSION = `SELECT json_build_object('version', extversion, 'filter',
   extcondition[array_position(extconfig, c.oid)])
   FROM pg_extension WHERE c.oid = ANY (extconfig)`;
 
 /** Returns a query with one JSON description for each table that matches `condition`. */
-const tablesWhere = (
-  condition: string,
-): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
-    'generated', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
-    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'keys', COALESCE((${KEYS}), '[]'),
-    'parts', COALESCE((${PARTS}), '[]'), 'extension', (${EXTENSION}),
-    'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (
+const tablesWhere = (condition: string): string => `SELECT json_build_object(
+    'oid', c.oid::int8,
+    'schema', n.nspname,
+    'name', c.relname,
+    'isPartitioned', c.relkind = 'p',
+    'lastNumber', c.relnatts,
+    'generated', ARRAY(
+      SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
+    'constrained', COALESCE((${CONSTRAINED}), '[]'),
+    'references', COALESCE((${REFERENCES}), '[]'),
+    'columns', COALESCE((${COLUMNS}), '[]'),
+    'keys', COALESCE((${KEYS}), '[]'),
+    'parts', COALESCE((${PARTS}), '[]'),
+    'extension', (${EXTENSION}),
+    'isReferenced', ${IS_REFERENCED},
+    'has_foreign_parts', c.relkind = 'p' AND EXISTS (
       SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p') AND ${condition}
   ORDER BY n.nspname, c.relname`;
 const TABLES = tablesWhere(`NOT c.relispartition AND c.relpersistence = 'p' AND ${IS_USERS}`);
 
-const SEQUENCES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'relfilenode', c.relfilenode::int8)::text
+const SEQUENCES = `SELECT json_build_object(
+    'schema', n.nspname, 'name', c.relname, 'relfilenode', c.relfilenode::int8)::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind = 'S' AND c.relpersistence = 'p' AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
 
 /** Selects a note for each relation whose rows are not compared, ordered by name. */
-const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE WHEN c.relkind = 'f' THEN 'foreign table, not compared (its rows are on another server)'
-      WHEN c.relkind = 'm' THEN 'materialized view, not compared (REFRESH rebuilds it)' ELSE 'unlogged table, not compared (it is empty in a new branch)' END)
+const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE
+      WHEN c.relkind = 'f' THEN 'foreign table, not compared (its rows are on another server)'
+      WHEN c.relkind = 'm' THEN 'materialized view, not compared (REFRESH rebuilds it)'
+      ELSE 'unlogged table, not compared (it is empty in a new branch)' END)
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE (c.relkind IN ('f', 'm') AND NOT c.relispartition OR c.relkind = 'r' AND c.relpersistence = 'u') AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;

@@ -47,34 +47,61 @@ const NAME_TAKEN = new Set(['42P06', '42P07', '42701', '42710', '42723']);
  * object.
  */
 const isUsers = (catalog: string, oid: string): string => `${oid} >= 16384 AND NOT EXISTS (
-  SELECT FROM pg_depend d WHERE d.classid = '${catalog}'::regclass AND d.objid = ${oid} AND d.objsubid = 0 AND d.deptype IN ('e', 'i'))`;
+  SELECT FROM pg_depend d
+  WHERE d.classid = '${catalog}'::regclass AND d.objid = ${oid} AND d.objsubid = 0 AND d.deptype IN ('e', 'i'))`;
 
 const select = (kind: Named['kind'], id: string, parent: string, name: string, args = `''`): string =>
   `SELECT '${kind}' AS kind, ${id} AS id, ${parent} AS parent, ${name}::text AS name, ${args} AS args`;
 
 /** Selects the IDs of temporary schemas, relations and types. */
-const TEMPORARY = `WITH temporary AS (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_temp_') SELECT 'n/' || oid FROM temporary
-  UNION ALL SELECT 'c/' || oid FROM pg_class WHERE relpersistence = 't' UNION ALL SELECT 't/' || oid FROM pg_type WHERE typnamespace IN (TABLE temporary)`;
+const TEMPORARY = `WITH temporary AS (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_temp_')
+  SELECT 'n/' || oid FROM temporary
+  UNION ALL SELECT 'c/' || oid FROM pg_class WHERE relpersistence = 't'
+  UNION ALL SELECT 't/' || oid FROM pg_type WHERE typnamespace IN (TABLE temporary)`;
 
-const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent, 'name', name, 'args', args)::text FROM (
-  ${select('schema', `'n/' || n.oid`, `''`, 'n.nspname')} FROM pg_namespace n WHERE n.nspname = 'public' OR ${isUsers('pg_namespace', 'n.oid')} AND n.nspname !~ '^pg_'
+const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent, 'name', name, 'args', args)::text
+FROM (
+  ${select('schema', `'n/' || n.oid`, `''`, 'n.nspname')}
+    FROM pg_namespace n
+    WHERE n.nspname = 'public' OR ${isUsers('pg_namespace', 'n.oid')} AND n.nspname !~ '^pg_'
   UNION ALL ${select('relation', `'c/' || c.oid`, `'n/' || c.relnamespace`, 'c.relname', 'c.relkind::text')}
-    FROM pg_class c WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'i', 'I') AND c.relpersistence <> 't' AND ${isUsers('pg_class', 'c.oid')}
-      AND c.relnamespace <> 'pg_toast'::regnamespace
-  UNION ALL ${select('type', `'t/' || t.oid`, `'n/' || t.typnamespace`, 't.typname', `concat(t.typtype, format_type(NULLIF(t.typbasetype, 0), t.typtypmod))`)}
+    FROM pg_class c
+    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'i', 'I') AND c.relpersistence <> 't'
+      AND ${isUsers('pg_class', 'c.oid')} AND c.relnamespace <> 'pg_toast'::regnamespace
+  UNION ALL ${select(
+    'type',
+    `'t/' || t.oid`,
+    `'n/' || t.typnamespace`,
+    't.typname',
+    `concat(t.typtype, format_type(NULLIF(t.typbasetype, 0), t.typtypmod))`,
+  )}
     FROM pg_type t LEFT JOIN pg_class c ON c.oid = t.typrelid
     WHERE (t.typtype IN ('e', 'd', 'r') OR c.relkind = 'c') AND ${isUsers('pg_type', 't.oid')}
-  UNION ALL ${select('routine', `'p/' || p.oid`, `'n/' || p.pronamespace`, 'p.proname', 'oidvectortypes(p.proargtypes)')}
+  UNION ALL ${select(
+    'routine',
+    `'p/' || p.oid`,
+    `'n/' || p.pronamespace`,
+    'p.proname',
+    'oidvectortypes(p.proargtypes)',
+  )}
     FROM pg_proc p WHERE ${isUsers('pg_proc', 'p.oid')}
   UNION ALL ${select('column', `'c/' || c.oid || '/' || a.attnum`, `'c/' || c.oid`, 'a.attname')}
     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid
-    WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND a.attnum > 0 AND NOT a.attisdropped AND a.attinhcount = 0 AND c.reloftype = 0
-      AND ${isUsers('pg_class', 'c.oid')}
-  UNION ALL ${select('constraint', `'k/' || k.oid`, `'c/' || k.conrelid`, 'k.conname', `CASE WHEN k.contype IN ('c', 'f') THEN '' ELSE '${INDEXED}' END`)}
-    FROM pg_constraint k WHERE k.conrelid >= 16384 AND k.contype IN ('p', 'u', 'f', 'c', 'x') AND k.conparentid = 0 AND k.coninhcount = 0
+    WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND a.attnum > 0 AND NOT a.attisdropped
+      AND a.attinhcount = 0 AND c.reloftype = 0 AND ${isUsers('pg_class', 'c.oid')}
+  UNION ALL ${select(
+    'constraint',
+    `'k/' || k.oid`,
+    `'c/' || k.conrelid`,
+    'k.conname',
+    `CASE WHEN k.contype IN ('c', 'f') THEN '' ELSE '${INDEXED}' END`,
+  )}
+    FROM pg_constraint k
+    WHERE k.conrelid >= 16384 AND k.contype IN ('p', 'u', 'f', 'c', 'x') AND k.conparentid = 0 AND k.coninhcount = 0
   UNION ALL ${select('trigger', `'g/' || g.oid`, `'c/' || g.tgrelid`, 'g.tgname')}
     FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgparentid = 0 AND ${isUsers('pg_class', 'g.tgrelid')}
-  UNION ALL ${select('policy', `'y/' || y.oid`, `'c/' || y.polrelid`, 'y.polname')} FROM pg_policy y WHERE ${isUsers('pg_class', 'y.polrelid')}
+  UNION ALL ${select('policy', `'y/' || y.oid`, `'c/' || y.polrelid`, 'y.polname')}
+    FROM pg_policy y WHERE ${isUsers('pg_class', 'y.polrelid')}
   UNION ALL ${select('rule', `'w/' || w.oid`, `'c/' || w.ev_class`, 'w.rulename')}
     FROM pg_rewrite w WHERE w.rulename <> '_RETURN' AND ${isUsers('pg_class', 'w.ev_class')}
   UNION ALL ${select('attribute', `'c/' || c.oid || '/' || a.attnum`, `'t/' || c.reltype`, 'a.attname')}
@@ -82,8 +109,11 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
     WHERE c.relkind = 'c' AND a.attnum > 0 AND NOT a.attisdropped AND ${isUsers('pg_type', 'c.reltype')}
   UNION ALL ${select('check', `'k/' || k.oid`, `'t/' || k.contypid`, 'k.conname')}
     FROM pg_constraint k WHERE k.contypid >= 16384 AND k.contype = 'c'
-  UNION ALL ${select('label', `'e/' || e.oid`, `'t/' || e.enumtypid`, 'e.enumlabel')} FROM pg_enum e WHERE e.enumtypid >= 16384
-) AS named WHERE parent NOT IN (${TEMPORARY}) ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}), kind <> 'schema', id`;
+  UNION ALL ${select('label', `'e/' || e.oid`, `'t/' || e.enumtypid`, 'e.enumlabel')}
+    FROM pg_enum e WHERE e.enumtypid >= 16384
+) AS named
+WHERE parent NOT IN (${TEMPORARY})
+ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}), kind <> 'schema', id`;
 
 export interface AlignedNames {
   /** The statements that renamed or moved objects in the target. */

@@ -22,13 +22,15 @@ export interface ComparedCluster {
 }
 
 /** Settings that make all values print the same way, whatever the database's own settings are. */
-export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
-  SET LOCAL DateStyle = 'ISO'; SET LOCAL IntervalStyle = 'postgres'; SET LOCAL TimeZone = 'UTC'; SET LOCAL extra_float_digits = 1;
-  SET LOCAL bytea_output = 'hex'; SET LOCAL lc_monetary = 'C';
+export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_timeout = 0;
+  SET LOCAL idle_in_transaction_session_timeout = 0;
+  SET LOCAL DateStyle = 'ISO'; SET LOCAL IntervalStyle = 'postgres'; SET LOCAL TimeZone = 'UTC';
+  SET LOCAL extra_float_digits = 1; SET LOCAL bytea_output = 'hex'; SET LOCAL lc_monetary = 'C';
   SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'`;
 /** Disables ordinary triggers and event triggers for the transaction. */
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
-const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text FROM pg_database WHERE datname = current_database()`;
+const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text
+  FROM pg_database WHERE datname = current_database()`;
 
 export async function compareDatabases(
   before: ComparedCluster,

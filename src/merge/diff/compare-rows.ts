@@ -140,7 +140,8 @@ class HashedRows {
   /** `rows` is the subquery, built by `rowsOf()`, that the cursor reads. */
   constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
-    const text = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
+    const text = `DECLARE compared NO SCROLL CURSOR FOR
+      SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
     this.#declare = () => (isWhole ? client.query(text) : byPlaces(client, () => client.query(text)));
   }
 

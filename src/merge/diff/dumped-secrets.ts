@@ -8,12 +8,14 @@ import { isOpenInMapping, placeholderOf } from './secrets.ts';
  * The options that are not secret, copied from pg-delta (extract/sensitive-options.js), which does not export the list.
  */
 const OPEN_OPTIONS: ReadonlySet<string> = new Set(
-  `host hostaddr port dbname user sslmode sslcompression sslcert sslkey sslrootcert sslcrl sslcrldir sslsni requirepeer krbsrvname gsslib sspi gssencmode gssdelegation
-  channel_binding target_session_attrs service application_name fallback_application_name connect_timeout client_encoding options keepalives keepalives_idle
-  keepalives_interval keepalives_count tcp_user_timeout replication load_balance_hosts use_remote_estimate fdw_startup_cost fdw_tuple_cost fetch_size batch_size
-  async_capable analyze_sampling parallel_commit parallel_abort password_required extensions updatable truncatable schema_name table_name column_name schema database
-  table format header delimiter quote escape encoding compression filename program null force_not_null force_null region endpoint bucket prefix location project_id
-  dataset_id dataset workspace organization api_version`.split(/\s+/),
+  `host hostaddr port dbname user sslmode sslcompression sslcert sslkey sslrootcert sslcrl sslcrldir sslsni
+  requirepeer krbsrvname gsslib sspi gssencmode gssdelegation channel_binding target_session_attrs service
+  application_name fallback_application_name connect_timeout client_encoding options keepalives keepalives_idle
+  keepalives_interval keepalives_count tcp_user_timeout replication load_balance_hosts use_remote_estimate
+  fdw_startup_cost fdw_tuple_cost fetch_size batch_size async_capable analyze_sampling parallel_commit parallel_abort
+  password_required extensions updatable truncatable schema_name table_name column_name schema database table format
+  header delimiter quote escape encoding compression filename program null force_not_null force_null region endpoint
+  bucket prefix location project_id dataset_id dataset workspace organization api_version`.split(/\s+/),
 );
 
 /** Matches the statements that can contain secrets. pg_dump sets a foreign column's options with ALTER. */

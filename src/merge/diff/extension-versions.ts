@@ -30,7 +30,8 @@ export async function extensionUpdates({ base, theirs, ours }: MergedSides, conf
     if (own === undefined || own === version || !was!.has(name) || was!.get(name) === version) continue;
     const { rows } = await ours.query<{ source: string }>(
       `SELECT source FROM pg_extension_update_paths(${literal(name)})
-       WHERE path IS NOT NULL AND (source, target) IN ((${literal(own)}, ${literal(version)}), (${literal(version)}, ${literal(own)}))`,
+       WHERE path IS NOT NULL
+         AND (source, target) IN ((${literal(own)}, ${literal(version)}), (${literal(version)}, ${literal(own)}))`,
     );
     // Look first for an update path from the target's version to the source's, because a path may also exist in the
     // opposite direction.

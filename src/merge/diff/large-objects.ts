@@ -31,7 +31,8 @@ const OBJECTS_AT_A_TIME = 1000;
 const STATES = `SELECT m.oid,
     (SELECT concat_ws(', ', COALESCE(max(ending), 0) || ' bytes', md5(string_agg(hash, '' ORDER BY part))) FROM (
       SELECT pageno / 1000 AS part, max(ending) AS ending, md5(string_agg(hash, '' ORDER BY pageno)) AS hash FROM (
-        SELECT pageno, pageno::int8 * 2048 + length(data) AS ending, pageno || md5(data) AS hash FROM pg_largeobject p WHERE p.loid = m.oid OFFSET 0
+        SELECT pageno, pageno::int8 * 2048 + length(data) AS ending, pageno || md5(data) AS hash
+        FROM pg_largeobject p WHERE p.loid = m.oid OFFSET 0
       ) AS pages GROUP BY 1) AS parts),
     pg_get_userbyid(lomowner),
     (SELECT jsonb_agg(DISTINCT jsonb_build_array(pg_get_userbyid(nullif(grantee, 0)), privilege_type, is_grantable))

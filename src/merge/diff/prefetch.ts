@@ -28,7 +28,8 @@ const PAGES_PER_ROW = 2;
 /** Do not prefetch ahead for more rows than this, because the merge may still be rejected as too large. */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
-const FILES = `WITH parts (oid) AS (SELECT $1::pg_catalog.oid UNION SELECT relid FROM pg_catalog.pg_partition_tree($1::pg_catalog.oid))
+const FILES = `WITH parts (oid) AS (
+    SELECT $1::pg_catalog.oid UNION SELECT relid FROM pg_catalog.pg_partition_tree($1::pg_catalog.oid))
   SELECT pg_catalog.substr(pg_catalog.pg_relation_filepath(oid), pg_catalog.length('base/') + 1) AS file
   FROM (TABLE parts UNION ALL SELECT indexrelid FROM pg_catalog.pg_index WHERE indrelid IN (TABLE parts)) AS relations`;
 
@@ -79,7 +80,8 @@ export async function prefetchAhead(
  */
 export async function prefetchRows(client: Client, { table, key }: KeyedTable, keys: readonly Cells[]): Promise<void> {
   const fetch = async (some: readonly Cells[]): Promise<number> => {
-    const pages = `SELECT count(DISTINCT (ctid::text::point)[0])::int AS pages FROM ${ownRows(table)} WHERE ${hasKeyIn(key, some)}`;
+    const pages = `SELECT count(DISTINCT (ctid::text::point)[0])::int AS pages
+      FROM ${ownRows(table)} WHERE ${hasKeyIn(key, some)}`;
     const results = await client.query(
       `SET LOCAL enable_indexscan = off; ${pages}; SET LOCAL enable_indexscan TO DEFAULT`,
     );

@@ -34,14 +34,19 @@ type Row =
 /** A role's setting for this database is listed after its setting for all databases, so that it wins, as at login. */
 const PROPERTIES = `SELECT found::text FROM pg_database d, LATERAL (
     (SELECT json_build_object('kind', 'setting', 'config', config, 'role', rolname,
-        'isUserSettable', EXISTS (SELECT FROM pg_settings WHERE name = split_part(config, '=', 1) AND context = 'user' AND name !~ '\\.'))
+        'isUserSettable', EXISTS (
+          SELECT FROM pg_settings WHERE name = split_part(config, '=', 1) AND context = 'user' AND name !~ '\\.'))
       FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole, unnest(setconfig) AS config
       WHERE setdatabase IN (0, d.oid) AND (r.oid IS NULL OR rolcanlogin AND NOT rolsuper) ORDER BY setdatabase)
-    UNION ALL SELECT json_build_object('kind', 'privilege', 'privilege', privilege_type, 'grantee', rolname, 'isGrantable', bool_or(is_grantable))
+    UNION ALL SELECT json_build_object(
+        'kind', 'privilege', 'privilege', privilege_type, 'grantee', rolname, 'isGrantable', bool_or(is_grantable))
       FROM aclexplode(COALESCE(datacl, acldefault('d', datdba))) LEFT JOIN pg_roles r ON r.oid = grantee
       WHERE grantee <> datdba GROUP BY privilege_type, rolname
-    UNION ALL SELECT json_build_object('kind', kind, 'value', value) FROM (VALUES ('comment', shobj_description(d.oid, 'pg_database')),
-      ('connection limit', datconnlimit::text), ('owner', pg_get_userbyid(datdba)::text)) AS others (kind, value)
+    UNION ALL SELECT json_build_object('kind', kind, 'value', value)
+      FROM (VALUES
+        ('comment', shobj_description(d.oid, 'pg_database')),
+        ('connection limit', datconnlimit::text),
+        ('owner', pg_get_userbyid(datdba)::text)) AS others (kind, value)
   ) AS properties (found) WHERE datname = current_database()`;
 
 /** Returns the database's properties, keyed by a description for users such as `setting search_path`. */

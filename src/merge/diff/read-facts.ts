@@ -20,7 +20,8 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
   UNION ALL SELECT json_build_object('kind', 'server', 'name', srvname), srvoptions FROM pg_foreign_server
   UNION ALL SELECT json_build_object('kind', 'foreignTable', 'schema', nspname, 'name', relname), ftoptions
     FROM pg_foreign_table JOIN pg_class c ON c.oid = ftrelid JOIN pg_namespace n ON n.oid = relnamespace
-  UNION ALL SELECT json_build_object('kind', 'userMapping', 'server', srvname, 'role', COALESCE(rolname, 'PUBLIC')), umoptions
+  UNION ALL SELECT json_build_object('kind', 'userMapping', 'server', srvname, 'role', COALESCE(rolname, 'PUBLIC')),
+      umoptions
     FROM pg_user_mapping JOIN pg_foreign_server s ON s.oid = umserver LEFT JOIN pg_roles r ON r.oid = umuser
 ) AS found (id, options)`;
 
@@ -31,7 +32,8 @@ const VIRTUAL = ' /* virtual */';
 export const EXCLUDED = 'false /* EXCEPT */';
 /** A publication FOR ALL SEQUENCES is represented by this entry among its published operations. */
 export const ALL_SEQUENCES = 'all sequences';
-const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication p WHERE to_jsonb(p) ->> 'puballsequences' = 'true'`;
+const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication p
+  WHERE to_jsonb(p) ->> 'puballsequences' = 'true'`;
 
 const FIRST_NORMAL_OID = 16384;
 

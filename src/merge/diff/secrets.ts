@@ -11,7 +11,8 @@ const MARKED = /(__OPTION_\w*?__)[0-9a-f]{32}/g;
 /**
  * Prevents statements that contain secrets from being logged, until the end of the transaction. Requires a superuser.
  */
-export const NOT_LOGGED = `SET LOCAL log_min_error_statement = panic; SET LOCAL log_min_duration_sample = -1; SET LOCAL pg_stat_statements.track_utility = off`;
+export const NOT_LOGGED = `SET LOCAL log_min_error_statement = panic; SET LOCAL log_min_duration_sample = -1;
+  SET LOCAL pg_stat_statements.track_utility = off`;
 
 /** The placeholders for secrets. All databases in one comparison share an instance. */
 export class Secrets {

@@ -16,7 +16,9 @@ import type { Table } from '../core/tables.ts';
  * size.
  */
 const NOTED_BYTES_MAX = 2 * 1024 * 1024;
-const SIZE = `SELECT COALESCE(sum(pg_relation_size(relid)), pg_relation_size($1::oid)) <= ${NOTED_BYTES_MAX} AS "isSmall" FROM pg_partition_tree($1::oid)`;
+const SIZE = `SELECT COALESCE(sum(pg_relation_size(relid)), pg_relation_size($1::oid))
+    <= ${NOTED_BYTES_MAX} AS "isSmall"
+  FROM pg_partition_tree($1::oid)`;
 
 export async function isSmall(client: Client, table: Table): Promise<boolean> {
   return (await client.query<{ isSmall: boolean }>(SIZE, [table.oid])).rows[0]!.isSmall;

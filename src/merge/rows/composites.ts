@@ -27,13 +27,22 @@ interface Attribute {
 type Attributes = ReadonlyMap<string, readonly Attribute[]>;
 
 const ATTRIBUTES = `WITH RECURSIVE used (relation, name, type) AS (
-    SELECT attrelid, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE relkind IN ('r', 'p') AND NOT relispartition AND atttypid >= 16384
+    SELECT attrelid, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE relkind IN ('r', 'p') AND NOT relispartition AND atttypid >= 16384
     UNION SELECT relation, name, part FROM used JOIN pg_type t ON t.oid = type,
-      LATERAL (VALUES (typelem), (typbasetype) UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid) AS parts (part) WHERE part >= 16384)
-  SELECT json_build_array(ARRAY[nspname, c.relname, name], json_agg(json_build_object('name', format('%s.%I', type::regtype, attname), 'typeOid', type::int8,
+      LATERAL (
+        VALUES (typelem), (typbasetype) UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid
+      ) AS parts (part)
+    WHERE part >= 16384)
+  SELECT json_build_array(ARRAY[nspname, c.relname, name],
+    json_agg(json_build_object(
+      'name', format('%s.%I', type::regtype, attname), 'typeOid', type::int8,
       'number', attnum, 'lastNumber', composite.relnatts) ORDER BY type::regtype::text, attnum))::text
-  FROM used JOIN pg_class composite ON composite.reltype = type JOIN pg_attribute ON attrelid = composite.oid AND attnum > 0 AND NOT attisdropped
-    JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = c.relnamespace
+  FROM used
+    JOIN pg_class composite ON composite.reltype = type
+    JOIN pg_attribute ON attrelid = composite.oid AND attnum > 0 AND NOT attisdropped
+    JOIN pg_class c ON c.oid = relation
+    JOIN pg_namespace n ON n.oid = c.relnamespace
   GROUP BY nspname, c.relname, name`;
 
 export class Composites {

@@ -81,13 +81,15 @@ const names = (relation: string, numbers: string): string =>
     JOIN pg_attribute a ON a.attrelid = ${relation} AND a.attnum = k.number)`;
 
 const types = (relation: string, numbers: string): string =>
-  `(SELECT json_agg(${bareTypeOf('a.atttypid')} ORDER BY k.place) FROM unnest(${numbers}) WITH ORDINALITY AS k (number, place)
+  `(SELECT json_agg(${bareTypeOf('a.atttypid')} ORDER BY k.place)
+    FROM unnest(${numbers}) WITH ORDINALITY AS k (number, place)
     JOIN pg_attribute a ON a.attrelid = ${relation} AND a.attnum = k.number)`;
 
 const rootOf = (oid: string): string => `COALESCE(pg_partition_root(${oid}), ${oid})::oid`;
 
 const relation = (oid: string): string =>
-  `(SELECT json_build_object('root', ${rootOf('r.oid')}::int8, 'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
+  `(SELECT json_build_object(
+      'root', ${rootOf('r.oid')}::int8, 'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
     FROM pg_class r JOIN pg_namespace s ON s.oid = relnamespace WHERE r.oid = ${oid})`;
 
 /**
@@ -102,7 +104,9 @@ const foreignKeys = (oids: string): string => `
     'columns', ${names('f.conrelid', 'f.conkey')}, 'references', ${names('f.confrelid', 'f.confkey')},
     'types', ${types('f.conrelid', 'f.conkey')}, 'referencedTypes', ${types('f.confrelid', 'f.confkey')},
     'operators', (SELECT json_agg(format('OPERATOR(%I.%s)', nspname, oprname) ORDER BY place)
-      FROM unnest(f.conpfeqop) WITH ORDINALITY AS k (number, place) JOIN pg_operator o ON o.oid = number JOIN pg_namespace n ON n.oid = oprnamespace),
+      FROM unnest(f.conpfeqop) WITH ORDINALITY AS k (number, place)
+        JOIN pg_operator o ON o.oid = number
+        JOIN pg_namespace n ON n.oid = oprnamespace),
     'isValid', f.convalidated, 'isPeriod', COALESCE((to_json(f) ->> 'conperiod')::bool, false))::text
   FROM pg_constraint f
   WHERE f.contype = 'f' AND f.conparentid = 0 AND COALESCE((to_json(f) ->> 'conenforced')::bool, true)
@@ -114,10 +118,16 @@ const foreignKeys = (oids: string): string => `
  * defines equality.
  */
 const deferrable = (oids: string): string => `
-  SELECT json_build_object('name', conname, 'kind', CASE WHEN conexclop IS NULL THEN 'unique' ELSE 'exclusion' END, 'table', ${relation('conrelid')},
+  SELECT json_build_object(
+    'name', conname,
+    'kind', CASE WHEN conexclop IS NULL THEN 'unique' ELSE 'exclusion' END,
+    'table', ${relation('conrelid')},
     'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
-    'operators', json_agg(${operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`)} ORDER BY place),
-    'predicate', COALESCE(pg_get_expr(indpred, indrelid), 'true'), 'areNullsEqual', indnullsnotdistinct)::text
+    'operators', json_agg(
+      ${operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`)}
+      ORDER BY place),
+    'predicate', COALESCE(pg_get_expr(indpred, indrelid), 'true'),
+    'areNullsEqual', indnullsnotdistinct)::text
   FROM pg_constraint c JOIN pg_index ON indexrelid = conindid CROSS JOIN generate_series(1, indnkeyatts) AS place
   WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${rootOf('conrelid')} = ANY (${oids})
   GROUP BY c.oid, indexrelid ORDER BY conname`;
@@ -250,7 +260,8 @@ async function referredValues(client: Client, key: ForeignKey, conditions: reado
   const found = new Map<string, Cells>();
   for (const condition of conditions) {
     const isThere = own.map((name) => `${name} IS NOT NULL`).join(' AND ');
-    const text = `SELECT DISTINCT ${own.join(', ')} FROM ${ownRows(key.child)} AS c WHERE (${condition}) AND ${isThere}`;
+    const text = `SELECT DISTINCT ${own.join(', ')} FROM ${ownRows(key.child)} AS c
+      WHERE (${condition}) AND ${isThere}`;
     for (const row of await readCells(client, text)) found.set(JSON.stringify(row), row);
   }
   return [...found.values()];
@@ -276,7 +287,8 @@ async function withoutParents(client: Client, key: ForeignKey, values: readonly 
     `SELECT count(*) FROM (SELECT FROM ${from}, ${parents} WHERE ${isParent} FOR KEY SHARE OF p) AS locked`,
     params,
   );
-  const text = `SELECT (number - 1)::int FROM ${from} WHERE NOT EXISTS (SELECT FROM ${parents} WHERE ${isParent} ${covers})`;
+  const text = `SELECT (number - 1)::int FROM ${from}
+    WHERE NOT EXISTS (SELECT FROM ${parents} WHERE ${isParent} ${covers})`;
   const missing = await client.query<[number]>({ text, values: params, rowMode: 'array' });
   return missing.rows.map(([at]) => values[at]!);
 }
@@ -331,8 +343,11 @@ async function excluded(client: Client, exclusion: Exclusion, written: WrittenTa
   const messages = new Set<string>();
   for (const condition of writtenRows(written)) {
     const found = await client.query<{ least: string; greatest: string }>(
-      `SELECT DISTINCT LEAST(${one}, ${other}) AS least, GREATEST(${one}, ${other}) AS greatest FROM ${rows(condition)} AS one
-       JOIN ${rows('true')} AS other ON ${isExcluded.join(' AND ')} AND (one.part, one.place) <> (other.part, other.place) LIMIT ${SHOWN + 1}`,
+      `SELECT DISTINCT LEAST(${one}, ${other}) AS least, GREATEST(${one}, ${other}) AS greatest
+       FROM ${rows(condition)} AS one
+       JOIN ${rows('true')} AS other
+         ON ${isExcluded.join(' AND ')} AND (one.part, one.place) <> (other.part, other.place)
+       LIMIT ${SHOWN + 1}`,
     );
     for (const { least, greatest } of found.rows) {
       const has = `(${values.join(', ')}) = ${least}`;

@@ -75,7 +75,8 @@ export class KeylessDeletes<T> {
       if (alike.length > 0) taken.set(place!, [alike, alike.pop()!]);
     }
     if (taken.size === 0) return [];
-    const text = `DELETE FROM ${this.#table} WHERE tableoid = ${part}::oid AND ${isAtOneOf([...taken.keys()])} RETURNING ctid`;
+    const text = `DELETE FROM ${this.#table}
+      WHERE tableoid = ${part}::oid AND ${isAtOneOf([...taken.keys()])} RETURNING ctid`;
     const gone = new Set((await byPlaces(client, () => withPath(() => readCells(client, text)))).flat());
     const deleted: T[] = [];
     for (const [place, [alike, row]] of taken) (gone.has(place) ? deleted : alike).push(row);

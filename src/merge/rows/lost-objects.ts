@@ -17,10 +17,13 @@ interface OidColumn {
   readonly column: string;
 }
 
-const OID_COLUMNS = `SELECT json_build_object('schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p', 'column', attname)::text
+const OID_COLUMNS = `SELECT json_build_object(
+    'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p', 'column', attname)::text
   FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE atttypid IN (SELECT oid FROM pg_type WHERE 'oid'::regtype IN (oid, typbasetype)) AND attnum > 0 AND attgenerated = ''
-    AND relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND nspname NOT IN ('pg_catalog', 'information_schema')
+  WHERE atttypid IN (SELECT oid FROM pg_type WHERE 'oid'::regtype IN (oid, typbasetype))
+    AND attnum > 0 AND attgenerated = ''
+    AND relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p'
+    AND nspname NOT IN ('pg_catalog', 'information_schema')
   ORDER BY nspname, relname, attnum`;
 
 /**
@@ -41,7 +44,8 @@ export async function notesOnLostObjects(
     );
   const referenced = async (table: Omit<OidColumn, 'column'>, column: string, condition: string) => {
     await role?.actAsOwnerOf(table);
-    const text = `SELECT DISTINCT ${quoteName(column)} FROM ${ownRows(table)} AS c WHERE ${quoteName(column)} IS NOT NULL AND (${condition})`;
+    const text = `SELECT DISTINCT ${quoteName(column)} FROM ${ownRows(table)} AS c
+      WHERE ${quoteName(column)} IS NOT NULL AND (${condition})`;
     const rows = await readCells(ours, text);
     await role?.actForAll();
     return rows.map(([oid]) => oid!);

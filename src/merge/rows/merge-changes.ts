@@ -189,7 +189,8 @@ export class ChangeMerge {
       const { schema, name } = this.#pair.table;
       if (OF_USERS.test(error.code ?? '')) {
         const where = error.where === undefined ? '' : ` (${error.where.split('\n').at(-1)})`;
-        const message = `Postgres rejected the rows of ${schema}.${name}, so nothing was merged: ${error.message}${where}`;
+        const reason = `${error.message}${where}`;
+        const message = `Postgres rejected the rows of ${schema}.${name}, so nothing was merged: ${reason}`;
         throw new StrataError('conflict', message, { cause: error });
       }
       if (!IS_UNFIT.test(error.code ?? '')) throw error;
@@ -526,7 +527,8 @@ export class ChangeMerge {
     const { schema, name, key } = pair.table;
     const isOnce = ruleOf(this.#context.merge.rules, pair.table) === 'once';
     if (!isOnce || key.length === 0) return isOnce;
-    const message = `${schema}.${name} has the key (${key.join(', ')}): the once rule applies only to tables without a key`;
+    const restriction = 'the once rule applies only to tables without a key';
+    const message = `${schema}.${name} has the key (${key.join(', ')}): ${restriction}`;
     throw new StrataError('bad-request', message);
   }
 

@@ -27,7 +27,9 @@ const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1:
 const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
 /** Deletes the objects' metadata rows, with their owners and grants. */
 const DISOWN = `WITH objects AS (DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]))
-  DELETE FROM pg_shdepend WHERE classid = ${CLASS} AND objid = ANY ($1) AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
+  DELETE FROM pg_shdepend
+  WHERE classid = ${CLASS} AND objid = ANY ($1)
+    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
 /** Creates the objects in `$2` with the same owner and grants as the object `$1`. */
 const OWN_ALIKE = `WITH objects AS (
     INSERT INTO pg_largeobject_metadata (oid, lomowner, lomacl)
@@ -245,7 +247,8 @@ async function own(ours: Client, [first, ...others]: readonly string[], cells: C
 async function copyContent(oids: readonly string[], from: Client, to: Client): Promise<void> {
   if (oids.length === 0) return;
   await from.query(`DECLARE pages NO SCROLL CURSOR FOR
-    SELECT ctid::text AS place, loid, pageno, ${PAGE} AS page FROM pg_largeobject WHERE loid = ANY ('{${oids.join()}}') ORDER BY loid, pageno`);
+    SELECT ctid::text AS place, loid, pageno, ${PAGE} AS page
+    FROM pg_largeobject WHERE loid = ANY ('{${oids.join()}}') ORDER BY loid, pageno`);
   for (let [start, isLast] = [START as readonly [number, number], false]; !isLast;) {
     const { rows } = await from.query<{ place: string; loid: number; pageno: number; page: string }>(
       `FETCH ${PAGES} FROM pages`,

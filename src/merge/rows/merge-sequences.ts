@@ -30,12 +30,16 @@ export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, 
   readonly hasStatements: boolean;
 }
 
-const CYCLIC = `SELECT nspname AS schema, relname AS name FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE seqcycle`;
-const BOUNDS = `SELECT seqincrement > 0 AS "isRising", seqmin::text AS min, seqmax::text AS max FROM pg_sequence WHERE seqrelid = to_regclass($1)`;
+const CYCLIC = `SELECT nspname AS schema, relname AS name
+  FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE seqcycle`;
+const BOUNDS = `SELECT seqincrement > 0 AS "isRising", seqmin::text AS min, seqmax::text AS max
+  FROM pg_sequence WHERE seqrelid = to_regclass($1)`;
 const NAME = '"(?:[^"]|"")+"';
 /** Matches a statement that changes the bounds of a sequence or of an identity column. */
 const NEW_BOUNDS = new RegExp(
-  `^ALTER (?:SEQUENCE (${NAME}\\.${NAME})|TABLE (${NAME}\\.${NAME}) ALTER COLUMN (${NAME})) [A-Za-z\\d -]*M(?:IN|AX)VALUE [A-Z\\d -]*(?<!RESTART)$`,
+  `^ALTER (?:SEQUENCE (${NAME}\\.${NAME})|TABLE (${NAME}\\.${NAME}) ALTER COLUMN (${NAME})) ` +
+    `[A-Za-z\\d -]*M(?:IN|AX)VALUE [A-Z\\d -]*(?<!RESTART)$`,
 );
 /** Postgres' SEQ_LOG_VALS: how many sequence values it logs to the WAL in advance. */
 const LOGGED_IN_ADVANCE = 32;
@@ -182,7 +186,8 @@ async function byColumns(
     if (!NUMBERS.has(column.bareType)) continue;
     await role?.actAsOwnerOf(column.table);
     const value = quoteName(column.name);
-    const text = `SELECT ${isRising ? 'max' : 'min'}(${value})::int8 FROM ${ownRows(column.table)} WHERE ${value} BETWEEN ${min} AND ${max}`;
+    const text = `SELECT ${isRising ? 'max' : 'min'}(${value})::int8 FROM ${ownRows(column.table)}
+      WHERE ${value} BETWEEN ${min} AND ${max}`;
     const lastValue = (await readCells(sides.ours, text))[0]![0]!;
     await role?.actForAll();
     if (lastValue !== null) statements.push(toFurther(sequence, { lastValue, isCalled: true }));
@@ -220,8 +225,9 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
  */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;
+  const goal = `CASE WHEN ${hasRoomFor(further)} THEN ${further} ELSE ${lastValue} END`;
   return `SELECT setval(seqrelid, goal::bigint, ${isCalled})
-    FROM ${sequence} AS s, pg_sequence, LATERAL (SELECT CASE WHEN ${hasRoomFor(further)} THEN ${further} ELSE ${lastValue} END AS goal) AS g
+    FROM ${sequence} AS s, pg_sequence, LATERAL (SELECT ${goal} AS goal) AS g
     WHERE seqrelid = ${literal(sequence)}::regclass AND goal BETWEEN seqmin AND seqmax
       AND (sign(seqincrement::numeric) * (goal - s.last_value) > 0 OR (s.last_value = goal AND NOT s.is_called))`;
 }

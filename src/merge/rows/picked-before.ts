@@ -131,7 +131,8 @@ export class PickedBefore {
     if (left.size === 0) return;
     const { after, afterTable, table } = this.#pair;
     const keys = Array.from(left, (key) => JSON.parse(key) as Cells);
-    const text = `SELECT ${after.columns.map((name) => after.read?.get(name) ?? name).join(', ')} FROM ${ownRows(afterTable)}
+    const text = `SELECT ${after.columns.map((name) => after.read?.get(name) ?? name).join(', ')}
+      FROM ${ownRows(afterTable)}
       WHERE ${hasKeyIn(keyColumns(afterTable, table.key), keys)}`;
     const rows = await readCells(theirs, text);
     const byKey = new Map(rows.map((row) => [keyOfChange(this.#pair, { kind: 'insert', after: row }), row]));

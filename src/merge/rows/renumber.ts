@@ -38,7 +38,9 @@ const columnOf = (table: string, number: string): string =>
   `(SELECT json_build_object('schema', nspname, 'table', relname, 'name', attname, 'isGenerated', attgenerated <> '')
     FROM pg_attribute, pg_class root JOIN pg_namespace n ON n.oid = relnamespace
     WHERE attrelid = ${table} AND attnum = ${number} AND root.oid = COALESCE(pg_partition_root(${table}), ${table}))`;
-const REFERENCES = `SELECT json_build_object('from', ${columnOf('conrelid', 'child')}, 'to', ${columnOf('confrelid', 'parent')})::text
+const REFERENCES = `SELECT json_build_object(
+    'from', ${columnOf('conrelid', 'child')},
+    'to', ${columnOf('confrelid', 'parent')})::text
   FROM pg_constraint, unnest(conkey, confkey) AS k (child, parent) WHERE contype = 'f' AND conparentid = 0`;
 
 const BATCH = 5000;
@@ -214,6 +216,7 @@ export async function sumOfRenumbered(
     ),
   );
   const row = `ROW(${cells.join(', ')})::text COLLATE "C"`;
-  const text = `SELECT COALESCE(sum(hashtextextended(${row}, 0)), 0)::text AS sum FROM ${ownRows(table)} WHERE ${has.join(' OR ')}`;
+  const text = `SELECT COALESCE(sum(hashtextextended(${row}, 0)), 0)::text AS sum
+    FROM ${ownRows(table)} WHERE ${has.join(' OR ')}`;
   return (await client.query<{ sum: string }>(text)).rows[0]!.sum;
 }

@@ -25,7 +25,9 @@ interface UniqueIndex {
 }
 
 const uniqueIndexes = (oid: number): string => `
-  SELECT json_build_object('name', i.relname, 'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
+  SELECT json_build_object(
+    'name', i.relname,
+    'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
     'operators', json_agg(${operatorNamed(equalityOf('indclass[place - 1]'))} ORDER BY place),
     'predicate', COALESCE(pg_get_expr(indpred, indrelid), 'true'), 'areNullsEqual', indnullsnotdistinct)::text
   FROM pg_index JOIN pg_class i ON i.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) AS place
@@ -101,7 +103,10 @@ function inTheWay({ table, key }: KeyedTable, index: UniqueIndex, rows: readonly
     return index.areNullsEqual ? `(${isEqual} OR new.v${at} IS NULL AND old.v${at} IS NULL)` : isEqual;
   });
   return `SELECT " number", old.row
-    FROM (SELECT " number", ${columns} FROM (VALUES ${given.join(', ')}) AS given (" number", ${names.join(', ')}) WHERE ${index.predicate}) AS new
+    FROM (
+      SELECT " number", ${columns}
+      FROM (VALUES ${given.join(', ')}) AS given (" number", ${names.join(', ')})
+      WHERE ${index.predicate}) AS new
     JOIN (SELECT ${columns} FROM ${ownRows(table)} WHERE ${index.predicate}) AS old
       ON ${isSame.join(' AND ')} ${key.length === 0 ? '' : 'AND new.row IS DISTINCT FROM old.row'}`;
 }

@@ -90,7 +90,8 @@ export class SecondDiff {
     const { table, key } = this.#keyed;
     const { places } = rows[0]!;
     const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
-    const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')} FROM ${ownRows(table)} WHERE ${isWanted}`;
+    const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')}
+      FROM ${ownRows(table)} WHERE ${isWanted}`;
     const found = await readCells(this.#client, text);
     // Fast path: the rows are usually returned in the order in which they were written.
     const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
@@ -116,7 +117,9 @@ export class SecondDiff {
     const typed = await readCells(
       this.#client,
       `SELECT ${columns.map(({ type }, at) => `c${at}::${type}`).join(', ')}
-       FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS given (${names.join(', ')}, number) ORDER BY number`,
+       FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')})
+         WITH ORDINALITY AS given (${names.join(', ')}, number)
+       ORDER BY number`,
       columns.map((_, at) => others.map((row) => (at < key.length ? row.key[at]! : row.cells[at - key.length]!))),
     );
     return others.filter((_, at) => !take(typed[at]!));

@@ -37,7 +37,8 @@ export async function updateUntouched(
   // separately, with IS DISTINCT FROM because a composite of NULLs counts as IS NULL.
   const isSame = columns.map(({ name }, at) => {
     const [cell, was] = [`old.${quoteName(name)}`, `new.b${at}`];
-    return `(${cell} IS DISTINCT FROM NULL) = (${was} IS NOT NULL) AND pg_catalog.format('%s', ${cell}) COLLATE "C" = COALESCE(${was}, '')`;
+    return `(${cell} IS DISTINCT FROM NULL) = (${was} IS NOT NULL)
+      AND pg_catalog.format('%s', ${cell}) COLLATE "C" = COALESCE(${was}, '')`;
   });
   const names = [...key.map((_, at) => `k${at}`), ...columns.flatMap((_, at) => [`b${at}`, `a${at}`])];
   const values = [
@@ -45,7 +46,8 @@ export async function updateUntouched(
     ...columns.flatMap((_, at) => [rows.map((row) => row.before[at]!), rows.map((row) => row.after[at]!)]),
   ];
   const text = `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')}
-    FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS new (${names.join(', ')}, number)
+    FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')})
+      WITH ORDINALITY AS new (${names.join(', ')}, number)
     WHERE ${[isRow, ...isSame].join(' AND ')} RETURNING (new.number - 1)::int`;
   const written = await client.query<[number]>({ text, values: values.map(arrayText), rowMode: 'array' });
   return new Set(written.rows.map(([at]) => at));

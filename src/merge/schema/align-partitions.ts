@@ -41,10 +41,15 @@ interface Partition {
 type Partitions = ReadonlyMap<string, Partition>;
 type Step = readonly [Client, string];
 
-const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'key', pg_get_partkeydef(c.oid),
-    'parents', ARRAY(SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid AND NOT c.relispartition ORDER BY inhseqno), 'of', (
-    SELECT json_build_object('schema', pn.nspname, 'name', p.relname, 'bound', pg_get_expr(c.relpartbound, c.oid))
-    FROM pg_inherits JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace WHERE c.relispartition AND inhrelid = c.oid))::text
+const TABLES = `SELECT json_build_object(
+    'schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'key', pg_get_partkeydef(c.oid),
+    'parents', ARRAY(
+      SELECT inhparent::regclass::text FROM pg_inherits
+      WHERE inhrelid = c.oid AND NOT c.relispartition ORDER BY inhseqno),
+    'of', (
+      SELECT json_build_object('schema', pn.nspname, 'name', p.relname, 'bound', pg_get_expr(c.relpartbound, c.oid))
+      FROM pg_inherits JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace
+      WHERE c.relispartition AND inhrelid = c.oid))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'f') AND c.oid >= 16384 AND c.relpersistence <> 't' ORDER BY c.oid`;
 /** The SQLSTATEs for a change that rows, definitions or privileges prevent, or that would run a user function. */

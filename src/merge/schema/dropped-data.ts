@@ -24,8 +24,11 @@ interface Compared {
 }
 
 /** Selects a table and all tables that inherit from it. */
-const HEIRS = `WITH RECURSIVE heirs (heir) AS (SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM heirs JOIN pg_inherits ON inhparent = heir)
-  SELECT nspname AS schema, relname AS name FROM heirs JOIN pg_class c ON c.oid = heir JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r'`;
+const HEIRS = `WITH RECURSIVE heirs (heir) AS (
+    SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM heirs JOIN pg_inherits ON inhparent = heir)
+  SELECT nspname AS schema, relname AS name
+  FROM heirs JOIN pg_class c ON c.oid = heir JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relkind = 'r'`;
 
 /**
  * Returns the encoded IDs of the affected tables and columns. The target's tables are read as their owners.

@@ -20,7 +20,8 @@ const PARENTS = `SELECT format('%I.%I', nspname, relname) AS name FROM pg_inheri
 const REDECLARED = `SELECT attname AS name, attnotnull AS "isNotNull", pg_get_expr(adbin, adrelid) AS default,
     format_type(atttypid, atttypmod) || COALESCE(' COLLATE ' || NULLIF(attcollation, 0)::regcollation, '') AS type
   FROM pg_attribute LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-  WHERE attrelid = to_regclass($1) AND attislocal AND attinhcount > 0 AND attgenerated = '' AND attidentity = '' ORDER BY attnum`;
+  WHERE attrelid = to_regclass($1) AND attislocal AND attinhcount > 0 AND attgenerated = '' AND attidentity = ''
+  ORDER BY attnum`;
 
 /** Maps planned statements to the ones to run instead. */
 export async function inheritingStatements(theirs: Client, planned: readonly string[]): Promise<Map<string, string>> {

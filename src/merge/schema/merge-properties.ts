@@ -30,7 +30,8 @@ interface Wanted {
 
 /** Matches the relations that this transaction has altered, judging by its locks. */
 const IS_ALTERED = `c.oid IN (
-  SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
+  SELECT relation FROM pg_locks
+  WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
 /** Matches a REVOKE on a relation. It takes no lock, and also revokes the privileges on the relation's columns. */
 const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FROM /;
 /** The properties that pg-delta covers as facts unless the column is inherited. The same is true of grants. */

@@ -46,8 +46,11 @@ export function ownedIn(statement: string): Owned | undefined {
   return name === undefined ? undefined : { schema: schema!, name, isDomain: kind === 'ALTER DOMAIN' };
 }
 
-const OWNED =
-  /^(ALTER DOMAIN|ALTER (?:FOREIGN )?TABLE(?: ONLY)?|CREATE (?:UNLOGGED )?TABLE "(?:[^"]|"")+"\."(?:[^"]|"")+" PARTITION OF) "((?:[^"]|"")+)"\."((?:[^"]|"")+)" /;
+const NAME_TEXT = '(?:[^"]|"")+';
+const NEW_PARTITION = `CREATE (?:UNLOGGED )?TABLE "${NAME_TEXT}"\\."${NAME_TEXT}" PARTITION OF`;
+const OWNED = new RegExp(
+  `^(ALTER DOMAIN|ALTER (?:FOREIGN )?TABLE(?: ONLY)?|${NEW_PARTITION}) "(${NAME_TEXT})"\\."(${NAME_TEXT})" `,
+);
 
 export function columnKey(schema: string, table: string, column: string): string {
   return quoteName(schema, table, column);

@@ -60,7 +60,9 @@ export async function refreshViews(
     const {
       rows: [owned],
     } = await ours.query<Owned>(
-      `SELECT nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass(${literal(view)}) AND relkind = 'm'`,
+      `SELECT nspname AS schema, relname AS name
+       FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+       WHERE c.oid = to_regclass(${literal(view)}) AND relkind = 'm'`,
     );
     if (owned === undefined) continue;
     await ours.query('SAVEPOINT refreshing');

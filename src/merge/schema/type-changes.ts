@@ -91,7 +91,8 @@ export async function typeChangeStatements(
   return statements;
 }
 
-const TYPE_OF_COLUMN = `(SELECT atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = (parse_ident($2))[1])`;
+const TYPE_OF_COLUMN = `(SELECT atttypid FROM pg_attribute
+  WHERE attrelid = to_regclass($1) AND attname = (parse_ident($2))[1])`;
 
 /** Describes a type. Both fields are null if the type does not exist. */
 interface TypeDescription {
@@ -103,7 +104,9 @@ interface TypeDescription {
 async function describeType(client: Client, oid: string, values: readonly string[]): Promise<TypeDescription> {
   const { rows } = await client.query<TypeDescription>(
     `SELECT ${bareTypeOf(oid)} AS "bareType",
-       (SELECT bool_or(e.typtype = 'e') FROM pg_type t JOIN pg_type e ON e.oid IN (t.oid, t.typelem) WHERE t.oid = ${oid}) AS "isEnum"`,
+       (SELECT bool_or(e.typtype = 'e')
+        FROM pg_type t JOIN pg_type e ON e.oid IN (t.oid, t.typelem)
+        WHERE t.oid = ${oid}) AS "isEnum"`,
     [...values],
   );
   return rows[0]!;

@@ -58,7 +58,8 @@ const CATALOGS = `SELECT oid, relname AS name, pg_relation_filenode(oid) AS file
 
 const ROLES = 'SELECT oid, rolname AS name FROM pg_roles';
 
-const WRITTEN = `SELECT 'pg_class'::regclass::oid AS catalog, oid::oid, false AS "isInCatalog" FROM unnest($1::oid[]) AS file, pg_filenode_relation(0, file) AS oid
+const WRITTEN = `SELECT 'pg_class'::regclass::oid AS catalog, oid::oid, false AS "isInCatalog"
+  FROM unnest($1::oid[]) AS file, pg_filenode_relation(0, file) AS oid
   WHERE oid::oid >= 16384`;
 
 /**
@@ -111,7 +112,8 @@ function describedBy(catalog: string, { whole, places }: ChangedRows): string {
   const bounds = (at: 0 | 1): string => `'{${whole.map((range) => `"(${range[at]},0)"`).join()}}'::tid[]`;
   const parts = [
     `${rows} ctid = ANY ('{${tids.join()}}')`,
-    `SELECT pages.* FROM unnest(${bounds(0)}, ${bounds(1)}) AS bounds (low, high), LATERAL (${rows} ctid > low AND ctid < high OFFSET 0) AS pages`,
+    `SELECT pages.* FROM unnest(${bounds(0)}, ${bounds(1)}) AS bounds (low, high),
+      LATERAL (${rows} ctid > low AND ctid < high OFFSET 0) AS pages`,
   ];
   return `SELECT described.*, true FROM (${parts.join(' UNION ALL ')}) AS written,
     LATERAL (VALUES ${DESCRIBED[catalog] ?? UNKNOWN}) AS described (catalog, object) WHERE object <> 0`;

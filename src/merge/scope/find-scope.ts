@@ -71,7 +71,8 @@ const LETTERS = new Map([
   [PG_NAMESPACE, 'n'],
 ]);
 
-const TABLES = `SELECT tableoid AS catalog, oid FROM pg_class WHERE relname = ANY ($1::name[]) AND relkind IN ('r', 'p')`;
+const TABLES = `SELECT tableoid AS catalog, oid FROM pg_class
+  WHERE relname = ANY ($1::name[]) AND relkind IN ('r', 'p')`;
 
 /** Sets the scope of all sessions (core/scope.ts). Returns undefined if the whole schema must be read. */
 export async function findScope({

@@ -47,7 +47,8 @@ const BY_NAME = NAMED.map(
     name,
     schema,
   ]) => `SELECT found.*, is_affected FROM unnest($4::name[], $5::bool[]) AS wanted (name, is_affected), LATERAL (
-    SELECT tableoid, oid FROM ${catalog} WHERE ${name} = name AND ${schema} = ANY (ARRAY(TABLE schemas)) OFFSET 0) AS found`,
+    SELECT tableoid, oid FROM ${catalog}
+    WHERE ${name} = name AND ${schema} = ANY (ARRAY(TABLE schemas)) OFFSET 0) AS found`,
 );
 const NAME_OF = NAMED.map(
   ([catalog, name, schema]) =>
@@ -55,12 +56,14 @@ const NAME_OF = NAMED.map(
 );
 
 const isForeignKey = (catalog: string, oid: string, condition = 'true'): string =>
-  `(${catalog} = 'pg_constraint'::regclass AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
+  `(${catalog} = 'pg_constraint'::regclass
+    AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
 /**
  * Matches foreign keys that propagate IDs. A column of a unique index may be referenced in turn, and Django identifies
  * a permission by its content type.
  */
-const PASSES_ON_IDS = `(EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)
+const PASSES_ON_IDS = `(
+  EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)
   OR (SELECT relname FROM pg_class WHERE oid = confrelid) = 'django_content_type')`;
 
 /**
@@ -73,17 +76,21 @@ const RELATED = `WITH RECURSIVE schemas AS (SELECT oid FROM pg_namespace WHERE n
     UNION SELECT next.* FROM related, LATERAL (
       SELECT refclassid, refobjid, is_affected AND deptype <> 'n' FROM pg_depend
         WHERE classid = catalog AND objid = object AND deptype NOT IN ('e', 'x')
-          AND (is_affected OR deptype <> 'n' OR ${isForeignKey('catalog', 'object', `NOT ${PASSES_ON_IDS}`)} IS NOT TRUE)
+          AND (is_affected OR deptype <> 'n'
+            OR ${isForeignKey('catalog', 'object', `NOT ${PASSES_ON_IDS}`)} IS NOT TRUE)
       UNION ALL SELECT classid, objid, is_affected FROM pg_depend
         WHERE refclassid = catalog AND refobjid = object AND deptype NOT IN ('e', 'x')
           AND (deptype <> 'n' OR is_affected AND ${isForeignKey('classid', 'objid')} IS NOT TRUE)
           AND (is_affected OR catalog <> 'pg_namespace'::regclass)
       OFFSET 0) AS next)
-  SELECT catalog, object AS oid, is_affected AS "isAffected", name, (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
-  FROM (TABLE related LIMIT $7) AS found LEFT JOIN LATERAL (${NAME_OF.join(' UNION ALL ')} LIMIT 1) AS named (name, namespace) ON true`;
+  SELECT catalog, object AS oid, is_affected AS "isAffected", name,
+    (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
+  FROM (TABLE related LIMIT $7) AS found
+    LEFT JOIN LATERAL (${NAME_OF.join(' UNION ALL ')} LIMIT 1) AS named (name, namespace) ON true`;
 
 const REFERENCING_KEYS = `SELECT DISTINCT objid AS oid FROM pg_depend
-  WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY ($1) AND deptype = 'n' AND ${isForeignKey('classid', 'objid')}`;
+  WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY ($1) AND deptype = 'n'
+    AND ${isForeignKey('classid', 'objid')}`;
 
 /** The OIDs of the foreign keys that reference an affected table. */
 export async function readReferencingKeys(client: Client, objects: readonly Root[]): Promise<number[]> {

@@ -27,8 +27,10 @@ export type CatalogValues = ReadonlyMap<string, string>;
 const columnsOf = (
   catalogs: readonly string[],
 ): string => `SELECT json_build_object('catalog', attrelid::regclass, 'name', attname, 'type', atttypid::regtype,
-    'target', min(pktable::text) FILTER (WHERE cardinality(fkcols) = 1), 'relation', min(fkcols[1]) FILTER (WHERE pkcols[2] = 'attnum'))::text
-  FROM pg_attribute LEFT JOIN pg_get_catalog_foreign_keys() ON fktable = attrelid AND fkcols[cardinality(fkcols)] = attname::text
+    'target', min(pktable::text) FILTER (WHERE cardinality(fkcols) = 1),
+    'relation', min(fkcols[1]) FILTER (WHERE pkcols[2] = 'attnum'))::text
+  FROM pg_attribute
+    LEFT JOIN pg_get_catalog_foreign_keys() ON fktable = attrelid AND fkcols[cardinality(fkcols)] = attname::text
   WHERE attrelid = ANY ('{${catalogs.join()}}'::regclass[]) AND attnum > 0 GROUP BY attrelid, attname, atttypid`;
 
 /** SQL for the columns whose type does not determine how to read them. */
@@ -61,7 +63,8 @@ const EXPRESSIONS: Readonly<Record<string, string>> = {
 
 /** SQL for an object's description. Null for a temporary object, and for one that no longer exists. */
 const OBJECT_NAME = `CASE WHEN class = 'pg_database'::regclass THEN 'the database' ELSE (
-  SELECT type || ' ' || identity FROM pg_identify_object(class, id, part) WHERE identity !~ '\\mpg_(toast_)?temp(_\\d+)?\\.') END`;
+  SELECT type || ' ' || identity FROM pg_identify_object(class, id, part)
+  WHERE identity !~ '\\mpg_(toast_)?temp(_\\d+)?\\.') END`;
 
 /** Returns the columns that the selected catalogs have in the server's major version. */
 export function readCatalogColumns(client: Client, selections: readonly Selection[]): Promise<CatalogColumn[]> {

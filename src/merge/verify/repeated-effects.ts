@@ -11,8 +11,11 @@ import { SHARED_MIGRATION } from '../rows/tool-tables.ts';
  */
 const FIRING = `SELECT DISTINCT root, format('%s %I', kind, name)
   FROM unnest($1::oid[]) AS root, LATERAL (SELECT root UNION SELECT relid FROM pg_partition_tree(root)) AS parts (part),
-    LATERAL (SELECT 'trigger', tgname FROM pg_trigger WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
-      UNION ALL SELECT 'rule', rulename FROM pg_rewrite WHERE ev_class = part AND ev_enabled IN ('A', 'R')) AS found (kind, name)
+    LATERAL (
+      SELECT 'trigger', tgname FROM pg_trigger WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
+      UNION ALL
+      SELECT 'rule', rulename FROM pg_rewrite WHERE ev_class = part AND ev_enabled IN ('A', 'R')
+    ) AS found (kind, name)
   ORDER BY 1, 2`;
 
 export async function notesOnFiredTriggers(

@@ -36,7 +36,8 @@ const MERGE_ROLE = /strata_merge_[0-9a-f]{16}/g;
  */
 const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
   FROM pg_locks LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE pid = pg_backend_pid() AND relation >= 16384 AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')`;
+  WHERE pid = pg_backend_pid() AND relation >= 16384
+    AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')`;
 
 /**
  * Adds a conflict for each mismatch. `attaching` has the statements that attached tables which the facts still treat as

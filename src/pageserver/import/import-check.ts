@@ -160,7 +160,9 @@ function refuseTablespaces(dataDir: string): void {
   });
   if (found.length === 0) return;
   throw new ImportError(
-    `${dataDir} has user-defined tablespaces (${found.join(', ')}), which are not supported: move their contents to pg_default (ALTER DATABASE … SET TABLESPACE, ALTER TABLE ALL IN TABLESPACE …) and drop them`,
+    `${dataDir} has user-defined tablespaces (${found.join(', ')}), which are not supported: ` +
+      `move their contents to pg_default (ALTER DATABASE … SET TABLESPACE, ALTER TABLE ALL IN TABLESPACE …) ` +
+      'and drop them',
   );
 }
 

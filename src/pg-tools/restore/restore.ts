@@ -33,7 +33,8 @@ type OnTable = (name: string, tableCount: number) => void;
  * Overrides the database's own settings. `lc_monetary` is fixed because a money value such as `1.234,50` means a
  * different amount in another locale.
  */
-const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0; SET lc_monetary = 'C'`;
+const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0;
+  SET lc_monetary = 'C'`;
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
 /** Statements that are skipped, because the database already exists and its owner owns everything. */
 const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;

@@ -89,9 +89,9 @@ function isWhole(value: string): boolean {
 }
 
 function isPsqlLine(string: string): boolean {
-  return /^(?:\$\s+)?(?:PG[A-Z_]+=\S+\s+)*(?:\S*\/)?(?:psql|pg_dump|pgcli|pg_restore|pg_isready)(?:\.exe)?(?:\s|$)/.test(
-    string,
-  );
+  const prefix = /(?:\$\s+)?(?:PG[A-Z_]+=\S+\s+)*/;
+  const program = /(?:\S*\/)?(?:psql|pg_dump|pgcli|pg_restore|pg_isready)(?:\.exe)?(?:\s|$)/;
+  return new RegExp(`^${prefix.source}${program.source}`).test(string);
 }
 
 function hasKeywords(string: string): boolean {

@@ -30,16 +30,20 @@ const SOURCE_QUERY = `
   SELECT json_build_object(
     'version', current_setting('server_version_num')::int,
     'tables', (SELECT count(*) ${USERS_TABLES}),
-    'bytes', (SELECT coalesce(sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)), 0) ${USERS_TABLES})
+    'bytes', (SELECT coalesce(sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)), 0)
+                ${USERS_TABLES})
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
     'properties', (${PROPERTIES_QUERY}))`;
 /** Matches the error with which the router of a sharded database rejects `SOURCE_QUERY`. */
 const ROUTER_REJECTION = /\bST-S\d{3}: /;
 const DATABASES_QUERY = `
-  SELECT coalesce(json_agg(d), '[]') FROM (SELECT datname AS name, CASE WHEN has_database_privilege(oid, 'CONNECT') THEN pg_database_size(oid)::float8 END AS bytes
+  SELECT coalesce(json_agg(d), '[]') FROM (
+    SELECT datname AS name,
+      CASE WHEN has_database_privilege(oid, 'CONNECT') THEN pg_database_size(oid)::float8 END AS bytes
     FROM pg_database WHERE datallowconn AND NOT datistemplate
-     AND (datname <> current_database() OR datname <> 'postgres' OR EXISTS (SELECT ${USERS_TABLES})) ORDER BY datname) AS d`;
+     AND (datname <> current_database() OR datname <> 'postgres' OR EXISTS (SELECT ${USERS_TABLES}))
+    ORDER BY datname) AS d`;
 
 export async function openServerSource(from: string, options: SourceOptions): Promise<ImportSource> {
   const parameters = withDefaults(readConnectionString(from), options.environment);

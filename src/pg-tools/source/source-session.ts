@@ -247,7 +247,8 @@ function tlsWays(parameters: ConnectionParameters, { host, address }: Server): (
 async function isWanted(client: Client, attributes: string): Promise<boolean> {
   if (attributes === 'any' || attributes === 'prefer-standby') return true;
   const { rows } = await client.query<{ standby: boolean; writable: boolean }>(
-    `SELECT pg_is_in_recovery() AS standby, NOT pg_is_in_recovery() AND reset_val = 'off' AS writable FROM pg_settings WHERE name = 'default_transaction_read_only'`,
+    `SELECT pg_is_in_recovery() AS standby, NOT pg_is_in_recovery() AND reset_val = 'off' AS writable
+     FROM pg_settings WHERE name = 'default_transaction_read_only'`,
   );
   const { standby, writable } = rows[0]!;
   if (attributes === 'primary') return !standby;

@@ -37,7 +37,9 @@ export class ResultWriter {
       const name = JSON.stringify(description.toString('utf8', at, end));
       const typeId = description.readUInt32BE(end + 7);
       const place = `"tableID":${description.readUInt32BE(end + 1)},"columnID":${description.readInt16BE(end + 5)}`;
-      const size = `"dataTypeSize":${description.readInt16BE(end + 11)},"dataTypeModifier":${description.readInt32BE(end + 13)}`;
+      const size =
+        `"dataTypeSize":${description.readInt16BE(end + 11)},` +
+        `"dataTypeModifier":${description.readInt32BE(end + 13)}`;
       fields.push(`{"name":${name},"dataTypeID":${typeId},${place},${size},"format":"text"}`);
       columns.push({ typeId, key: `${name}:` });
       at = end + 19;

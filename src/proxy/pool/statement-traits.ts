@@ -25,8 +25,16 @@ const ENDS_TRANSACTION = /^(?:commit|end|rollback|abort|prepare\s+transaction)\b
 const CONCERNS_POOL = /^\s*(?:show\s+strata\.|select\s+pg_cancel_backend\b)/i;
 const DEALLOCATE = /^deallocate\b/i;
 const READ = /^\(*\s*(?:select|values|table|show)\b/i;
-const WRITE =
-  /^(?:insert|update|delete|merge|truncate|create|alter|drop|grant|revoke|comment|refresh|reindex|vacuum|analyze|cluster|repack|listen|notify)\b|^with\b.*\b(?:insert\s+into|delete\s+from|merge\s+into|update)\b|^copy\b.*\bfrom\b|^(?:begin|start|set\s+transaction)\b.*\b(?:read\s+write|serializable)\b/is;
+const DATA_CHANGE = /insert|update|delete|merge|truncate/;
+const WRITING_UTILITY = /create|alter|drop|grant|revoke|comment|refresh|reindex|vacuum|analyze|cluster|repack/;
+const WRITING_CTE = /^with\b.*\b(?:insert\s+into|delete\s+from|merge\s+into|update)\b/;
+const COPY_FROM = /^copy\b.*\bfrom\b/;
+const WRITING_TRANSACTION = /^(?:begin|start|set\s+transaction)\b.*\b(?:read\s+write|serializable)\b/;
+const WRITE = new RegExp(
+  `^(?:${DATA_CHANGE.source}|${WRITING_UTILITY.source}|listen|notify)\\b|` +
+    `${WRITING_CTE.source}|${COPY_FROM.source}|${WRITING_TRANSACTION.source}`,
+  'is',
+);
 const LOCKING = /\bfor\s+(?:no\s+key\s+)?(?:update|share|key)\b|\binto\b/i;
 
 const ZERO = 0x30;

@@ -10,7 +10,9 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 /** The process IDs that the pool gives its clients start here, above any real PID. */
 export const FIRST_PROCESS_ID = 0x40000000;
 /** Replaces a prepared `SELECT pg_cancel_backend($1)`; the pool cancels its own clients (own-commands.ts). */
-export const CANCEL_BOUND = `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} THEN pg_catalog.pg_cancel_backend($1) ELSE true END AS pg_cancel_backend`;
+export const CANCEL_BOUND =
+  `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} ` +
+  `THEN pg_catalog.pg_cancel_backend($1) ELSE true END AS pg_cancel_backend`;
 
 /**
  * The prefix of statement names on server connections. It is random, so that a client's EXECUTE, DEALLOCATE and PREPARE

@@ -67,7 +67,8 @@ const BACKSLASH = 0x5c;
 const READ_SETTINGS = {
   ...ownStatement(`SELECT pg_catalog.convert_to(pg_catalog.json_build_array(pg_catalog.current_schemas(true),
     pg_catalog.current_setting('strata.scatter', true), pg_catalog.current_setting('strata.multi_shard', true),
-    pg_catalog.current_setting('DateStyle'), pg_catalog.current_setting('extra_float_digits'))::pg_catalog.text, 'UTF8')`),
+    pg_catalog.current_setting('DateStyle'),
+    pg_catalog.current_setting('extra_float_digits'))::pg_catalog.text, 'UTF8')`),
   parameters: { encoded: Buffer.alloc(4), resultFormats: Buffer.from([0, 1, 0, 1]) },
 };
 

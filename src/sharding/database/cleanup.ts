@@ -4,8 +4,11 @@ import { SAFE_PATH } from './tables.ts';
 /** Heap pages per cleanup batch (4 MB). */
 const BATCH_PAGES = 512;
 
+const NEXT_BATCH = `jsonb_build_object('place', next.place, 'file', file, 'page', page)`;
+
 export const CLEANUP = `
-  CREATE FUNCTION strata_shards.foreign_rows(owned int4range) RETURNS TABLE (place bigint, relation regclass, statement text)
+  CREATE FUNCTION strata_shards.foreign_rows(owned int4range)
+  RETURNS TABLE (place bigint, relation regclass, statement text)
   LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT place, relation, format('DELETE FROM ONLY %s t WHERE %s', relation,
       CASE class WHEN 'sharded' THEN format('NOT %s OPERATOR(pg_catalog.<@) %L::int4range', bucket, owned)
@@ -41,7 +44,7 @@ export const CLEANUP = `
         format($q$%s AND ctid >= '(%s,0)' AND ctid < '(%s,0)'$q$, next.statement, page, page + ${BATCH_PAGES}));
       page := page + ${BATCH_PAGES};
       UPDATE strata_shards.shard SET cleaned = jsonb_build_object('task', task) || CASE
-        WHEN page * 8192 < pg_relation_size(next.relation) THEN jsonb_build_object('place', next.place, 'file', file, 'page', page)
+        WHEN page * 8192 < pg_relation_size(next.relation) THEN ${NEXT_BATCH}
         ELSE jsonb_build_object('place', next.place + 1) END;
       RETURN false;
     END $$`;

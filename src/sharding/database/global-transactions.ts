@@ -8,6 +8,10 @@ export const GLOBAL_LOCK = `${LOCKS}, 1`;
 /** Advisory lock that is held in shared mode while a two-phase commit is being decided. */
 export const DECISION_LOCK = `${LOCKS}, 2`;
 
+const NEEDS_TRIGGER_CHANGE = `(class = 'reference') = (tgname IS NULL)`;
+const BUCKET_RANGE = `int4range((argument ->> 'first')::int, (argument ->> 'end')::int)`;
+const NEW_TABLE_HINT = `'Create a new table, declare it, and copy the rows.'`;
+
 export const GLOBAL_TRANSACTIONS = `
   CREATE FUNCTION strata_shards.oids() RETURNS TABLE (name text, id bigint) LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT format('type %s.%I', typnamespace::regnamespace, typname), oid::bigint FROM pg_type WHERE oid >= 16384
@@ -43,7 +47,7 @@ export const GLOBAL_TRANSACTIONS = `
           USING ERRCODE = 'feature_not_supported';
       END LOOP;
       FOR t IN SELECT relation, class = 'reference' AS is_wanted FROM strata_shards.user_tables()
-        LEFT JOIN pg_trigger ON tgrelid = relation AND tgname = 'strata_reference' WHERE (class = 'reference') = (tgname IS NULL)
+        LEFT JOIN pg_trigger ON tgrelid = relation AND tgname = 'strata_reference' WHERE ${NEEDS_TRIGGER_CHANGE}
       LOOP
         IF t.is_wanted THEN PERFORM strata_shards.record_changes(t.relation, 'strata_reference');
         ELSE EXECUTE format('DROP TRIGGER strata_reference ON %s', t.relation);
@@ -54,7 +58,8 @@ export const GLOBAL_TRANSACTIONS = `
     END $$;
 
   -- Returns the ID of the schema. The row lock fails if the transaction's snapshot is older than the last such change.
-  CREATE FUNCTION strata_shards.begin_global(is_exclusive boolean, is_home boolean) RETURNS int LANGUAGE plpgsql ${SAFE_PATH} AS $$
+  CREATE FUNCTION strata_shards.begin_global(is_exclusive boolean, is_home boolean) RETURNS int
+  LANGUAGE plpgsql ${SAFE_PATH} AS $$
     DECLARE schema_id int;
     BEGIN
       -- Postgres cannot detect a deadlock that spans shards.
@@ -96,7 +101,7 @@ export const GLOBAL_TRANSACTIONS = `
       CASE argument ->> 'action'
         WHEN 'begin' THEN result := to_json(strata_shards.begin_global(
           (argument ->> 'isExclusive')::boolean, (argument ->> 'isHome')::boolean));
-        WHEN 'clean' THEN PERFORM strata_shards.clean_all(int4range((argument ->> 'first')::int, (argument ->> 'end')::int));
+        WHEN 'clean' THEN PERFORM strata_shards.clean_all(${BUCKET_RANGE});
           PERFORM strata_shards.expose_guards(to_regclass(argument ->> 'exposed'));
         WHEN 'describe' THEN result := CASE argument ->> 'only'
           WHEN 'checksums' THEN json_build_object('checksums', strata_shards.checksums(true))
@@ -126,7 +131,7 @@ export const GLOBAL_TRANSACTIONS = `
         EXECUTE format('SELECT EXISTS (SELECT FROM %s)', relation) INTO has_rows;
         IF has_rows THEN
           RAISE 'cannot change the class of table %, because it has rows', relation
-            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Create a new table, declare it, and copy the rows.';
+            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = ${NEW_TABLE_HINT};
         END IF;
       END LOOP;
     END $$`;

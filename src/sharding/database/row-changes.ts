@@ -6,6 +6,8 @@
  */
 import { EXACT_TEXT, SAFE_PATH } from './tables.ts';
 
+const DELETE_BY_KEY = `'DELETE FROM ONLY %s t USING %s r WHERE %s AND %s = %s'`;
+
 export const ROW_CHANGES = `
   CREATE OR REPLACE FUNCTION strata_shards.record_change() RETURNS trigger
   LANGUAGE plpgsql SECURITY DEFINER ${EXACT_TEXT} AS $$
@@ -27,7 +29,8 @@ export const ROW_CHANGES = `
     END $$;
 
   -- An internal trigger appears in no dump, and DISABLE TRIGGER USER leaves it alone.
-  CREATE FUNCTION strata_shards.record_changes(relation regclass, name name) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+  CREATE FUNCTION strata_shards.record_changes(relation regclass, name name) RETURNS void
+  LANGUAGE plpgsql ${SAFE_PATH} AS $$
     BEGIN
       EXECUTE format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW
         EXECUTE FUNCTION strata_shards.record_change()', name, relation);
@@ -98,7 +101,7 @@ export const ROW_CHANGES = `
         FROM strata_shards.batch_tables(batch, 'sharded')
       LOOP
         deleted := strata_shards.change_quietly(b.relation, CASE WHEN b.same_key IS NOT NULL
-          THEN format('DELETE FROM ONLY %s t USING %s r WHERE %s AND %s = %s', b.relation, b.removed, b.same_key, b.stored, b.given)
+          THEN format(${DELETE_BY_KEY}, b.relation, b.removed, b.same_key, b.stored, b.given)
           ELSE format($q$DELETE FROM ONLY %1$s WHERE ctid = ANY (ARRAY(
             WITH r AS (SELECT %4$s AS line, count(*) FROM %2$s r GROUP BY 1)
             SELECT place FROM (

@@ -30,8 +30,12 @@ export interface AllShardsPlan {
   readonly switchesTriggers?: string;
 }
 
-const DEFINITIONS =
-  /^(?:Create|CreateSchema|CreateSeq|CreateEnum|CreateDomain|CreateRange|CreateFunction|CreateTrig|CreatePolicy|CreateStats|CreateExtension|CreateRole|CompositeType|Define|Index|View|AlterTable|AlterSeq|AlterEnum|AlterDomain|AlterFunction|AlterPolicy|AlterOwner|AlterObjectSchema|AlterExtension|AlterRole|AlterRoleSet|AlterDefaultPrivileges|Rename|Drop|DropRole|DropOwned|ReassignOwned|Comment|Grant|GrantRole|Truncate)Stmt$/;
+const DEFINED_KINDS =
+  `Create CreateSchema CreateSeq CreateEnum CreateDomain CreateRange CreateFunction CreateTrig CreatePolicy
+  CreateStats CreateExtension CreateRole CompositeType Define Index View AlterTable AlterSeq AlterEnum
+  AlterDomain AlterFunction AlterPolicy AlterOwner AlterObjectSchema AlterExtension AlterRole AlterRoleSet
+  AlterDefaultPrivileges Rename Drop DropRole DropOwned ReassignOwned Comment Grant GrantRole Truncate`.split(/\s+/);
+const DEFINITIONS = new RegExp(`^(?:${DEFINED_KINDS.join('|')})Stmt$`);
 const SERIAL = /^(?:small|big)?serial\d?$/;
 const DEFINITION: AllShardsPlan = { route: 'all', isSeparate: false, changesSchema: true, needsClean: false };
 

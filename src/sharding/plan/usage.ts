@@ -13,9 +13,10 @@ const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
 /** Functions that depend on the state of one server, in addition to the volatile ones. */
 const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
 const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
+const GENERATORS = /random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)/;
+const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role)/;
 /** Exceptions among the volatile and server-specific functions, which are equally valid on any shard. */
-const ANY_SERVER =
-  /^(?:random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)|pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role))$/;
+const ANY_SERVER = new RegExp(`^(?:${GENERATORS.source}|${UTILITIES.source})$`);
 /** Limits that bound the analysis time, because each reference to a view or CTE analyzes it again. */
 const EXPANSIONS_MAX = 2000;
 const NODES_MAX = 2_000_000;

@@ -11,8 +11,8 @@ import { notScatterable } from './sql.ts';
 
 const NODES: ReadonlySet<string> = new Set(
   `A_ArrayExpr A_Const A_Expr A_Indices A_Indirection A_Star BoolExpr BooleanTest CaseExpr CaseWhen CoalesceExpr
-  CollateClause ColumnRef FuncCall Integer JoinExpr List MinMaxExpr NamedArgExpr NullTest ParamRef RangeFunction RangeSubselect
-  RangeVar ResTarget RowExpr SQLValueFunction SelectStmt SortBy String SubLink TypeCast`.split(/\s+/),
+  CollateClause ColumnRef FuncCall Integer JoinExpr List MinMaxExpr NamedArgExpr NullTest ParamRef RangeFunction
+  RangeSubselect RangeVar ResTarget RowExpr SQLValueFunction SelectStmt SortBy String SubLink TypeCast`.split(/\s+/),
 );
 const CLAUSES = {
   withClause: 'WITH',

@@ -117,7 +117,8 @@ const RELATIONS = `
           SELECT typname FROM pg_type WHERE oid = atttypid AND typnamespace = 'pg_catalog'::regnamespace
             AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = attcollation AND NOT collisdeterministic)),
         'isNullable', NOT attnotnull OR EXISTS (
-          SELECT FROM pg_constraint WHERE conrelid = attrelid AND contype = 'n' AND conkey[1] = attnum AND NOT convalidated),
+          SELECT FROM pg_constraint
+          WHERE conrelid = attrelid AND contype = 'n' AND conkey[1] = attnum AND NOT convalidated),
         'isGenerated', attgenerated <> '',
         'hasSequence', attidentity <> '' OR EXISTS (
           SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
@@ -126,7 +127,9 @@ const RELATIONS = `
           SELECT FROM pg_sequence WHERE ${IS_SMALL_SEQUENCE} AND seqrelid IN (
             SELECT objid FROM pg_depend
             WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
-            UNION ALL SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
+            UNION ALL
+            SELECT refobjid FROM pg_attrdef d
+              JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
             WHERE adrelid = attrelid AND adnum = attnum)))
       FROM pg_attribute WHERE attrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND attnum > 0 AND NOT attisdropped
       ORDER BY attnum) AS columns,
@@ -156,7 +159,8 @@ const RELATIONS = `
             WHERE conrelid = c.oid AND conindid = indexrelid AND oprname = '='))
         ORDER BY k))
       FROM pg_index JOIN pg_class x ON x.oid = indexrelid
-      WHERE indrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND (indisunique OR indisexclusion) ORDER BY x.relname) AS "uniqueIndexes",
+      WHERE indrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND (indisunique OR indisexclusion)
+      ORDER BY x.relname) AS "uniqueIndexes",
     ARRAY(
       SELECT json_build_object(
         'name', conname, 'target', confrelid::int8, 'columns', ${columnNames('conrelid', 'conkey')},

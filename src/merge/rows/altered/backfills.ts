@@ -62,7 +62,8 @@ export class Backfills {
     }
     const insert = changes.find((change) => change.kind === 'insert');
     for (const at of insert === undefined ? [] : this.#ofTarget.splice(0)) {
-      const text = `SELECT FROM (SELECT ${this.#lineOf(at)} AS line FROM ${ownRows(this.#target)} LIMIT ${SAMPLED_ROWS}) AS sample
+      const text = `SELECT
+        FROM (SELECT ${this.#lineOf(at)} AS line FROM ${ownRows(this.#target)} LIMIT ${SAMPLED_ROWS}) AS sample
         HAVING bool_and(line <> $1)`;
       if (await exists(this.#sides.ours, text, [JSON.stringify([insert!.after[at]])]))
         this.#add(at, 'target', 'source');
@@ -73,7 +74,8 @@ export class Backfills {
   async notes(inserted: () => readonly Cells[]): Promise<string[]> {
     for (const { at, initial = null, filledCount } of this.#ofSource) {
       if (filledCount === 0) continue;
-      const unfilled = `SELECT FROM ${ownRows(this.#pair.beforeTable!)} OFFSET ${filledCount + this.#deletedCount} LIMIT 1`;
+      const unfilled = `SELECT FROM ${ownRows(this.#pair.beforeTable!)}
+        OFFSET ${filledCount + this.#deletedCount} LIMIT 1`;
       if (await exists(this.#sides.base, unfilled)) continue;
       const own = inserted().filter((row) => row[at] === initial).length;
       const text = `SELECT FROM ${ownRows(this.#target)} WHERE ${this.#lineOf(at)} = $1 OFFSET ${own} LIMIT 1`;

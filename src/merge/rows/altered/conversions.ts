@@ -39,8 +39,10 @@ interface ColumnState {
 
 const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned",
     relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS "hasChildren",
-    EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid OR confrelid IN (SELECT relid FROM pg_partition_tree(c.oid))) AS "isReferenced"
-  FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
+    EXISTS (SELECT FROM pg_constraint
+      WHERE confrelid = c.oid OR confrelid IN (SELECT relid FROM pg_partition_tree(c.oid))) AS "isReferenced"
+  FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+  WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
 
 export class Conversions {
   /** The statements to run after the rows are merged. */
