@@ -176,7 +176,7 @@ const KEYS = [0, 1, 2, 3, 4, 5];
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 
 test(
-  `among several branches each row is the newest that has reached it, or the answer says that nobody knows (seeds from ${SEED})`,
+  `merges among several branches keep the newest rows or report an uncertain base (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     let [sure, unsure] = [0, 0];

@@ -24,7 +24,7 @@ const CHANGES = [
 ];
 const STATEMENTS = [...CHANGES, 'VACUUM shared', 'VACUUM FULL shared'];
 
-test(`of random histories of rows that are a side's own, every row is its side's in the end (seed ${RUNS.seed})`, async () => {
+test(`repeated merges preserve random changes that each side makes to its own rows (seed ${RUNS.seed})`, async () => {
   const branches = await MergedBranches.of(platform);
   const some = fc.array(fc.tuple(fc.constantFrom(...STATEMENTS), fc.nat(99), fc.nat(1)), { maxLength: 8 });
   const each = CHANGES.flatMap((text) =>
