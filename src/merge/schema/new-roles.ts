@@ -7,17 +7,28 @@ import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { Sides } from './merge-facts.ts';
 
-/** Before Postgres 16 a membership has no more options than `admin`. */
-interface Member {
-  readonly name: string;
+/** Before Postgres 16, `admin` is the only option, and the grantor has no effect. */
+interface Membership {
+  readonly member: string;
+  /** Null for the platform's role. */
+  readonly grantor: string | null;
   readonly admin: boolean;
   readonly inherit: boolean | null;
   readonly set: boolean | null;
 }
 
-const MEMBERS = `SELECT pg_get_userbyid(member) AS name, bool_or(admin_option) AS admin,
-    bool_or((to_jsonb(m) ->> 'inherit_option')::bool) AS inherit, bool_or((to_jsonb(m) ->> 'set_option')::bool) AS set
-  FROM pg_auth_members m WHERE pg_get_userbyid(roleid) = $1 GROUP BY 1 ORDER BY 1`;
+/** `$2`: the roles of the target. If it lacks the role's creator, that one's creator gets ADMIN instead. */
+const MEMBERSHIPS = `WITH RECURSIVE memberships AS (
+    SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member, admin_option AS admin, inherit, set,
+        CASE WHEN grantor <> 10 AND set IS NOT NULL THEN pg_get_userbyid(grantor) END AS grantor
+      FROM pg_auth_members m, LATERAL (SELECT (to_jsonb(m) -> 'inherit_option')::bool AS inherit,
+        (to_jsonb(m) -> 'set_option')::bool AS set) AS options),
+  reached AS (
+    SELECT member, grantor, admin, inherit, set FROM memberships WHERE role = $1
+    UNION SELECT m.member, NULL, true, false, false FROM reached r JOIN memberships m ON m.role = r.member
+      WHERE r.member <> ALL ($2) AND r.admin AND r.grantor IS NULL AND m.admin AND m.grantor IS NULL
+        AND m.set IS NOT NULL)
+  SELECT * FROM reached WHERE member = ANY ($2) ORDER BY member, grantor`;
 
 export function rolesIn(facts: FactBase): string[] {
   return facts.facts().flatMap(({ id }) => (id.kind === 'role' ? [id.name] : []));
@@ -32,15 +43,34 @@ export function newRoles({ base, theirs, ours }: Sides): string[] {
 
 /** For a superuser, in one transaction. `present`: the roles of ours. */
 export async function creationOf(theirs: Client, role: string, present: readonly string[]): Promise<string> {
-  const { rows } = await theirs.query<Member>(MEMBERS, [role]);
-  const grants = rows
-    .filter(({ name }) => present.includes(name))
-    .map(({ name, admin, inherit, set }) => {
-      const options =
-        inherit === null ? (admin ? ' WITH ADMIN OPTION' : '') : ` WITH ADMIN ${admin}, INHERIT ${inherit}, SET ${set}`;
-      return `GRANT ${quoteName(role)} TO ${quoteName(name)}${options}`;
-    });
+  const { rows } = await theirs.query<Membership>(MEMBERSHIPS, [role, present]);
+  const byPair = Map.groupBy(inGrantOrder(rows), ({ member, grantor }) => JSON.stringify([member, grantor]));
+  const grants = Array.from(byPair.values(), (same) => {
+    const { member, grantor, set } = same[0]!;
+    const has = (option: 'admin' | 'inherit' | 'set'): boolean => same.some((each) => each[option]);
+    const grant = `GRANT ${quoteName(role)} TO ${quoteName(member)}`;
+    if (set === null) return has('admin') ? `${grant} WITH ADMIN OPTION` : grant;
+    const options = `ADMIN ${has('admin')}, INHERIT ${has('inherit')}, SET ${has('set')}`;
+    return `${grant} WITH ${options}${grantor === null ? '' : ` GRANTED BY ${quoteName(grantor)}`}`;
+  });
   return [`CREATE ROLE ${quoteName(role)}`, ...grants].join('; ');
+}
+
+/**
+ * REVOKE removes only the memberships of one grantor, so each keeps its grantor, and follows the one that gives that
+ * role ADMIN. The role's creator replaces a grantor that the target lacks.
+ */
+function inGrantOrder(memberships: readonly Membership[]): Membership[] {
+  const ordered = new Set(memberships.filter(({ grantor }) => grantor === null));
+  const creator = [...ordered].find(({ admin }) => admin)?.member ?? null;
+  // The iteration includes the elements that it adds.
+  for (const { member, admin } of ordered) {
+    for (const each of memberships) if (admin && each.grantor === member) ordered.add(each);
+  }
+  const others = memberships
+    .filter((each) => !ordered.has(each))
+    .map((each) => ({ ...each, grantor: creator, admin: each.admin && each.member !== creator }));
+  return [...ordered, ...others];
 }
 
 export function noteOnRole(role: string): string {
