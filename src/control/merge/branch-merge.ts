@@ -233,8 +233,8 @@ async function merge(
     const run = (some: typeof merges) => merger.mergeRows(endpointId, some, end);
     const preview = (some: typeof merges) =>
       withCopy((copyId) => merger.mergeRows(copyId, some, { ...end, isPreview: true }), isRolledBack);
-    const isBounded = end.maxWaitMs !== undefined && !isPreview;
-    const outcomes = await (isBounded ? mergeAfterRehearsal(merges, preview, run) : run(merges));
+    const hasMaxWait = end.maxWaitMs !== undefined;
+    const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, hasMaxWait, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
       const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
       state.transaction(() => {
