@@ -291,7 +291,7 @@ export interface ComputeNode {
  * Goes up with every change of what owners are granted (compute/admin/owner-rights.ts), and of what each database has of the platform's (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters of an earlier one
  * get the rest at their next start.
  */
-export const RIGHTS_REVISION = 4;
+export const RIGHTS_REVISION = 5;
 
 /** Of an SQL function, about the project of its endpoint (compute/admin/branch-functions.ts). Those of earlier versions are still asked. */
 export interface SqlQuestion {

@@ -13,6 +13,7 @@ import type { PgVersion } from '../../postgres/version.ts';
 import { createOwnerGroup, OWNER_GROUP } from './admin.ts';
 import { createBranchFunctions } from './branch-functions.ts';
 import { hidePlatformSchema } from './platform-schema.ts';
+import { repairGrantors } from './role-administration.ts';
 import { createNodesView } from '../pgdata/compute-nodes.ts';
 
 const MARK = `strata.rights=${RIGHTS_REVISION}`;
@@ -97,7 +98,10 @@ export async function grantOwnerRights(client: Client, connect: Connect, pgVersi
     'SELECT FROM pg_db_role_setting JOIN pg_roles AS r ON r.oid = setrole WHERE rolname = $1 AND $2 = ANY (setconfig)',
     [OWNER_GROUP, MARK],
   );
-  if (marked.rowCount === 0) await renewOwnerRights(client, connect, pgVersion);
+  if (marked.rowCount !== 0) return;
+  await createOwnerGroup(client, pgVersion);
+  if (pgVersion >= 16) await repairGrantors(client);
+  await renewOwnerRights(client, connect, pgVersion);
 }
 
 /** Ignores the mark, which a major upgrade keeps although it loses some of the privileges. */

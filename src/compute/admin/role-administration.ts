@@ -48,6 +48,12 @@ const MANAGED_ROLES = `
        OR oid <> ${GROUP} AND (oid >= ${FIRST_NORMAL_OID} OR pg_has_role(${GROUP}, oid, 'USAGE')))
    ORDER BY oid`;
 
+/** The owners that have ADMIN on the role `$1` from the platform, and then the group if it has. */
+const ADMINS = `SELECT name FROM unnest(ARRAY(${RANKED_OWNERS}) || '${OWNER_GROUP}'::name)
+    WITH ORDINALITY AS candidates (name, rank)
+  WHERE EXISTS (SELECT FROM pg_auth_members
+    WHERE roleid = $1::regrole AND pg_get_userbyid(member) = name AND grantor = 10 AND admin_option) ORDER BY rank`;
+
 interface Membership {
   readonly role: string;
   readonly member: string;
@@ -58,16 +64,39 @@ interface Membership {
 
 /** For Postgres 16 or later. It can be repeated after a crash. */
 export async function letOwnersManageRoles(client: Client): Promise<void> {
-  const { rows: memberships } = await client.query<Membership>(
-    `SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member,
-            admin_option AS admin, inherit_option AS inherit, set_option AS set
-       FROM (${PLATFORM_GRANTS}) AS grants ORDER BY oid`,
-  );
+  const memberships = await readPlatformGrants(client);
   const adminsByRole = await grantAdmin(client);
   for (const membership of memberships) {
     const admins = adminsByRole.get(membership.role) ?? [];
     if (admins.length > 0) await grantAgain(client, membership, admins);
   }
+}
+
+/**
+ * For Postgres 16 or later. Release 0.3.0 left the platform as the grantor after an upgrade, an import or a schema
+ * copy. This grants those memberships again as an owner that already has ADMIN, so that no role gains a privilege.
+ */
+export async function repairGrantors(client: Client): Promise<void> {
+  for (const membership of await readPlatformGrants(client)) {
+    // Postgres itself gives the creator of a role such a membership.
+    if (!membership.inherit && !membership.set) continue;
+    const { rows } = await client.query<{ name: string }>(ADMINS, [escapeIdentifier(membership.role)]);
+    if (rows.length === 0) continue;
+    const admins = rows.map(({ name }) => name);
+    await grantAgain(client, membership, admins).catch((error: unknown) => {
+      // The membership stays as it is, and the compute starts.
+      if (!(error instanceof DatabaseError)) throw error;
+    });
+  }
+}
+
+async function readPlatformGrants(client: Client): Promise<Membership[]> {
+  const { rows } = await client.query<Membership>(
+    `SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member,
+            admin_option AS admin, inherit_option AS inherit, set_option AS set
+       FROM (${PLATFORM_GRANTS}) AS grants ORDER BY oid`,
+  );
+  return rows;
 }
 
 /** Resolves to the roles that got ADMIN on each role. */
