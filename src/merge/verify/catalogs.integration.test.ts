@@ -59,9 +59,15 @@ async function merge(
   const all = {
     ...{ database: 'all', comparison: { changed, isBase: true }, isTargetOfBase: true },
     ...{ settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs') },
+    prefer: 'ours' as const,
   };
   const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
   assert.deepEqual(outcome!.conflicts, []);
+  // A changed text search object is a conflict, and has its note once that is resolved.
+  assert.deepEqual(
+    outcome!.resolved!.filter(({ message }) => !/^the \w+ of text search /.test(message!)),
+    [],
+  );
   return outcome!;
 }
 

@@ -28,6 +28,8 @@ export interface Reported {
   readonly aspect?: string;
   /** The merge does apply a change after which the row is no longer selected. */
   readonly isResetMerged?: true;
+  /** Stored data is computed with it, so a change that the target lacks is a conflict. */
+  readonly isConflict?: true;
 }
 
 const MEMBERS = `SELECT classid, objid FROM pg_depend WHERE refclassid = 'pg_extension'::regclass AND deptype = 'e'`;
@@ -391,9 +393,14 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   pg_ts_config: { reported: [whole('cfgname cfgnamespace cfgowner cfgparser')] },
   pg_ts_config_map: {
     object: of('pg_ts_config', 'mapcfg'),
-    reported: [created('mapping', 'mapcfg maptokentype mapseqno mapdict', 'true')],
+    reported: [{ ...created('mapping', 'mapcfg maptokentype mapseqno mapdict', 'true'), isConflict: true }],
   },
-  pg_ts_dict: { reported: [whole('dictname dictnamespace dictowner dicttemplate dictinitoption', IS_CREATED)] },
+  pg_ts_dict: {
+    reported: [
+      whole('dictname dictnamespace dictowner', IS_CREATED),
+      { ...created('definition', 'dicttemplate dictinitoption', 'true'), isConflict: true },
+    ],
+  },
   pg_ts_parser: { reported: [whole('prsname prsnamespace prsstart prstoken prsend prsheadline prslextype')] },
   pg_ts_template: { reported: [whole('tmplname tmplnamespace tmplinit tmpllexize')] },
   pg_type: {

@@ -3,6 +3,7 @@
  * target after the merge's statements. So a change that did arrive has no note, and one that the statements lost has.
  */
 import type { Client } from 'pg';
+import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
 import { CATALOGS, type Reported } from './catalogs.ts';
@@ -11,8 +12,8 @@ import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } 
 export interface UnmergedChanges {
   /** For a merge that stopped at a conflict, which a missing object may have caused. */
   readonly notesAfterConflict: readonly string[];
-  /** Call it when all `statements` have run in the target. */
-  notesAfter(statements: readonly string[]): Promise<string[]>;
+  /** Call it when all `statements` have run in the target. It may add conflicts. */
+  notesAfter(statements: readonly string[], conflicts: Conflicts): Promise<string[]>;
 }
 
 interface Compared {
@@ -23,6 +24,10 @@ interface Compared {
 }
 
 const LISTED_MAX = 100;
+
+const CHANGE_OR_KEEP =
+  'make the same change in the target branch and rebuild the indexes and columns that use it, ' +
+  'or resolve with ours to keep the definition of the target branch';
 
 const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
   reported.map((rule) => ({ ...rule, catalog })),
@@ -43,19 +48,32 @@ export async function readUnmergedChanges(
   const neverMerged = all.filter(({ rule }) => CATALOGS[rule.catalog]!.merged === undefined);
   return {
     notesAfterConflict: listed(neverMerged.flatMap((each) => notesOn(each, each.ours))),
-    notesAfter: async (statements) => {
+    notesAfter: async (statements, conflicts) => {
       const mayChange = (each: Compared): boolean =>
         statements.length > 0 && !isShared(each.rule) && each.ours.size + each.theirs.size > 0;
       const again = all.filter(mayChange);
       const rulesAgain = again.map(({ rule }) => rule);
       const [results] = again.length === 0 ? [] : await read([sides.ours], rulesAgain);
-      return listed(all.flatMap((each) => notesOn(each, results?.[again.indexOf(each)] ?? each.ours, statements)));
+      const resultOf = (each: Compared): CatalogValues => results?.[again.indexOf(each)] ?? each.ours;
+      for (const each of all) if (each.rule.isConflict) addConflicts(each, resultOf(each), conflicts);
+      return listed(all.flatMap((each) => notesOn(each, resultOf(each), statements)));
     },
   };
 }
 
 function isShared({ catalog }: Selection): boolean {
   return CATALOGS[catalog]!.isShared === true;
+}
+
+/** An object that one of the branches lacks has only a note. */
+function addConflicts({ rule, base, theirs }: Compared, result: CatalogValues, conflicts: Conflicts): void {
+  for (const [object, there] of theirs) {
+    if (there === base.get(object) || there === (result.get(object) ?? there)) continue;
+    const subject = `the ${rule.aspect} of ${object}`;
+    const message = `${subject} changed in the source branch and cannot be merged: ${CHANGE_OR_KEEP}`;
+    const conflict = { kind: 'schema', schema: '', table: '', message, idText: `${subject}: ${there}` } as const;
+    if (conflicts.sideOf(conflict) !== 'ours') conflicts.add(conflict, ['ours']);
+  }
 }
 
 interface Note {
