@@ -23,6 +23,7 @@ import { findBroken, findBrokenInTables } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge } from './rows/merge-changes.ts';
+import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';
 import { notesOnLostObjects } from './rows/lost-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
@@ -31,7 +32,9 @@ import type { SchemaStep } from './schema/schema-step.ts';
 import { isTypeChange } from './schema/type-changes.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './rows/merge-sequences.ts';
 import { attempt, VIOLATIONS } from './core/attempt.ts';
+import { isGrant } from './core/granted-object.ts';
 import { DerivedData } from './derived/derived-data.ts';
+import { hasNewLabels } from './derived/changed-definitions.ts';
 import { namePendingLabels, withPendingLabels } from './schema/pending-labels.ts';
 import { withColumnsBack } from './core/old-cells.ts';
 import { withOwnersPath, type WithPath } from './core/owners-path.ts';
@@ -88,6 +91,8 @@ class Merger {
   #renames: Omit<AlignedNames, 'conflicts'> = { statements: [], reverse: [], replaced: [] };
   #pendingLabels: readonly Renaming[] = [];
   #derived!: DerivedData;
+  #hasNewLabels = false;
+  #editedTables: readonly EditedTable[] = [];
   #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
   #scope: MergeScope | undefined;
   #step: SchemaStep = NO_STEP;
@@ -155,7 +160,8 @@ class Merger {
       this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
     if (this.#isClean) await this.#execute(this.#step.before, true);
     this.#step = { ...this.#step, before: this.#conversions.executed(this.#step.before) };
-    if (this.#isClean && this.#statements([]).length > 0) await this.#derived.invalidate();
+    const mayBeStale = this.#hasNewLabels || this.#statements([]).length > 0;
+    if (this.#isClean && mayBeStale) await this.#derived.invalidate(this.#hasNewLabels);
     after.unshift(...this.#conversions.restoring);
     if (numbered !== undefined && this.#isClean && [...this.#merge.rules.values()].includes('renumber')) {
       await placeSequences(sides, numbered, this.#merge.sequenceSteps, this.#role);
@@ -166,8 +172,10 @@ class Merger {
       conversions: this.#conversions,
     });
     if (this.#isClean) {
+      const edited = await mergeEditedRows(this.#ours, this.#editedTables, this.#role, this.#conflicts);
       await this.#ours.query(BY_INDEX);
       await rows.run(tablesBefore, tablesAfter, databaseOids);
+      addCounts(rows.tables, edited);
       if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
       await this.#executeAfterRows(after, rows.tables);
@@ -180,7 +188,8 @@ class Merger {
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
-      if (this.#isClean) await findBrokenInTables(target, this.#derived.repairedTables, this.#conflicts);
+      if (this.#isClean)
+        await findBrokenInTables(target, [...edited, ...this.#derived.repairedTables], this.#conflicts);
       if (this.#isClean) await this.#role?.actForAll();
       if (this.#isClean && !this.#isVerified(after)) {
         await verifySchema(target, this.#step, this.#partitions.attaching, this.#conflicts);
@@ -192,7 +201,9 @@ class Merger {
         ? await mergeSequences(sides, written, numbered, this.#merge, this.#role)
         : undefined;
     const statements = this.#statements(after);
-    const unmerged = this.#isClean ? await this.#unmerged?.notesAfter(statements) : this.#unmerged?.notesAfterConflict;
+    const unmerged = this.#isClean
+      ? await this.#unmerged?.notesAfter(statements, this.#conflicts)
+      : this.#unmerged?.notesAfterConflict;
     const outcome = {
       statements,
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
@@ -303,14 +314,18 @@ class Merger {
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
     }
-    // What users have put there cannot change what comes from there.
-    await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     const [before, after, own] = await Promise.all([
       readTables(this.#base),
       readTables(this.#theirs),
       readTables(this.#ours),
     ]);
     const tables = [before, this.#merge.isUndo === true ? withColumnsBack(before, after) : after] as const;
+    if (this.#isClean && !isSame) {
+      this.#hasNewLabels = await hasNewLabels(sides);
+      this.#editedTables = await findEditedRows(sides, tables, roles[0], this.#conflicts);
+    }
+    // What users have put there cannot change what comes from there.
+    await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean && !isSame) {
       this.#step = await mergeSchema(
@@ -360,6 +375,12 @@ class Merger {
 
   /** As the owner of its table or domain, if it runs a user's function. */
   async #attempt(statement: string): Promise<DatabaseError | undefined> {
+    if (isGrant(statement)) {
+      await this.#role?.actAsGrantor(statement);
+      const error = await this.#refusalOf(statement);
+      await this.#role?.actForAllAlone();
+      return error;
+    }
     const error = await this.#refusalOf(statement);
     const owned = error?.code === FUNCTION_REFUSED ? ownedIn(statement) : undefined;
     if (owned === undefined) return error;

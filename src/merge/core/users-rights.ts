@@ -10,11 +10,13 @@ import { randomBytes } from 'node:crypto';
 import type { Client } from 'pg';
 import { StrataError } from '../../base/errors.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
+import { attempt } from './attempt.ts';
+import { isOnUsersObject } from './granted-object.ts';
 import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /** The same, and no function runs that users may have a hand in. */
-const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
+export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
 /** It would have run one. */
 export const FUNCTION_REFUSED = '38003';
 const FREE = `LOAD 'strata: free role'`;
@@ -91,6 +93,11 @@ export interface MergeRole {
   actForAll(): Promise<void>;
   /** The same, for statements that change the schema: one that wants to run a function ends with FUNCTION_REFUSED. */
   actForAllAlone(): Promise<void>;
+  /**
+   * For one GRANT or REVOKE. A role with all memberships would act as any role that has a grant option, and the owner
+   * could not revoke that grant. The platform's role acts as the owner, so it is used for the objects of users.
+   */
+  actAsGrantor(statement: string): Promise<void>;
   /** After `actForAll()`, has the effect of `actForAllAlone()` but keeps the search path. */
   refuseFunctions(): Promise<void>;
   /** Before the commit: what was made belongs to the project's owner, and what users have left for the commit runs with users' rights. */
@@ -188,6 +195,13 @@ class Acting implements MergeRole {
   async actForAllAlone(): Promise<void> {
     await this.#free();
     await actAs(this.#client, this.#role, KEEP_ALONE);
+  }
+
+  async actAsGrantor(statement: string): Promise<void> {
+    await this.#free();
+    let isOfUsers = false;
+    await attempt(this.#client, async () => (isOfUsers = await isOnUsersObject(this.#client, statement)));
+    if (!isOfUsers) await actAs(this.#client, this.#role, KEEP_ALONE);
   }
 
   async refuseFunctions(): Promise<void> {

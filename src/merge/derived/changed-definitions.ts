@@ -4,7 +4,9 @@
  * place, and not when a name in a function's body comes to mean another object.
  */
 import type { Client } from 'pg';
+import type { MergedSides } from '../core/open-merge.ts';
 import { inScope } from '../core/scope.ts';
+import { readCells } from '../core/tables.ts';
 import type { Changes } from './dependents.ts';
 import type { Name } from './function-bodies.ts';
 
@@ -37,6 +39,18 @@ const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name,
   ) AS found (kind, object, namespace, name, is_row_type, definition)
   JOIN pg_namespace n ON n.oid = namespace WHERE nspname !~ '^pg_(toast|temp)'`;
 
+const LABELS = 'SELECT enumtypid::regtype, count(*) FROM pg_enum GROUP BY 1';
+
+/**
+ * Whether the source has added a label to an enum of the base. Labels are committed before the merge's transaction, so
+ * the target's definitions do not show that. Call it when names are aligned.
+ */
+export async function hasNewLabels({ base, theirs }: MergedSides): Promise<boolean> {
+  const [before, after] = await Promise.all([base, theirs].map((client) => readCells(client, inScope(client, LABELS))));
+  const counts = new Map(before!.map(([type, count]) => [type, Number(count)]));
+  return after!.some(([type, count]) => Number(count) > (counts.get(type) ?? Infinity));
+}
+
 /** A merge changes only objects in its scope. */
 export async function readDefinitions(client: Client): Promise<Definition[]> {
   return (await client.query<Definition>(inScope(client, DEFINITIONS))).rows;
@@ -51,13 +65,11 @@ export function changesBetween(before: readonly Definition[], after: readonly De
   };
   const hashes = new Map(before.map((each) => [keyOf(each), each.hash]));
   const redefined = after.filter((each) => hashes.has(keyOf(each)) && hashes.get(keyOf(each)) !== each.hash);
-  const gone = notIn(before, after);
   return {
     objects: redefined.map(({ kind, oid, schema, name, isRowType }) => ({
       ...{ kind, oid, part: 0, schema },
       name: isRowType ? null : name,
     })),
-    names: [...gone, ...notIn(after, before)],
-    affectsDynamicSql: [...redefined, ...gone].some(({ kind }) => kind === 'function'),
+    names: [...notIn(before, after), ...notIn(after, before)],
   };
 }

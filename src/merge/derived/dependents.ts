@@ -5,7 +5,14 @@
  * It ignores the merge's scope, which follows only pg_depend.
  */
 import type { Client } from 'pg';
-import { bodiesUsing, type Name, readBodies, readDynamicBodies, type StringBody } from './function-bodies.ts';
+import {
+  bodiesUsing,
+  type Name,
+  readBodies,
+  readLabelReaders,
+  readOpaqueBodies,
+  type StringBody,
+} from './function-bodies.ts';
 
 /** The last four kinds are stored data, or conditions that stored data must meet. */
 export type Kind = Name['kind'] | 'operatorClass' | 'column' | 'index' | 'check' | 'generated' | 'partitionKey';
@@ -25,7 +32,7 @@ export interface Changes {
   readonly objects: readonly DatabaseObject[];
   /** Names that may now mean another object, or none. */
   readonly names?: readonly Name[];
-  readonly affectsDynamicSql?: boolean;
+  readonly hasNewLabels?: boolean;
 }
 
 const UNNAMED = 'NULL::oid, NULL::name';
@@ -114,13 +121,18 @@ export class Dependents {
   readonly #objects = new Map<string, DatabaseObject>();
   /** For each object, the objects here that it uses. */
   readonly #inputs = new Map<string, string[]>();
+  readonly #opaque = new Set<string>();
 
-  static async find(client: Client, { objects, names = [], affectsDynamicSql = false }: Changes): Promise<Dependents> {
+  static async find(client: Client, { objects, names = [], hasNewLabels = false }: Changes): Promise<Dependents> {
     const found = new Dependents();
+    if (objects.length + names.length === 0 && !hasNewLabels) return found;
     const bodies = await readBodies(client, wordsOf(names));
+    const opaque = await readOpaqueBodies(client);
+    for (const body of opaque) found.#opaque.add(keyOf(asFunction(body)));
     const callers = [
       ...names.flatMap((name) => bodiesUsing(bodies, name)),
-      ...(affectsDynamicSql ? await readDynamicBodies(client) : []),
+      ...(hasNewLabels ? await readLabelReaders(client) : []),
+      ...opaque,
     ];
     let next = [...objects, ...callers.map(asFunction)].filter((object) => found.#add(object));
     while (next.length > 0) {
@@ -134,7 +146,10 @@ export class Dependents {
     return [...this.#objects.values()].filter((object) => object.kind === kind).map(({ oid }) => oid);
   }
 
-  /** Puts each of the objects after those that it is computed from, and otherwise keeps their order. */
+  /**
+   * Puts each of the objects after those that it is computed from, and otherwise keeps their order. Those that use an
+   * opaque function come last, because they may read any of the others.
+   */
   sorted(objects: readonly DatabaseObject[]): DatabaseObject[] {
     const given = new Map(objects.map((object) => [keyOf(object), object]));
     const visited = new Set<string>();
@@ -143,7 +158,14 @@ export class Dependents {
       visited.add(key);
       return [...this.#inputs.get(key)!.flatMap(visit), ...(given.has(key) ? [given.get(key)!] : [])];
     };
-    return [...given.keys()].flatMap(visit);
+    const { early = [], late = [] } = Object.groupBy(given.keys(), (key) => (this.#isOpaque(key) ? 'late' : 'early'));
+    return [...early, ...late].flatMap(visit);
+  }
+
+  #isOpaque(key: string): boolean {
+    const reached = new Set([key]);
+    for (const each of reached) for (const input of this.#inputs.get(each)!) reached.add(input);
+    return [...reached].some((each) => this.#opaque.has(each));
   }
 
   /** Returns whether the object is new. */

@@ -35,6 +35,7 @@ export const REPLACE = sql('key(text)', `replace(lower($1), '.', '')`);
 const INDEX = 'CREATE UNIQUE INDEX i ON t (key(a))';
 const OUTER_INDEX = 'CREATE INDEX i ON t (outer_key(a))';
 const GENERATED = 'ALTER TABLE t ADD k text GENERATED ALWAYS AS (key(a)) STORED';
+const SUM = 'ALTER TABLE t ADD x int DEFAULT 2, ADD y int DEFAULT 3, ADD z int GENERATED ALWAYS AS (x + y) STORED';
 const RECOMPUTED = /^\$s\.t\.k: recomputed in 2 rows, because .*$/;
 const DOTTED = `CHECK (key(VALUE) LIKE '%.%')`;
 const ENUM = `CREATE TYPE tier AS ENUM ('basic', 'pro'); ALTER TABLE t ADD tier tier DEFAULT 'pro'`;
@@ -149,12 +150,6 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
       ${sql('outer_key(text)', 'lower($1 COLLATE $s.own)')}; ${OUTER_INDEX}`,
     theirs: `DROP COLLATION own; CREATE COLLATION own (PROVIDER = icu, LOCALE = 'tr')`,
   },
-  'a text search configuration, which is not merged': {
-    base: `CREATE TEXT SEARCH CONFIGURATION own (COPY = simple); CREATE INDEX i ON t (to_tsvector('own', a))`,
-    theirs: 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i',
-    notes: /^the mapping of text search configuration \$s\.own changed .* is not merged.*$/,
-    isUnaffected: true,
-  },
   'a renamed label in an index': {
     base: `${ENUM}; ${sql('label(anyenum)', '$1::text')}; CREATE INDEX i ON t (label(tier))`,
     theirs: RENAME,
@@ -220,7 +215,41 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     base: `${LOOKUP}; ALTER TABLE t ADD k text GENERATED ALWAYS AS (outer_key(a)) STORED`,
     theirs: `UPDATE words SET stem = 'new'`,
     sees: ['SELECT k FROM t WHERE id = 1', 'old'],
-    notes: /^\$s\.t\.k: its generation expression reads a table whose rows were merged.*$/,
+    notes: /^\$s\.t\.k: its generation expression may read a table whose rows were merged.*$/,
+  },
+  'a generated column with a new expression': {
+    base: `${SUM}; CREATE INDEX ON t (z)`,
+    theirs: 'ALTER TABLE t DROP z, ADD z int GENERATED ALWAYS AS (x * y) STORED; CREATE INDEX ON t (z)',
+    ours: `INSERT INTO t VALUES (3, 'c', 10, 20)`,
+    sees: ['SELECT z FROM t WHERE z > 0 ORDER BY z', '6 6 200'],
+  },
+  'a generated column whose inputs changed on different sides': {
+    base: `${SUM}; CREATE INDEX ON t (z)`,
+    theirs: 'UPDATE t SET y = 30',
+    ours: 'UPDATE t SET x = 20',
+    sees: ['SELECT count(*) FROM t WHERE z = 50', '2'],
+  },
+  'a generated column that only the target has': {
+    theirs: `UPDATE t SET a = 'X' WHERE id = 1; INSERT INTO t VALUES (3, 'Y')`,
+    ours: GENERATED,
+    sees: ['SELECT k FROM t ORDER BY id', 'x b.b y'],
+  },
+  'a new generated column whose function is replaced too': {
+    theirs: `${REPLACE}; ${GENERATED}`,
+    ours: `INSERT INTO t VALUES (3, 'C.c')`,
+    sees: ['SELECT k FROM t ORDER BY id', 'aa bb cc'],
+    notes: /^(?:\$s\.t\.k: recomputed .*)?$/,
+  },
+  'an index on a column that follows a dropped one': {
+    base: `${SUM}; CREATE INDEX ON t (y)`,
+    theirs: 'ALTER TABLE t DROP a; UPDATE t SET y = 30 WHERE id = 1',
+    sees: ['SELECT id, z FROM t WHERE y = 30', '1|32'],
+  },
+  'a redefined materialized view that another one reads': {
+    base: 'CREATE MATERIALIZED VIEW stored AS SELECT id FROM t',
+    theirs: 'DROP MATERIALIZED VIEW stored; CREATE MATERIALIZED VIEW stored AS SELECT id * 10 AS id FROM t',
+    ours: 'CREATE MATERIALIZED VIEW report AS SELECT sum(id) AS n FROM stored; CREATE INDEX i ON report (n)',
+    sees: [`SELECT n, 'i'::regclass FROM report`, '30|i'],
   },
   'a partition key': {
     base: `${PARTITIONS}; CREATE TABLE p_new PARTITION OF p FOR VALUES IN ('aa')`,
@@ -286,6 +315,76 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: `INSERT INTO t VALUES (3, 'c', 'pro')`,
     ours: `${RENAME}; ALTER TYPE tier ADD VALUE 'pro'`,
     sees: [LABELS, '{basic,old_pro,pro}|{old_pro,old_pro,old_pro}'],
+  },
+};
+
+const COMPUTED_READ = plpgsql(
+  'outer_key(text)',
+  `EXECUTE 'SELECT stem FROM $s.wor' || 'ds WHERE word = $1' INTO result USING $1; RETURN result`,
+);
+const RANK = 'array_position(enum_range(NULL::$s.tier), $1)';
+const ranked = (definition: string, theirs = `ALTER TYPE tier ADD VALUE 'free' BEFORE 'basic'`): MergedCase => ({
+  base: `${ENUM}; ${definition}; CREATE INDEX i ON t (place(tier));
+    ALTER TABLE t ADD place int GENERATED ALWAYS AS (place(tier)) STORED`,
+  theirs,
+  sees: ['SELECT place FROM t WHERE place(tier) = 3', '3 3'],
+  notes: /^\$s\.t\.place: recomputed in 2 rows.*$/,
+});
+const TEXT_SEARCH = `CREATE TEXT SEARCH DICTIONARY stems (TEMPLATE = simple);
+  CREATE TEXT SEARCH CONFIGURATION own (COPY = simple); CREATE INDEX i ON t (to_tsvector('own', a))`;
+const NEW_MAPPING = 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i';
+
+/** A change in any schema makes an opaque function stale, so each of these cases has a merge of its own. */
+export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
+  'a table whose name is computed': {
+    base: `${LOOKUP}; ${COMPUTED_READ}; ${OUTER_INDEX}`,
+    theirs: `UPDATE words SET stem = 'new'`,
+  },
+  'a view that a built-in function reads': {
+    base: `CREATE VIEW suffix AS SELECT 'old' AS s; CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE
+      RETURN $1 || query_to_xml('TABLE $s.suf' || 'fix', true, true, '')::text; ${OUTER_INDEX}`,
+    theirs: `CREATE OR REPLACE VIEW suffix AS SELECT 'new' AS s`,
+  },
+  'materialized views that are linked by a computed name': views(
+    (source) => plpgsql('link()', `EXECUTE 'SELECT count(*) FROM $s.' || '${source}' INTO result; RETURN result`),
+    'SELECT link() AS n',
+  ),
+  'the position of a label': ranked(sql('place(tier)', RANK, 'int')),
+  'the position of a label in an SQL-standard body': ranked(
+    `CREATE FUNCTION place(tier) RETURNS int IMMUTABLE RETURN ${RANK}`,
+  ),
+  'the position of a label in the catalog': ranked(
+    sql('place(tier)', `count(*)::int FROM pg_enum WHERE enumtypid = '$s.tier'::regtype`, 'int'),
+  ),
+  'a comparison of reordered labels': {
+    base: `${ENUM}; ${sql('outer_key(text)', `$1 || ('pro'::$s.tier > 'basic')`)}; ${OUTER_INDEX}`,
+    theirs: `ALTER TABLE t DROP tier; DROP TYPE tier; CREATE TYPE tier AS ENUM ('pro', 'basic')`,
+    sees: [`SELECT id FROM t WHERE outer_key(a) = 'A.afalse'`, '1'],
+  },
+  'a new label that no function reads': {
+    base: `${ENUM}; ${INDEX}; ALTER TABLE t ADD CHECK (tier > 'basic')`,
+    theirs: `ALTER TYPE tier ADD VALUE 'plus'`,
+    isUnaffected: true,
+  },
+  'a text search configuration that both sides changed alike': {
+    base: TEXT_SEARCH,
+    theirs: NEW_MAPPING,
+    ours: NEW_MAPPING,
+    isUnaffected: true,
+  },
+};
+
+/** Each conflict can be resolved with ours. */
+export const NOT_MERGED: Readonly<Record<string, RejectedCase>> = {
+  'a text search configuration': {
+    base: TEXT_SEARCH,
+    theirs: NEW_MAPPING,
+    conflict: /^the mapping of text search configuration s0\.own changed in the source branch/,
+  },
+  'a text search dictionary': {
+    base: TEXT_SEARCH,
+    theirs: 'ALTER TEXT SEARCH DICTIONARY stems (STOPWORDS = english)',
+    conflict: /^the definition of text search dictionary s1\.stems changed in the source branch/,
   },
 };
 

@@ -9,7 +9,17 @@ import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { readCells } from '../core/tables.ts';
 import { mergeDatabases } from '../merge-databases.ts';
-import { type DerivedCase, MERGED, ORPHANED, REJECTED, REPLACE, START } from './derived-cases.test-data.ts';
+import {
+  type DerivedCase,
+  MERGED,
+  MERGED_ALONE,
+  type MergedCase,
+  NOT_MERGED,
+  ORPHANED,
+  REJECTED,
+  REPLACE,
+  START,
+} from './derived-cases.test-data.ts';
 
 const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
 before(async () => {
@@ -62,31 +72,62 @@ async function merge(name: string, options: Partial<RowMerge> = {}): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('a merge leaves nothing stale', () => {
-  let outcome: MergeOutcome;
-  let corrupt: readonly string[];
-  before(async () => {
-    await createSides('merged', Object.values(MERGED));
-    outcome = await merge('merged');
-    assert.deepEqual(outcome.conflicts, []);
-    corrupt = await corruptIndexesOf(await postgres.connect('merged_ours'));
-  });
+/** Merges the cases together, and returns a function that checks the one at an index. */
+async function mergeCases(database: string, cases: readonly MergedCase[]): Promise<(at: number) => Promise<void>> {
+  await createSides(database, cases);
+  const outcome = await merge(database);
+  assert.deepEqual(outcome.conflicts, []);
+  const corrupt = await corruptIndexesOf(await postgres.connect(`${database}_ours`));
+  return async (at) => {
+    const { sees, notes = /^$/, isUnaffected } = cases[at]!;
+    const schema = new RegExp(`\\bs${at}\\b`, 'g');
+    const own = (lines: readonly string[]): string =>
+      lines
+        .filter((line) => line.match(schema))
+        .join('\n')
+        .replaceAll(schema, '$$s');
+    assert.equal(own(corrupt), '');
+    assert.match(own(outcome.notes), notes);
+    if (isUnaffected) assert.equal(own((outcome.warnings ?? []).map(({ message }) => message)), '');
+    if (sees === undefined) return;
+    const query = sees[0].replaceAll('$s', `s${at}`);
+    assert.equal(await run(`${database}_ours`, inSchema(at, 'SET enable_seqscan = off'), query), sees[1]);
+  };
+}
 
-  for (const [at, [name, { sees, notes = /^$/, isUnaffected }]] of Object.entries(MERGED).entries()) {
-    test(name, async () => {
-      const schema = new RegExp(`\\bs${at}\\b`, 'g');
-      const own = (lines: readonly string[]): string =>
-        lines
-          .filter((line) => line.match(schema))
-          .join('\n')
-          .replaceAll(schema, '$$s');
-      assert.equal(own(corrupt), '');
-      assert.match(own(outcome.notes), notes);
-      if (isUnaffected) assert.equal(own(outcome.warnings!.map(({ message }) => message)), '');
-      if (sees === undefined) return;
-      const query = sees[0].replaceAll('$s', `s${at}`);
-      assert.equal(await run('merged_ours', inSchema(at, 'SET enable_seqscan = off'), query), sees[1]);
-    });
+test('amcheck reports each stale index, and no other', async () => {
+  const partial = `CREATE INDEX partial ON t (id) WHERE key(a) = 'aa'`;
+  const indexes = `CREATE INDEX expression ON t (key(a)); CREATE INDEX intact ON t (a); ${partial}`;
+  await run('postgres', 'CREATE DATABASE stale');
+  await run('stale', inSchema(0, `CREATE SCHEMA $s; ${START}; ${indexes}`), 'SELECT');
+  const corrupt = async () => await corruptIndexesOf(await postgres.connect('stale'));
+  assert.deepEqual(await corrupt(), []);
+  await run('stale', inSchema(0, REPLACE), 'SELECT');
+  const names = (await corrupt()).map((line) => /^(.*?): heap tuple .* lacks matching index tuple/.exec(line)?.[1]);
+  assert.deepEqual(new Set(names), new Set(['s0.expression', 's0.partial']));
+});
+
+describe('a merge leaves nothing stale', () => {
+  let check: (at: number) => Promise<void>;
+  before(async () => (check = await mergeCases('merged', Object.values(MERGED))));
+
+  for (const [at, name] of Object.keys(MERGED).entries()) test(name, () => check(at));
+});
+
+for (const [at, [name, each]] of Object.entries(MERGED_ALONE).entries()) {
+  test(`a merge leaves nothing stale: ${name}`, async () => (await mergeCases(`alone${at}`, [each]))(0));
+}
+
+test('a changed text search configuration or dictionary is a conflict, which ours resolves with a note', async () => {
+  const cases = Object.values(NOT_MERGED);
+  await createSides('search', cases);
+  const { conflicts } = await merge('search', { prefer: 'theirs' });
+  assert.equal(conflicts.length, cases.length);
+  const outcome = await merge('search', { prefer: 'ours' });
+  assert.deepEqual([outcome.conflicts, outcome.warnings], [[], undefined]);
+  for (const [at, { conflict }] of cases.entries()) {
+    assert.match(conflicts[at]!.message!, conflict);
+    assert.match(outcome.notes[at]!, conflict);
   }
 });
 

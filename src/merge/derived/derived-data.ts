@@ -42,7 +42,7 @@ const FORGET_DOMAIN_CHECKS = 'UPDATE pg_constraint SET conname = conname WHERE o
 
 const CAUSE = 'the merge changes an object that its expression uses';
 const FIX_OR_ACCEPT = 'update or delete those rows, or resolve this conflict individually with ours to keep them';
-const NOT_RECOMPUTED = 'its generation expression reads a table whose rows were merged: recompute it if needed';
+const NOT_RECOMPUTED = 'its generation expression may read a table whose rows were merged: recompute it if needed';
 
 export class DerivedData {
   /** Those that rebuilt indexes. */
@@ -67,11 +67,11 @@ export class DerivedData {
   }
 
   /** Call it after statements have changed the schema. It drops the stale indexes until `rebuild()`. */
-  async invalidate(): Promise<void> {
+  async invalidate(hasNewLabels = false): Promise<void> {
     const { client, rights } = this.#target;
     const before = this.#definitions;
     this.#definitions = await readDefinitions(client);
-    const stale = await Dependents.find(client, changesBetween(before, this.#definitions));
+    const stale = await Dependents.find(client, { ...changesBetween(before, this.#definitions), hasNewLabels });
     this.#markRelations(stale, 'definition');
     for (const kind of ROW_CONDITIONS) this.#unchecked[kind].push(...stale.oidsOf(kind));
     const { partitionKey, check, generated } = this.#unchecked;

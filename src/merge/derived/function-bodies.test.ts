@@ -8,7 +8,16 @@ function matching(kind: Name['kind'], name: string, texts: readonly string[]): s
 }
 
 test('a body uses a function if it calls it, without a schema or with its own', () => {
-  const calls = ['f(1)', 'F (1)', '"f"(1)', 'app.f(1)', '"app" . f /* a */ (1)', '-- ends.\nf(1)', `EXECUTE 'f(1)'`];
+  const calls = [
+    'f(1)',
+    'F (1)',
+    '"f"(1)',
+    'app.f(1)',
+    '"app" . f /* a */ (1)',
+    '-- ends.\nf(1)',
+    `EXECUTE 'f(1)'`,
+    'r.f',
+  ];
   const others = ['f + 1', 'other.f(1)', 'other."f"(1)', 'my_app.f(1)', 'of(1)', 'f2(1)'];
   assert.deepEqual(matching('function', 'f', [...calls, ...others]), calls);
   assert.deepEqual(matching('function', 'a"(b', ['"a""(b"(1)', 'ab(1)']), ['"a""(b"(1)']);

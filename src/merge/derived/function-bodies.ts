@@ -3,7 +3,7 @@
  * resolves its names only when it runs. So the text is searched, including its string constants and comments.
  *
  * A false match costs a rebuild, and a missed one leaves wrong data. So a name without a schema matches in every
- * schema.
+ * schema. And a body whose text cannot show what it uses is opaque: it counts as a user of everything.
  */
 import type { Client } from 'pg';
 
@@ -20,13 +20,36 @@ export interface StringBody {
   readonly body: string;
 }
 
-/** An extension's functions use only its own objects. `$1`: patterns in lower case. */
-const BODIES = `SELECT p.oid, proname AS name, prosrc AS body,
+/** An extension's functions use only its own objects. */
+const bodiesWhere = (condition: string): string => `SELECT p.oid, proname AS name, prosrc AS body,
     (SELECT nspname FROM pg_namespace WHERE oid = pronamespace) AS schema
-  FROM pg_proc p WHERE p.oid >= 16384 AND prosqlbody IS NULL AND lower(prosrc) LIKE ANY ($1)
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid
-      AND deptype = 'e' OFFSET 0)
+  FROM pg_proc p WHERE p.oid >= 16384 AND CASE WHEN EXISTS (SELECT FROM pg_depend
+    WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' OFFSET 0) THEN false ELSE ${condition} END
   ORDER BY p.oid`;
+
+/** `$1`: patterns in lower case. */
+const BODIES = bodiesWhere('prosqlbody IS NULL AND lower(prosrc) LIKE ANY ($1)');
+
+/** Whether the body calls a function that `condition` selects. pg_depend has no calls of built-in functions. */
+const calls = (condition: string): string => String.raw`CASE WHEN prosqlbody IS NULL
+  THEN prosrc ~* (SELECT '\m(' || string_agg(DISTINCT proname, '|') || ')"?\s*\(' FROM pg_proc
+    WHERE proname ~ '^\w+$' AND ${condition})
+  ELSE prosqlbody::text ~ (SELECT ':funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc WHERE ${condition})
+  END`;
+
+/** A built-in or extension function that runs a query from its arguments cannot be marked as parallel safe. */
+const MAY_RUN_QUERY = `proparallel <> 's' AND provolatile <> 'i' AND (oid < 16384 OR oid = ANY (ARRAY(
+  SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND refclassid = 'pg_extension'::regclass
+    AND refobjid = ANY (ARRAY(SELECT oid FROM pg_extension)))))`;
+/** Dynamic SQL, catalogs, names as values, and names with escapes. */
+const FINDS_NAMES = String.raw`\m(execute|information_schema|pg_(?!catalog\M)\w+|(to_)?reg(class|type|proc|procedure))\M|\mu&"`;
+
+/** No expression calls a trigger function. */
+const OPAQUE_BODIES = bodiesWhere(`prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND (
+  prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('sql', 'plpgsql', 'c', 'internal'))
+    OR prosrc ~* '${FINDS_NAMES}' OR ${calls(MAY_RUN_QUERY)})`);
+
+const LABEL_READERS = bodiesWhere(calls(`proname IN ('enum_first', 'enum_last', 'enum_range')`));
 
 const COMMENT = String.raw`--.*\n|/\*(?:[^*]|\*(?!/))*\*/`;
 /** What precedes a table in a query. A variable often has the name of a table. */
@@ -44,16 +67,23 @@ export async function readBodies(client: Client, words: readonly string[]): Prom
   return (await client.query<StringBody>(BODIES, [[...new Set(patterns)]])).rows;
 }
 
-/** The bodies that run dynamic SQL, which can call a function without spelling its name. */
-export async function readDynamicBodies(client: Client): Promise<StringBody[]> {
-  return (await readBodies(client, ['execute'])).filter(({ body }) => /\bexecute\b/i.test(body));
+/** The bodies that can use an object without spelling its name. */
+export async function readOpaqueBodies(client: Client): Promise<StringBody[]> {
+  return (await client.query<StringBody>(OPAQUE_BODIES)).rows;
+}
+
+/** The bodies whose result can change when an enum gets a new label. */
+export async function readLabelReaders(client: Client): Promise<StringBody[]> {
+  return (await client.query<StringBody>(LABEL_READERS)).rows;
 }
 
 export function bodiesUsing(bodies: readonly StringBody[], { kind, schema, name }: Name): StringBody[] {
   if (kind === 'operator') return bodies.filter(({ body }) => body.includes(name));
   const qualified = String.raw`${NAME_START}(?:${identifier(schema)}\s*\.\s*|(?<!\.))${identifier(name)}(?!\w)`;
   const inContext = `${kind === 'relation' ? BEFORE_TABLE : ''}${qualified}${kind === 'function' ? CALL : ''}`;
-  const pattern = new RegExp(inContext, 'i');
+  // `row.f` is a call of `f(row)`.
+  const asAttribute = String.raw`|\.\s*${identifier(name)}(?![\w"]|${CALL})`;
+  const pattern = new RegExp(inContext + (kind === 'function' ? asAttribute : ''), 'i');
   return bodies.filter(({ body }) => pattern.test(body));
 }
 

@@ -261,7 +261,7 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
  * An extension's script writes the extension's own rows, in each database that runs it. If no script ran, a user has
  * changed such a row.
  */
-function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
+export function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
   const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;
   return hasScriptRun && extension.filter !== '' ? extension.filter : undefined;
 }
