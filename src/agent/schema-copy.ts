@@ -5,7 +5,7 @@
  *
  * Functions of users run as soon as something is made that has them: in a partition's bounds, for example. So all but what only says whose something is, or for whom, is made with users' rights.
  */
-import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
+import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import { StrataError } from '../base/errors.ts';
 import { differentStatements, execute, propertiesOf } from '../pg-tools/database-properties.ts';
 import { settingStatement } from '../postgres/sql-text.ts';
@@ -18,7 +18,7 @@ import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { readExtensionOwners, restoreOwners } from '../compute/admin/extension-owners.ts';
 import { copyDatabasePrivileges, copyMemberships, copyParameterPrivileges } from '../compute/admin/grant-copy.ts';
 import type { Compute } from '../compute/compute.ts';
-import { actAs, type UsersRights } from '../merge/core/users-rights.ts';
+import { actAs, KEEP_ALONE, type UsersRights } from '../merge/core/users-rights.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
@@ -28,6 +28,22 @@ const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
 const IS_FOR_SUPERUSER =
   /^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|ALTER [^]* OWNER TO (?:\w+|"(?:[^"]|"")+")$)(?!\w)/;
+
+/** Only a superuser can create some objects of these kinds, such as functions in C. An import can bring them. */
+const MAY_NEED_SUPERUSER = new RegExp(
+  '^(?:ALTER OPERATOR|CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|AGGREGATE|TYPE|OPERATOR|CAST|TRANSFORM|' +
+    'ACCESS METHOD|TEXT SEARCH|FOREIGN DATA WRAPPER|(?:TRUSTED )?PROCEDURAL LANGUAGE)) ',
+);
+/**
+ * Postgres calls validators directly, and the comparison function for a range constant, so the shim cannot keep them
+ * from running as a superuser.
+ */
+const UNGUARDED_FUNCTIONS = `SELECT p.oid::regprocedure::text AS name FROM pg_proc AS p
+  WHERE p.oid >= ${FIRST_NORMAL_OID} AND p.oid IN (
+      SELECT fdwvalidator FROM pg_foreign_data_wrapper UNION SELECT lanvalidator FROM pg_language
+      UNION SELECT amproc FROM pg_amproc WHERE EXISTS (SELECT FROM pg_range WHERE rngtypid >= ${FIRST_NORMAL_OID}))
+    AND prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('c', 'internal'))
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')`;
 
 export async function copySchema(from: Compute, to: Compute, rights: UsersRights, withData: boolean): Promise<void> {
   await withSession(from, ADMIN_DATABASE, (there) =>
@@ -124,6 +140,7 @@ async function copyDatabase(
   role: string,
   withData: boolean,
 ): Promise<void> {
+  await withSession(from, name, (client) => rejectUnguardedFunctions(client, name));
   const properties = await withSession(from, name, propertiesOf);
   if (name !== ADMIN_DATABASE && name !== 'template1') await admin.query(createDatabaseSql(name, properties));
   if (owner !== null) {
@@ -154,6 +171,14 @@ async function copyDatabase(
   throw new StrataError('conflict', `could not create ${refused.kind} ${refused.name}: ${refused.message}`);
 }
 
+async function rejectUnguardedFunctions(client: Client, database: string): Promise<void> {
+  const [found] = (await client.query<{ name: string }>(UNGUARDED_FUNCTIONS)).rows;
+  if (found === undefined) return;
+  const problem = `the function ${found.name} is not written in C, and could run as a superuser`;
+  const hint = 'drop the foreign-data wrapper, language or operator class that uses it';
+  throw new StrataError('conflict', `could not copy database ${JSON.stringify(database)}: ${problem}: ${hint}`);
+}
+
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
   // The dump writes large objects in a transaction of its own, which has the role from its BEGIN on.
@@ -164,7 +189,15 @@ async function make(client: Client, sql: Buffer, role: string, data?: AsyncItera
   await client.query('BEGIN');
   await actAs(client, role);
   if (text === 'BEGIN') return;
-  await runRaw(client, sql, data);
+  try {
+    await runRaw(client, sql, data);
+  } catch (error) {
+    if (!(error instanceof DatabaseError && MAY_NEED_SUPERUSER.test(text))) throw error;
+    await client.query('ROLLBACK; BEGIN');
+    // A constant in the statement can run the checks of a domain.
+    await actAs(client, 'NONE', KEEP_ALONE);
+    await runRaw(client, sql);
+  }
   await client.query('COMMIT');
 }
 

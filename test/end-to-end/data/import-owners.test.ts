@@ -14,10 +14,19 @@ const OBJECTS = `
   CREATE TABLE items (id serial PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY, body text);
   CREATE TABLE parts (k int PRIMARY KEY) PARTITION BY LIST (k); CREATE TABLE part PARTITION OF parts DEFAULT;
   CREATE STATISTICS pairs ON id, n FROM items; CREATE POLICY own ON items TO postgres, app USING (true);
-  CREATE FOREIGN DATA WRAPPER wrapper; GRANT USAGE ON FOREIGN DATA WRAPPER wrapper TO app;
+  CREATE FUNCTION validate(text[], oid) RETURNS void LANGUAGE internal AS 'postgresql_fdw_validator';
+  CREATE FOREIGN DATA WRAPPER wrapper VALIDATOR validate; GRANT USAGE ON FOREIGN DATA WRAPPER wrapper TO app;
   CREATE SERVER remote FOREIGN DATA WRAPPER wrapper; CREATE USER MAPPING FOR postgres SERVER remote;
   CREATE FUNCTION run_dialect() RETURNS language_handler LANGUAGE c AS '$libdir/plpgsql', 'plpgsql_call_handler';
   CREATE TRUSTED LANGUAGE dialect HANDLER run_dialect;
+  CREATE TRUSTED LANGUAGE jargon HANDLER plpgsql_call_handler; ALTER EXTENSION pageinspect ADD LANGUAGE jargon;
+  CREATE TYPE word; CREATE FUNCTION word_in(cstring) RETURNS word LANGUAGE internal STRICT AS 'textin';
+  CREATE FUNCTION word_out(word) RETURNS cstring LANGUAGE internal STRICT LEAKPROOF AS 'textout';
+  CREATE TYPE word (INPUT = word_in, OUTPUT = word_out, LIKE = text); CREATE CAST (word AS text) WITHOUT FUNCTION;
+  CREATE AGGREGATE total(int8) (SFUNC = int8_avg_accum, STYPE = internal, FINALFUNC = numeric_poly_sum);
+  CREATE ACCESS METHOD pile TYPE TABLE HANDLER heap_tableam_handler; CREATE TABLE piled (w word) USING pile;
+  CREATE TEXT SEARCH TEMPLATE bare (LEXIZE = dsimple_lexize);
+  CREATE OPERATOR CLASS plain_ops FOR TYPE int USING btree AS OPERATOR 3 =, FUNCTION 1 btint4cmp(int, int);
   CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int, NEGATOR = !==);
   CREATE OPERATOR FAMILY family USING btree; CREATE COLLATION plain FROM "C";
   CREATE TEXT SEARCH CONFIGURATION words (COPY = simple); CREATE PUBLICATION everything FOR ALL TABLES;
@@ -122,16 +131,42 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       await assertOwnerRevokes(uri);
     });
 
-    test('keeps its grants in a schema-only copy', async () => {
-      // Only a superuser can create these.
-      const drop = `DROP TYPE shell; DROP FOREIGN DATA WRAPPER wrapper CASCADE; DROP FUNCTION run_dialect CASCADE;
-        DROP OPERATOR FAMILY family USING btree`;
-      await platform.psql(drop, imported.connection_uri);
+    test('lets the owner reassign a foreign-data wrapper and the language of an extension', async () => {
+      const reassign = `REASSIGN OWNED BY postgres TO CURRENT_USER;
+        SELECT pg_get_userbyid(fdwowner) = current_user, fdwacl::text ~ 'postgres',
+          has_foreign_data_wrapper_privilege('app', oid, 'USAGE')
+          FROM pg_foreign_data_wrapper WHERE fdwname = 'wrapper';
+        SELECT lanname FROM pg_language WHERE pg_get_userbyid(lanowner) = current_user ORDER BY 1;
+        REVOKE USAGE ON FOREIGN DATA WRAPPER wrapper FROM app;
+        SELECT has_foreign_data_wrapper_privilege('app', 'wrapper', 'USAGE')`;
+      assert.equal(await rolledBack(reassign), 't|f|t\ndialect\njargon\nf');
+    });
+
+    test('keeps its objects in an upgrade by dump and restore', { skip: version === 19 }, async () => {
+      const uri = await createBranch('dumped', '--pg-version', '18', '--upgrade-method', 'dump');
+      await assertNothingIsLeft(uri);
+      await assertOwnerRevokes(uri);
+    });
+
+    test('keeps its objects and grants in a schema-only copy', async () => {
       const uri = await createBranch('empty', '--schema-only');
+      await assertNothingIsLeft(uri);
+      const use = `INSERT INTO piled VALUES ('a'); SELECT w::text, total(1) FROM piled GROUP BY 1;
+        DROP TYPE shell; DROP FOREIGN DATA WRAPPER wrapper CASCADE; DROP LANGUAGE dialect`;
+      assert.equal(await rolledBack(use, uri), 'a|1');
       await assertOwnerRevokes(uri);
       const privileges = `SELECT has_parameter_privilege('app', 'log_connections', 'SET'),
         has_foreign_data_wrapper_privilege('app', 'postgres_fdw', 'USAGE')`;
       assert.equal(await rolledBack(privileges, uri), 't|t');
+    });
+
+    test("runs no user's function as a superuser in a copy", async () => {
+      const replace = `CREATE OR REPLACE FUNCTION validate(text[], oid) RETURNS void LANGUAGE plpgsql AS 'BEGIN END'`;
+      await platform.psql(replace, imported.connection_uri);
+      await assert.rejects(
+        createBranch('rejected', '--schema-only'),
+        /the function public.validate\(text\[\],oid\) is not written in C/,
+      );
     });
   });
 }

@@ -239,6 +239,24 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 	return true;
 }
 
+/* For a superuser. As ALTER ... OWNER does, it replaces the old owner in the privileges too. */
+static void reassign_wrappers(Oid role, Oid owner)
+{
+	char query[2048];
+	snprintf(query, sizeof query,
+	         "WITH given AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwowner = %1$u, fdwacl = ("
+	         " SELECT pg_catalog.array_agg(pg_catalog.makeaclitem(roles[1], roles[2], 'USAGE', may_grant)) FROM ("
+	         "  SELECT pg_catalog.array_replace(ARRAY[grantee, grantor], %2$u::pg_catalog.oid, %1$u::pg_catalog.oid),"
+	         "   pg_catalog.bool_or(is_grantable) FROM pg_catalog.aclexplode(fdwacl) GROUP BY 1"
+	         " ) AS items (roles, may_grant))"
+	         " WHERE fdwowner OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid RETURNING tableoid AS catalog, oid)"
+	         " UPDATE pg_catalog.pg_shdepend SET refobjid = %1$u FROM given"
+	         " WHERE classid OPERATOR(pg_catalog.=) catalog AND objid OPERATOR(pg_catalog.=) oid"
+	         " AND deptype OPERATOR(pg_catalog.=) 'o' AND dbid OPERATOR(pg_catalog.=) %3$u::pg_catalog.oid",
+	         owner, role, MyDatabaseId);
+	execute(query);
+}
+
 /*
  * Reassigns event triggers and publications, which REASSIGN OWNED would reject. If Postgres then rejects the statement
  * for another reason, these changes roll back too.
@@ -263,6 +281,7 @@ static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 		         owner, role, EventTriggerRelationId, PublicationRelationId);
 		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
 		execute(query);
+		reassign_wrappers(role, owner);
 		SetUserIdAndSecContext(user, context);
 	}
 }
