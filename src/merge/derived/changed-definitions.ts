@@ -56,7 +56,10 @@ export async function readDefinitions(client: Client): Promise<Definition[]> {
   return (await client.query<Definition>(inScope(client, DEFINITIONS))).rows;
 }
 
-export function changesBetween(before: readonly Definition[], after: readonly Definition[]): Changes {
+export function changesBetween(
+  before: readonly Definition[],
+  after: readonly Definition[],
+): Changes & { readonly hasChangedFunction: boolean } {
   const keyOf = ({ kind, oid }: Definition): string => `${kind} ${oid}`;
   const placeOf = (each: Definition): string => JSON.stringify([keyOf(each), each.schema, each.name]);
   const notIn = (all: readonly Definition[], others: readonly Definition[]): Definition[] => {
@@ -65,11 +68,13 @@ export function changesBetween(before: readonly Definition[], after: readonly De
   };
   const hashes = new Map(before.map((each) => [keyOf(each), each.hash]));
   const redefined = after.filter((each) => hashes.has(keyOf(each)) && hashes.get(keyOf(each)) !== each.hash);
+  const gone = notIn(before, after);
   return {
     objects: redefined.map(({ kind, oid, schema, name, isRowType }) => ({
       ...{ kind, oid, part: 0, schema },
       name: isRowType ? null : name,
     })),
-    names: [...notIn(before, after), ...notIn(after, before)],
+    names: [...gone, ...notIn(after, before)],
+    hasChangedFunction: [...redefined, ...gone].some(({ kind }) => kind === 'function'),
   };
 }

@@ -33,6 +33,8 @@ export interface Changes {
   /** Names that may now mean another object, or none. */
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
+  /** An opaque function that is volatile counts only as a user of what it names. */
+  readonly skipsVolatile?: boolean;
 }
 
 const UNNAMED = 'NULL::oid, NULL::name';
@@ -123,11 +125,12 @@ export class Dependents {
   readonly #inputs = new Map<string, string[]>();
   readonly #opaque = new Set<string>();
 
-  static async find(client: Client, { objects, names = [], hasNewLabels = false }: Changes): Promise<Dependents> {
+  static async find(client: Client, changes: Changes): Promise<Dependents> {
+    const { objects, names = [], hasNewLabels = false, skipsVolatile = false } = changes;
     const found = new Dependents();
     if (objects.length + names.length === 0 && !hasNewLabels) return found;
     const bodies = await readBodies(client, wordsOf(names));
-    const opaque = await readOpaqueBodies(client);
+    const opaque = await readOpaqueBodies(client, skipsVolatile);
     for (const body of opaque) found.#opaque.add(keyOf(asFunction(body)));
     const callers = [
       ...names.flatMap((name) => bodiesUsing(bodies, name)),

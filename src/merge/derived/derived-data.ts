@@ -71,9 +71,13 @@ export class DerivedData {
     const { client, rights } = this.#target;
     const before = this.#definitions;
     this.#definitions = await readDefinitions(client);
-    const stale = await Dependents.find(client, { ...changesBetween(before, this.#definitions), hasNewLabels });
+    const changes = { ...changesBetween(before, this.#definitions), hasNewLabels };
+    const stale = await Dependents.find(client, changes);
+    // A check with a volatile function may have side effects, so a change to another table or type does not run it.
+    const skipsVolatile = !changes.hasChangedFunction && stale.oidsOf('check').length > 0;
+    const checked = skipsVolatile ? await Dependents.find(client, { ...changes, skipsVolatile }) : stale;
     this.#markRelations(stale, 'definition');
-    for (const kind of ROW_CONDITIONS) this.#unchecked[kind].push(...stale.oidsOf(kind));
+    for (const kind of ROW_CONDITIONS) this.#unchecked[kind].push(...(kind === 'check' ? checked : stale).oidsOf(kind));
     const { partitionKey, check, generated } = this.#unchecked;
     if (partitionKey.length + check.length > 0) {
       await asPlatformWith(rights, [client], async () => {

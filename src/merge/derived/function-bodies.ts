@@ -42,10 +42,12 @@ const MAY_RUN_QUERY = `proparallel <> 's' AND provolatile <> 'i' AND (oid < 1638
   SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND refclassid = 'pg_extension'::regclass
     AND refobjid = ANY (ARRAY(SELECT oid FROM pg_extension)))))`;
 /** Dynamic SQL, catalogs, names as values, and names with escapes. */
-const FINDS_NAMES = String.raw`\m(execute|information_schema|pg_(?!catalog\M)\w+|(to_)?reg(class|type|proc|procedure))\M|\mu&"`;
+const FINDS_NAMES =
+  String.raw`\m(execute|information_schema|pg_(?!catalog\M)\w+|(to_)?reg(class|type|proc|procedure))\M` + '|u&"';
 
 /** No expression calls a trigger function. */
-const OPAQUE_BODIES = bodiesWhere(`prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND (
+const OPAQUE_BODIES = bodiesWhere(`prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)
+  AND NOT ($1 AND provolatile = 'v') AND (
   prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('sql', 'plpgsql', 'c', 'internal'))
     OR prosrc ~* '${FINDS_NAMES}' OR ${calls(MAY_RUN_QUERY)})`);
 
@@ -68,8 +70,8 @@ export async function readBodies(client: Client, words: readonly string[]): Prom
 }
 
 /** The bodies that can use an object without spelling its name. */
-export async function readOpaqueBodies(client: Client): Promise<StringBody[]> {
-  return (await client.query<StringBody>(OPAQUE_BODIES)).rows;
+export async function readOpaqueBodies(client: Client, skipsVolatile: boolean): Promise<StringBody[]> {
+  return (await client.query<StringBody>(OPAQUE_BODIES, [skipsVolatile])).rows;
 }
 
 /** The bodies whose result can change when an enum gets a new label. */
