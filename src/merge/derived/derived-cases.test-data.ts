@@ -62,139 +62,141 @@ const views = (link: (source: string) => string, query: string): Pick<MergedCase
 });
 
 export const MERGED: Readonly<Record<string, MergedCase>> = {
-  'an expression index that the source recreated': {
+  "an expression index that the source recreated covers the target's new rows": {
     base: INDEX,
     theirs: `DROP INDEX i; ${REPLACE}; ${INDEX}`,
     ours: `INSERT INTO t VALUES (3, 'C.c')`,
     sees: [`SELECT id FROM t WHERE key(a) IN ('aa', 'cc') ORDER BY 1`, '1 3'],
   },
-  'an index that only the target has': { ours: INDEX },
-  'a partial index': { base: `CREATE INDEX i ON t (id) WHERE key(a) = 'aa'` },
-  'a GIN index': {
+  'an index that only the target has is rebuilt when its function changes': { ours: INDEX },
+  'a partial index is rebuilt when the function in its predicate changes': {
+    base: `CREATE INDEX i ON t (id) WHERE key(a) = 'aa'`,
+  },
+  'a GIN index is rebuilt when its function changes': {
     base: `CREATE INDEX i ON t USING gin (to_tsvector('simple', key(a)))`,
     sees: [`SELECT id FROM t WHERE to_tsvector('simple', key(a)) @@ 'aa'`, '1'],
   },
-  'an index on a materialized view': {
+  'an index on a materialized view is rebuilt when its function changes': {
     base: 'CREATE MATERIALIZED VIEW m AS TABLE t; CREATE INDEX i ON m (key(a))',
   },
-  'a unique index whose duplicates the source deleted': {
+  "a unique index is rebuilt after the source's deletion of duplicates is merged": {
     base: `${INDEX}; INSERT INTO t VALUES (3, 'aa')`,
     theirs: `DROP INDEX i; ${REPLACE}; DELETE FROM t WHERE id = 3; ${INDEX}`,
   },
-  'a unique index in which a new row has an old key': {
+  'a unique index accepts a new row whose key another row had under the old function': {
     base: INDEX,
     theirs: `DROP INDEX i; ${sql('key(text)', `$1 || ''`)}; INSERT INTO t VALUES (3, 'a.a'); ${INDEX}`,
   },
-  'an index whose table the merge also rewrites': {
+  'an index is valid when the merge changes its function and rewrites its table': {
     base: INDEX,
     theirs: `ALTER TABLE t ALTER id TYPE bigint; ${REPLACE}`,
   },
-  'an index keeps its properties': {
+  'a rebuilt index keeps its options, comment, statistics target and clustering': {
     base: `${INDEX} WITH (fillfactor = 50); ALTER TABLE t CLUSTER ON i; COMMENT ON INDEX i IS 'it''s';
       ALTER INDEX i ALTER 1 SET STATISTICS 7`,
     sees: [INDEX_PROPERTIES, `i|{fillfactor=50}|t|it's|7|`],
   },
-  'the indexes of partitions keep their names': {
+  'the rebuilt indexes of partitions keep their names': {
     base: `CREATE TABLE p (id int, a text) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p DEFAULT;
       INSERT INTO p TABLE t;
       CREATE INDEX own ON p1 (key(a)); CREATE INDEX whole ON p (key(a))`,
     sees: [INDEX_PROPERTIES, 'own||f||| whole||f|||'],
   },
-  'an exclusion constraint': {
+  'an exclusion constraint is rebuilt with its comment when its function changes': {
     base: `ALTER TABLE t ADD CONSTRAINT x EXCLUDE (key(a) WITH =) DEFERRABLE; COMMENT ON CONSTRAINT x ON t IS 'kept'`,
     sees: [INDEX_PROPERTIES, 'x||f|||kept'],
   },
-  'a function that becomes strict': {
+  'an index is rebuilt when its function becomes strict': {
     base: `${plpgsql('outer_key(text)', `RETURN COALESCE($1, '')`)}; INSERT INTO t VALUES (3, NULL); ${OUTER_INDEX}`,
     theirs: 'ALTER FUNCTION outer_key STRICT',
   },
-  'a call in an SQL-standard body': {
+  'an index is rebuilt when a function called from an SQL-standard body changes': {
     base: `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE RETURN key($1); ${OUTER_INDEX}`,
   },
-  'calls in string bodies': {
+  'an index is rebuilt when a function called through string bodies changes': {
     base: `${sql('"Middle key"(text)', '$s.KEY ($1)')}; ${plpgsql('outer_key(text)', 'RETURN $s."Middle key"($1)')};
       ${OUTER_INDEX}`,
   },
-  'a call in dynamic SQL': {
+  'an index is rebuilt when a function called from dynamic SQL changes': {
     base: `${plpgsql('outer_key(text)', `EXECUTE 'SELECT $s.k' || 'ey($1)' INTO result USING $1; RETURN result`)};
       ${OUTER_INDEX}`,
   },
-  'a function that takes the name of another': {
+  'an index is rebuilt when a new function takes the name of one that it calls': {
     base: `${plpgsql('outer_key(text)', 'RETURN $s.key($1)')}; ${OUTER_INDEX}`,
     theirs: `ALTER FUNCTION key RENAME TO old_key; ${REPLACE}`,
   },
-  'a new overload': {
+  'an index is rebuilt when a new overload changes which function it calls': {
     base: `${sql('outer_key(text)', '$s.key($1::varchar)')}; ${OUTER_INDEX}`,
     theirs: sql('key(varchar)', 'upper($1)'),
   },
-  'the function of an operator': {
+  'an index is rebuilt when the function of its operator changes': {
     base: 'CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); CREATE INDEX i ON t ((@# a))',
   },
-  'the function of an operator in a string body': {
+  'an index is rebuilt when the function of an operator in a string body changes': {
     base: `CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); ${sql('outer_key(text)', 'OPERATOR($s.@#) $1')};
       ${OUTER_INDEX}`,
   },
-  'the function of a cast in a string body': {
+  'an index is rebuilt when the function of a cast in a string body changes': {
     base: `${ENUM}; ${sql('price(tier)', '1', 'int')}; CREATE CAST (tier AS int) WITH FUNCTION price;
       ${sql('outer_key(tier)', '$1::int', 'int')}; CREATE INDEX i ON t (outer_key(tier))`,
     theirs: sql('price(tier)', '2', 'int'),
   },
-  'the function of an operator class': {
+  'an index is rebuilt when a support function of its operator class changes': {
     base: `${sql('compare(int, int)', 'btint4cmp($1, $2)', 'int')};
       CREATE OPERATOR CLASS own FOR TYPE int USING btree AS OPERATOR 3 =, FUNCTION 1 compare(int, int);
       CREATE INDEX i ON t (id own)`,
     theirs: sql('compare(int, int)', 'btint4cmp($2, $1)', 'int'),
   },
-  'a collation in a string body': {
+  'an index is rebuilt when a collation in a string body changes': {
     base: `CREATE COLLATION own (PROVIDER = icu, LOCALE = 'en'); INSERT INTO t VALUES (3, 'I');
       ${sql('outer_key(text)', 'lower($1 COLLATE $s.own)')}; ${OUTER_INDEX}`,
     theirs: `DROP COLLATION own; CREATE COLLATION own (PROVIDER = icu, LOCALE = 'tr')`,
   },
-  'a renamed label in an index': {
+  'an index on the text of an enum is rebuilt when a label is renamed': {
     base: `${ENUM}; ${sql('label(anyenum)', '$1::text')}; CREATE INDEX i ON t (label(tier))`,
     theirs: RENAME,
   },
-  'a renamed attribute in an index': {
+  'an index on the JSON of a composite value is rebuilt when an attribute is renamed': {
     base: `CREATE TYPE pair AS (x int); ALTER TABLE t ADD pairs pair[] DEFAULT '{(1)}';
       ${sql('as_json(pair[])', 'to_json($1)::text')}; CREATE INDEX i ON t (as_json(pairs))`,
     theirs: 'ALTER TYPE pair RENAME ATTRIBUTE x TO y',
   },
-  'a new column in an index on the whole row': {
+  'an index on the whole row is rebuilt when a column is added': {
     base: `${sql('as_text(t)', '$1::text')}; CREATE INDEX i ON t (as_text(t))`,
     theirs: 'ALTER TABLE t ADD b int',
   },
-  'an index whose function reads merged rows': {
+  'an index is rebuilt when its function reads merged rows': {
     base: `${LOOKUP}; ${OUTER_INDEX}`,
     theirs: `UPDATE words SET stem = 'new'; REINDEX INDEX i`,
   },
-  'an index whose function reads a replaced view': {
+  'an index is rebuilt when its function reads a replaced view': {
     base: `CREATE VIEW suffix AS SELECT 'old' AS s; ${sql('outer_key(text)', '$1 || s FROM $s.suffix')};
       ${OUTER_INDEX}`,
     theirs: `CREATE OR REPLACE VIEW suffix AS SELECT 'new' AS s`,
   },
-  'a function that is only renamed, or gets a new cost': {
+  'renaming a function or changing its cost causes no index rebuild': {
     base: INDEX,
     theirs: 'ALTER FUNCTION key COST 3; ALTER FUNCTION key RENAME TO other_key',
     isUnaffected: true,
   },
-  'a renamed label in the predicate of an index': {
+  'renaming an enum label in an index predicate causes no rebuild': {
     base: `${ENUM}; CREATE INDEX i ON t (tier) WHERE tier = 'pro'`,
     theirs: RENAME,
     isUnaffected: true,
   },
-  'a variable with the name of a merged table': {
+  'a function parameter with the name of a merged table causes no index rebuild': {
     base: `${sql('outer_key(t text)', 'min(x) FROM unnest(ARRAY[t]) AS x')}; ${OUTER_INDEX}`,
     theirs: `INSERT INTO t VALUES (3, 'c')`,
     isUnaffected: true,
   },
 
-  'a generated column': {
+  'a generated column is recomputed when its function changes': {
     base: `${GENERATED}; ALTER TABLE t ADD last int; CREATE INDEX ON t (k)`,
     theirs: `${REPLACE}; INSERT INTO t VALUES (3, 'C.c')`,
     sees: ['TABLE t ORDER BY id', '1|A.a|aa| 2|B.b|bb| 3|C.c|cc|'],
     notes: RECOMPUTED,
   },
-  'a unique generated column of an identity, whose values shift': {
+  'a unique generated column is recomputed even if new values collide with old ones': {
     base: `${sql('code(int)', '$1', 'int')}; ALTER TABLE t ALTER id ADD GENERATED ALWAYS AS IDENTITY,
       ADD k int GENERATED ALWAYS AS (code(id)) STORED UNIQUE WITH (fillfactor = 50)`,
     theirs: sql('code(int)', '$1 + 1', 'int'),
@@ -204,59 +206,59 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     ],
     notes: RECOMPUTED,
   },
-  'a generated column of a partition': {
+  'a generated column of a partition is recomputed when its function changes': {
     base: `CREATE TABLE p (id int, a text, k text GENERATED ALWAYS AS (key(a)) STORED,
       UNIQUE (id, k)) PARTITION BY LIST (id);
       CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO p TABLE t`,
     sees: ['SELECT k FROM p ORDER BY id', 'aa bb'],
     notes: /^\$s\.p1\.k: recomputed in 2 rows.*$/,
   },
-  'a generated column whose function reads merged rows': {
+  'a generated column whose function reads merged rows keeps its values, with a note': {
     base: `${LOOKUP}; ALTER TABLE t ADD k text GENERATED ALWAYS AS (outer_key(a)) STORED`,
     theirs: `UPDATE words SET stem = 'new'`,
     sees: ['SELECT k FROM t WHERE id = 1', 'old'],
     notes: /^\$s\.t\.k: its generation expression may read a table whose rows were merged.*$/,
   },
-  'a generated column with a new expression': {
+  'a generated column with a new expression is computed for the rows of both sides': {
     base: `${SUM}; CREATE INDEX ON t (z)`,
     theirs: 'ALTER TABLE t DROP z, ADD z int GENERATED ALWAYS AS (x * y) STORED; CREATE INDEX ON t (z)',
     ours: `INSERT INTO t VALUES (3, 'c', 10, 20)`,
     sees: ['SELECT z FROM t WHERE z > 0 ORDER BY z', '6 6 200'],
   },
-  'a generated column whose inputs changed on different sides': {
+  'a generated column is recomputed when each side changed one of its inputs': {
     base: `${SUM}; CREATE INDEX ON t (z)`,
     theirs: 'UPDATE t SET y = 30',
     ours: 'UPDATE t SET x = 20',
     sees: ['SELECT count(*) FROM t WHERE z = 50', '2'],
   },
-  'a generated column that only the target has': {
+  'a generated column that only the target has is computed for merged rows': {
     theirs: `UPDATE t SET a = 'X' WHERE id = 1; INSERT INTO t VALUES (3, 'Y')`,
     ours: GENERATED,
     sees: ['SELECT k FROM t ORDER BY id', 'x b.b y'],
   },
-  'a new generated column whose function is replaced too': {
+  'a new generated column uses the new version of a function that is replaced with it': {
     theirs: `${REPLACE}; ${GENERATED}`,
     ours: `INSERT INTO t VALUES (3, 'C.c')`,
     sees: ['SELECT k FROM t ORDER BY id', 'aa bb cc'],
     notes: /^(?:\$s\.t\.k: recomputed .*)?$/,
   },
-  'an index on a column that follows a dropped one': {
+  'an index stays valid when an earlier column of its table is dropped': {
     base: `${SUM}; CREATE INDEX ON t (y)`,
     theirs: 'ALTER TABLE t DROP a; UPDATE t SET y = 30 WHERE id = 1',
     sees: ['SELECT id, z FROM t WHERE y = 30', '1|32'],
   },
-  'a redefined materialized view that another one reads': {
+  'a materialized view is rebuilt when one that it reads is redefined': {
     base: 'CREATE MATERIALIZED VIEW stored AS SELECT id FROM t',
     theirs: 'DROP MATERIALIZED VIEW stored; CREATE MATERIALIZED VIEW stored AS SELECT id * 10 AS id FROM t',
     ours: 'CREATE MATERIALIZED VIEW report AS SELECT sum(id) AS n FROM stored; CREATE INDEX i ON report (n)',
     sees: [`SELECT n, 'i'::regclass FROM report`, '30|i'],
   },
-  'a partition key': {
+  'rows move to the right partition when the function in the partition key changes': {
     base: `${PARTITIONS}; CREATE TABLE p_new PARTITION OF p FOR VALUES IN ('aa')`,
     sees: [`SELECT tableoid::regclass FROM p WHERE key(a) = 'aa'`, 'p_new'],
     notes: /^\$s\.p: changed the partition of 1 row, because .*$/,
   },
-  'a hash partition key': {
+  'rows move to the right hash partition when the function in the key changes': {
     base: `CREATE TABLE p (a text) PARTITION BY HASH (key(a));
       CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0);
       CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1);
@@ -264,44 +266,44 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: [`SELECT sum((SELECT count(*) FROM p WHERE key(a) = 'a' || n)) FROM generate_series(1, 20) AS n`, '20'],
     notes: /^\$s\.p: changed the partition of \d+ rows.*$/,
   },
-  'check constraints that the merged rows satisfy, or that are not valid': {
+  'check constraints that the merged rows satisfy, or that are NOT VALID, cause no conflict': {
     base: `ALTER TABLE t ADD CHECK (key(a) <> 'aa'), ADD CHECK (key(a) <> 'bb') NOT VALID;
       CREATE DOMAIN d AS text CHECK (key(VALUE) IS NOT NULL); CREATE TYPE c AS (x d); ALTER TABLE t ADD c c`,
     theirs: `${REPLACE}; DELETE FROM t WHERE id = 1`,
   },
 
-  'materialized views that are linked by a view': views(
+  'materialized views that are linked by a view are refreshed in dependency order': views(
     (source) => `CREATE OR REPLACE VIEW link AS SELECT count(*) AS n FROM ${source}`,
     'TABLE link',
   ),
-  'materialized views that are linked by a string body': views(
+  'materialized views that are linked by a function body are refreshed in dependency order': views(
     (source) => sql('link()', `count(*) FROM $s.${source}`, 'bigint'),
     'SELECT link() AS n',
   ),
-  'an old materialized view that reads a new one': {
+  'an existing materialized view is refreshed after a new one that it reads': {
     base: `${sql('link()', '0::bigint', 'bigint')}; CREATE MATERIALIZED VIEW report AS SELECT link()`,
     theirs: `CREATE MATERIALIZED VIEW stored AS TABLE t; ${sql('link()', 'count(*) FROM $s.stored', 'bigint')};
       REFRESH MATERIALIZED VIEW report`,
     ours: `INSERT INTO t VALUES (3, 'c')`,
     sees: ['TABLE report', '3'],
   },
-  'a materialized view whose function changed': {
+  'a materialized view whose function changed gets a note that it needs a refresh': {
     ours: 'CREATE MATERIALIZED VIEW m AS SELECT key(a) FROM t',
     notes: /^"\$s"\."m" needs a refresh: the definition of an object that it depends on has changed$/,
   },
-  'a materialized view that reads a refreshed one': {
+  'a materialized view that reads a refreshed one gets a note that it needs a refresh': {
     base: 'CREATE MATERIALIZED VIEW stored AS SELECT random()',
     theirs: 'REFRESH MATERIALIZED VIEW stored',
     ours: 'CREATE MATERIALIZED VIEW m AS TABLE stored',
     notes: /^"\$s"\."m" needs a refresh: rows that it depends on have changed$/,
   },
-  'a materialized view that reads the parent of a merged table': {
+  'a materialized view on the parent of a merged table gets a note that it needs a refresh': {
     base: 'CREATE TABLE child () INHERITS (t); CREATE MATERIALIZED VIEW m AS TABLE t',
     theirs: `INSERT INTO child VALUES (3, 'c')`,
     notes: /^"\$s"\."m" needs a refresh: rows that it depends on have changed$/,
   },
 
-  'a new label with the former name of another': {
+  'the source can give a new enum label the former name of a renamed label': {
     base: ENUM,
     theirs: [
       `${RENAME}; ALTER TYPE tier ADD VALUE 'pro'; ALTER TYPE tier ADD VALUE 'plus' BEFORE 'pro'`,
@@ -310,7 +312,7 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: `INSERT INTO t VALUES (4, 'd', 'pro')`,
     sees: [LABELS, '{basic,old_pro,plus,pro}|{old_pro,old_pro,pro,old_pro}'],
   },
-  'the same in the target': {
+  'the target can give a new enum label the former name of a renamed label': {
     base: ENUM,
     theirs: `INSERT INTO t VALUES (3, 'c', 'pro')`,
     ours: `${RENAME}; ALTER TYPE tier ADD VALUE 'pro'`,
@@ -336,11 +338,11 @@ const NEW_MAPPING = 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; 
 
 /** A change in any schema makes an opaque function stale, so each of these cases has a merge of its own. */
 export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
-  'a table whose name is computed': {
+  'an index function reads a merged table through dynamic SQL': {
     base: `${LOOKUP}; ${COMPUTED_READ}; ${OUTER_INDEX}`,
     theirs: `UPDATE words SET stem = 'new'`,
   },
-  'a view that a built-in function reads': {
+  'an index function reads a replaced view through query_to_xml': {
     base: `CREATE VIEW suffix AS SELECT 'old' AS s; CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE
       RETURN $1 || query_to_xml('TABLE $s.suf' || 'fix', true, true, '')::text; ${OUTER_INDEX}`,
     theirs: `CREATE OR REPLACE VIEW suffix AS SELECT 'new' AS s`,
@@ -349,24 +351,24 @@ export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
     (source) => plpgsql('link()', `EXECUTE 'SELECT count(*) FROM $s.' || '${source}' INTO result; RETURN result`),
     'SELECT link() AS n',
   ),
-  'the position of a label': ranked(sql('place(tier)', RANK, 'int')),
-  'the position of a label in an SQL-standard body': ranked(
+  'a function depends on the position of an enum label': ranked(sql('place(tier)', RANK, 'int')),
+  'an SQL-standard body depends on the position of an enum label': ranked(
     `CREATE FUNCTION place(tier) RETURNS int IMMUTABLE RETURN ${RANK}`,
   ),
-  'the position of a label in the catalog': ranked(
+  'a function reads enum labels from pg_enum': ranked(
     sql('place(tier)', `count(*)::int FROM pg_enum WHERE enumtypid = '$s.tier'::regtype`, 'int'),
   ),
-  'a comparison of reordered labels': {
+  'a function compares enum labels that were reordered': {
     base: `${ENUM}; ${sql('outer_key(text)', `$1 || ('pro'::$s.tier > 'basic')`)}; ${OUTER_INDEX}`,
     theirs: `ALTER TABLE t DROP tier; DROP TYPE tier; CREATE TYPE tier AS ENUM ('pro', 'basic')`,
     sees: [`SELECT id FROM t WHERE outer_key(a) = 'A.afalse'`, '1'],
   },
-  'a new label that no function reads': {
+  'a new enum label that no function reads needs no rebuild': {
     base: `${ENUM}; ${INDEX}; ALTER TABLE t ADD CHECK (tier > 'basic')`,
     theirs: `ALTER TYPE tier ADD VALUE 'plus'`,
     isUnaffected: true,
   },
-  'a text search configuration that both sides changed alike': {
+  'the same text search change on both sides needs no rebuild': {
     base: TEXT_SEARCH,
     theirs: NEW_MAPPING,
     ours: NEW_MAPPING,
@@ -397,38 +399,38 @@ const inDomain = (type: string, value: string): RejectedCase => ({
 });
 
 export const REJECTED: Readonly<Record<string, RejectedCase>> = {
-  'a unique index': {
+  'a function change that creates duplicates in a unique index is a conflict': {
     base: INDEX,
     ours: `INSERT INTO t VALUES (3, 'aa')`,
     conflict: /^unique t could not create unique index "i": Key .*=\(aa\) is duplicated/,
   },
-  'an exclusion constraint': {
+  'a function change that violates an exclusion constraint is a conflict': {
     base: 'ALTER TABLE t ADD CONSTRAINT x EXCLUDE (key(a) WITH =)',
     ours: `INSERT INTO t VALUES (3, 'aa')`,
     conflict: /^exclusion t could not create exclusion constraint "x"/,
   },
-  'a check constraint': {
+  'a function change that violates a check constraint is a conflict': {
     base: `ALTER TABLE t ADD CHECK (key(a) <> 'cc')`,
     ours: `INSERT INTO t VALUES (3, 'C.c')`,
     conflict: /^check t check constraint t_a_check is violated by 1 row/,
   },
-  'a check constraint on the text of a label': {
+  'renaming an enum label whose text a check constraint tests is a conflict': {
     base: `${ENUM}; ALTER TABLE t ADD CHECK (tier::text IN ('basic', 'pro'))`,
     theirs: RENAME,
     conflict: /^check t check constraint t_tier_check is violated by 2 rows/,
   },
-  'a domain': inDomain('d', 'a.b'),
-  'a domain in a domain, in an array, in a composite': inDomain('c', '(1,{a.b})'),
-  'a domain in a multirange': inDomain('r_multirange', '{[a.b,)}'),
-  'a check constraint on a generated column': {
+  'a function change that violates a domain constraint is a conflict': inDomain('d', 'a.b'),
+  'a violated domain is detected inside another domain, an array and a composite': inDomain('c', '(1,{a.b})'),
+  'a violated domain is detected inside a multirange': inDomain('r_multirange', '{[a.b,)}'),
+  'a recomputed generated column that violates its check constraint is a conflict': {
     base: `${GENERATED} CHECK (k <> 'aa')`,
     conflict: /^check t new row for relation "t" violates check constraint/,
   },
-  'a partition key without a partition for a row': {
+  'a changed partition key that leaves a row without a partition is a conflict': {
     base: PARTITIONS,
     conflict: /^check p no partition of relation "p" found for row/,
   },
-  'a partition key that would move a referenced row': {
+  'a changed partition key that would move a referenced row is a conflict': {
     base: `${PARTITIONS}; CREATE TABLE p_new PARTITION OF p DEFAULT;
       ALTER TABLE p_old ADD UNIQUE (id); CREATE TABLE child (id int REFERENCES p_old (id))`,
     conflict: /^check p the partition constraint is violated by 1 row/,
@@ -437,12 +439,12 @@ export const REJECTED: Readonly<Record<string, RejectedCase>> = {
 
 /** Foreign keys are checked only if all else succeeds. */
 export const ORPHANED: Readonly<Record<string, RejectedCase>> = {
-  'a foreign key from a generated column': {
+  'a recomputed generated column that violates its foreign key is a conflict': {
     base: `CREATE TABLE keys (k text PRIMARY KEY); INSERT INTO keys VALUES ('a.a'), ('b.b'), ('aa');
       ${GENERATED} REFERENCES keys`,
     conflict: /^foreign_key t .* has no row with \(k\) = \(bb\)/,
   },
-  'a foreign key to a generated column': {
+  'recomputing a generated column whose old values are referenced is a conflict': {
     base: `${GENERATED} UNIQUE; CREATE TABLE child (k text REFERENCES t (k)); INSERT INTO child VALUES ('a.a')`,
     conflict: /^foreign_key child .* has no row with \(k\) = \(a\.a\)/,
   },

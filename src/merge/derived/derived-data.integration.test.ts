@@ -151,8 +151,8 @@ for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: O
 
 test('a failed merge renames no label, and the next one can accept rows that violate a check', async () => {
   await createSides('retried', [
-    REJECTED['a check constraint']!,
-    MERGED['a new label with the former name of another']!,
+    REJECTED['a function change that violates a check constraint is a conflict']!,
+    MERGED['the source can give a new enum label the former name of a renamed label']!,
   ]);
   const labels = () => run('retried_ours', 'SELECT enum_range(NULL::s1.tier)');
   const { conflicts } = await merge('retried');
