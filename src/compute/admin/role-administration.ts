@@ -31,8 +31,8 @@ const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
     AND NOT (member = ${GROUP} AND roleid < ${FIRST_NORMAL_OID})`;
 
 /**
- * The group cannot be the grantor if another role with ADMIN might be nearer to an owner. It gets no ADMIN at all if
- * that would reach a role that cannot act as an owner.
+ * The owner group cannot be the grantor if another role with ADMIN might be nearer to an owner. The group gets no ADMIN
+ * at all if a role that cannot act as an owner would gain it too.
  */
 const MANAGED_ROLES = `
   SELECT rolname AS name,
@@ -62,7 +62,10 @@ interface Membership {
   readonly set: boolean;
 }
 
-/** For Postgres 16 or later. It can be repeated after a crash. */
+/**
+ * Grants owners ADMIN on the existing roles, and makes their memberships revocable. Requires Postgres 16 or later. Safe
+ * to repeat after a crash.
+ */
 export async function letOwnersManageRoles(client: Client): Promise<void> {
   const memberships = await readPlatformGrants(client);
   const adminsByRole = await grantAdmin(client);
@@ -99,7 +102,7 @@ async function readPlatformGrants(client: Client): Promise<Membership[]> {
   return rows;
 }
 
-/** Resolves to the roles that got ADMIN on each role. */
+/** Grants ADMIN on each managed role. Resolves to a map from each role to the roles that got ADMIN on it. */
 async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
   const { rows: owners } = await client.query<{ name: string }>(RANKED_OWNERS);
   const { rows: roles } = await client.query<{ name: string; suitsGroup: boolean }>(MANAGED_ROLES, [
@@ -119,7 +122,7 @@ async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
   return adminsByRole;
 }
 
-/** Resolves to false if `role` is a member of `member`. */
+/** Grants `role` to `member`. Resolves to false instead if `role` is already a member of `member`. */
 export async function grantUnlessCircular(
   client: Client,
   role: string,
@@ -135,7 +138,10 @@ export async function grantUnlessCircular(
   }
 }
 
-/** One of `admins` keeps ADMIN from the platform, and grants itself the rest. */
+/**
+ * Grants a membership again, with one of `admins` as the grantor. A member that is itself in `admins` keeps ADMIN from
+ * the platform, and grants itself the other options.
+ */
 async function grantAgain(client: Client, membership: Membership, admins: readonly string[]): Promise<void> {
   const isAdmin = admins.includes(membership.member);
   if (isAdmin && !membership.inherit && !membership.set) return;
@@ -145,14 +151,14 @@ async function grantAgain(client: Client, membership: Membership, admins: readon
     .map((option) => `${option} ${membership[option] || existing?.[option] === true}`)
     .join(', ');
   const [role, member] = [escapeIdentifier(membership.role), escapeIdentifier(membership.member)];
-  // One string is one transaction.
+  // A multi-statement string runs as one transaction.
   await client.query(
     `GRANT ${role} TO ${member} WITH ${options} GRANTED BY ${escapeIdentifier(grantor)};
      ${isAdmin ? `GRANT ${role} TO ${member} WITH INHERIT FALSE, SET FALSE` : `REVOKE ${role} FROM ${member}`}`,
   );
 }
 
-/** The default grantor is the platform's role. */
+/** Looks up a membership's options. `grantor` defaults to the platform's role. */
 async function findGrant(client: Client, role: string, member: string, grantor?: string) {
   const { rows } = await client.query<Omit<Membership, 'role' | 'member'>>(
     `SELECT admin_option AS admin, inherit_option AS inherit, set_option AS set FROM pg_auth_members
