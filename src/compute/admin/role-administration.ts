@@ -20,7 +20,10 @@ export const OWNERS = `SELECT oid, rolname FROM pg_roles
 const GROUP = `'${OWNER_GROUP}'::regrole`;
 const MEMBERSHIP_CYCLE = '0LP01';
 
-/** An owner that is a member of other owners can manage the most roles. */
+/**
+ * Lists the project owners, starting with the one that is a member of the most other owners, because it can manage the
+ * most roles.
+ */
 const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM owners AS owner
   ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
 
@@ -114,7 +117,7 @@ async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
       const admins = adminsByRole.get(name)!;
       const isWanted = admin === OWNER_GROUP ? suitsGroup : !admins.includes(OWNER_GROUP);
       if (!isWanted) continue;
-      // An existing membership keeps its other options.
+      // Only a new membership gets INHERIT FALSE and SET FALSE. An existing membership keeps its options.
       const others = (await findGrant(client, name, admin)) === undefined ? ', INHERIT FALSE, SET FALSE' : '';
       if (await grantUnlessCircular(client, name, admin, `WITH ADMIN TRUE${others}`)) admins.push(admin);
     }
