@@ -25,7 +25,7 @@
 #include "../server.h"
 #include "../shim.h"
 
-#define OWNER_GROUP "strata_owner" /* must match compute/admin/admin.ts */
+#define OWNER_GROUP "strata_owner" /* OWNER_GROUP must match compute/admin/admin.ts. */
 
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load, create_extension, alter_extension;
@@ -229,7 +229,7 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 	    errstart(ERROR, NULL)) {
 		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 		errmsg("the owner of an event trigger must be an owner of the project");
-		errfinish(__FILE__, __LINE__, __func__); /* does not return */
+		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
 	}
 	if (object == 0 || owner == 0 || !is_owner(owner) || !owns(user, catalog, object) || !has_privs_of_role(user, owner))
 		return false;
