@@ -24,7 +24,7 @@ export async function mergeAfterRehearsal<Merge extends RowMerge>(
   return commit(merges.map((merge, at) => ({ ...merge, verifiedStatements: rehearsed[at]!.statements })));
 }
 
-/** A wrong answer only costs time: a merge that was not rehearsed is verified in the target. */
+/** A wrong guess here only costs time: a merge that was not rehearsed is verified in the target. */
 function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
   if (pick !== undefined) return false;
   return typeof changed === 'string' || [...changed.files].some((key) => Number(/\d+$/.exec(key)) < FIRST_NORMAL_OID);
