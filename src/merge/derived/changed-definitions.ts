@@ -1,7 +1,7 @@
 /**
- * Finds what a merge's statements have changed about the results of expressions, by reading the target's catalogs
- * before and after them. Postgres protects stored data when an object is dropped, but not when it is redefined in
- * place, and not when a name in a function's body comes to mean another object.
+ * Finds the definitions whose results a merge's statements have changed, by reading the target's catalogs before and
+ * after the statements. Postgres protects stored data when an object is dropped. It does not when an object is
+ * redefined in place, or when a name in a function body comes to refer to another object.
  */
 import type { Client } from 'pg';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -12,13 +12,16 @@ import type { Name } from './function-bodies.ts';
 
 export interface Definition extends Name {
   readonly oid: number;
-  /** Covers only what can change a result. */
+  /** A hash of the parts of the definition that can affect a result. */
   readonly hash: string | null;
-  /** Such a type has the name of its table. */
+  /** True for a table's row type, which has the same name as the table. */
   readonly isRowType: boolean;
 }
 
-/** No expression calls a trigger function. The text of an enum or a composite value has its labels or attributes. */
+/**
+ * Skips trigger functions, which no expression calls. Includes enums and composite types, whose labels and attributes
+ * affect the text of their values.
+ */
 const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name,
   hashtextextended(definition COLLATE "C", 0) AS hash,
     is_row_type AS "isRowType"
@@ -51,7 +54,7 @@ export async function hasNewLabels({ base, theirs }: MergedSides): Promise<boole
   return after!.some(([type, count]) => Number(count) > (counts.get(type) ?? Infinity));
 }
 
-/** A merge changes only objects in its scope. */
+/** Reads the definitions in the merge's scope, which are the only ones that it can change. */
 export async function readDefinitions(client: Client): Promise<Definition[]> {
   return (await client.query<Definition>(inScope(client, DEFINITIONS))).rows;
 }

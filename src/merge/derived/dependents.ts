@@ -19,18 +19,21 @@ export type Kind = Name['kind'] | 'operatorClass' | 'column' | 'index' | 'check'
 
 export interface DatabaseObject {
   readonly kind: Kind;
-  /** For a column or a partition key, its table. For a generated column, its row in pg_attrdef. */
+  /**
+   * The object's OID. For a column or a partition key, this is its table. For a generated column, it is its row in
+   * pg_attrdef.
+   */
   readonly oid: number;
-  /** The number of a column, otherwise 0. */
+  /** The attribute number for a column, otherwise 0. */
   readonly part: number;
-  /** Null if no function body can use the object by its name. */
+  /** The object's schema and name. Null if no function body can refer to the object by name. */
   readonly schema: string | null;
   readonly name: string | null;
 }
 
 export interface Changes {
   readonly objects: readonly DatabaseObject[];
-  /** Names that may now mean another object, or none. */
+  /** Names that may now refer to a different object, or to none. */
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
   /** An opaque function that is volatile counts only as a user of what it names. */
@@ -40,11 +43,16 @@ export interface Changes {
 const UNNAMED = 'NULL::oid, NULL::name';
 const isIn = (catalog: string, oid = 'oid'): string => `classid = '${catalog}'::regclass AND ${oid} = objid`;
 
-/** An immutable built-in function gives the same result after a change to a label or an attribute name. */
+/**
+ * Condition that a dependent calls a user function or operator. Immutable built-in functions are unaffected by a
+ * renamed label or attribute.
+ */
 const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid AND objid = d.objid
   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
 
-/** Each of these queries describes the dependent object in the row `d` of pg_depend, if it is of its kind. */
+/**
+ * Each of these queries describes the dependent object of the pg_depend row `d`, if that object is of the query's kind.
+ */
 const READERS = [
   `SELECT 'function', oid, 0, pronamespace, proname FROM pg_proc WHERE ${isIn('pg_proc')}`,
   `SELECT 'relation', c.oid, 0, relnamespace, relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class
@@ -64,15 +72,17 @@ const OPERATORS = `SELECT 'operator', oid, 0, oprnamespace, oprname FROM pg_oper
 const operatorClasses = (catalog: string, family: string): string =>
   `SELECT 'operatorClass', c.oid, 0, ${UNNAMED} FROM ${catalog} m JOIN pg_opclass c ON opcfamily = ${family}
     WHERE ${isIn(catalog, 'm.oid')}`;
-/** A body can use a cast without naming its function, so the types count as changed. */
+/**
+ * A function body can use a cast without naming the cast's function, so both types of a changed cast count as changed.
+ */
 const CAST_TYPES = `SELECT 'type', t.oid, 0, typnamespace, typname FROM pg_cast c
   JOIN pg_type t ON t.oid IN (castsource, casttarget)
   WHERE ${isIn('pg_cast', 'c.oid')} AND t.oid >= 16384`;
-/** Arrays, domains and ranges. */
+/** Selects the dependent types: arrays, domains and ranges. */
 const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE ${isIn('pg_type')}`;
 const COLUMNS = `SELECT 'column', objid, objsubid, ${UNNAMED} WHERE classid = 'pg_class'::regclass AND objsubid > 0`;
 
-/** These queries start from `object` itself, because pg_depend has the relationship the other way round. */
+/** These queries start from `object` itself, because pg_depend records their relationship in the opposite direction. */
 const PARENTS = `SELECT 'relation', oid, 0, relnamespace, relname FROM pg_inherits JOIN pg_class ON oid = inhparent
   WHERE inhrelid = object`;
 const ROW_TYPE = `SELECT 'type', reltype, 0, relnamespace, CASE relkind WHEN 'c' THEN relname END FROM pg_class
@@ -80,7 +90,10 @@ const ROW_TYPE = `SELECT 'type', reltype, 0, relnamespace, CASE relkind WHEN 'c'
 const OWN_PARTITION_KEY = `SELECT 'partitionKey', partrelid, 0, ${UNNAMED} FROM pg_partitioned_table
   WHERE partrelid = object AND partexprs IS NOT NULL`;
 
-/** `$1` and `$2` are the OIDs and parts of the objects. `at` is an index into them. */
+/**
+ * Builds a query for the direct dependents of some objects. `$1` and `$2` are the objects' OIDs and parts, and the
+ * result column `at` is an index into them.
+ */
 function dependentsQuery(catalog: string, recorded: readonly string[], implied: readonly string[] = []): string {
   const fromDependencies = `SELECT dependent.* FROM pg_depend d,
     LATERAL (${recorded.join(' UNION ALL ')} OFFSET 0) AS dependent
@@ -113,7 +126,7 @@ const RELATIONS = `SELECT 'relation' AS kind, member.oid, 0 AS part, member.reln
       WHERE oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid))) OFFSET 0) AS member
   ORDER BY at`;
 
-/** The relations that exist, each with its partitions. The names are as `quoteName()` writes them. */
+/** Returns the named relations that exist, with their partitions. The names are in `quoteName()` format. */
 export async function readRelations(client: Client, names: readonly string[]): Promise<DatabaseObject[]> {
   return names.length === 0 ? [] : (await client.query<DatabaseObject>(RELATIONS, [names])).rows;
 }
@@ -121,7 +134,7 @@ export async function readRelations(client: Client, names: readonly string[]): P
 /** The changed objects and their dependents. */
 export class Dependents {
   readonly #objects = new Map<string, DatabaseObject>();
-  /** For each object, the objects here that it uses. */
+  /** For each object, the objects in this set that it uses. */
   readonly #inputs = new Map<string, string[]>();
   readonly #opaque = new Set<string>();
 
@@ -171,7 +184,7 @@ export class Dependents {
     return [...reached].some((each) => this.#opaque.has(each));
   }
 
-  /** Returns whether the object is new. */
+  /** Adds an object, and returns true if it was not in the set yet. */
   #add(object: DatabaseObject, input?: DatabaseObject): boolean {
     const key = keyOf(object);
     const isNew = !this.#objects.has(key);

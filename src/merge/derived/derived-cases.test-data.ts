@@ -1,9 +1,9 @@
 /** Changes that make derived data stale. Each case has its own schema, for which `$s` stands. */
 
 export interface DerivedCase {
-  /** Runs after `START`. */
+  /** SQL for the base, which runs after `START`. */
   readonly base?: string;
-  /** Each is a transaction. By default, the source replaces `key()`. */
+  /** The source's SQL, with one transaction per string. By default, the source replaces `key()`. */
   readonly theirs?: string | readonly string[];
   readonly ours?: string;
 }
@@ -11,14 +11,14 @@ export interface DerivedCase {
 export interface MergedCase extends DerivedCase {
   /** A query, and its rows after the merge, with `|` between columns and a space between rows. */
   readonly sees?: readonly [query: string, rows: string];
-  /** The case's notes, one on each line. By default, it has none. */
+  /** Matches the case's notes, one per line. By default, the case has no notes. */
   readonly notes?: RegExp;
-  /** The merge locks no table of the case. */
+  /** Set if the merge must lock none of the case's tables. */
   readonly isUnaffected?: true;
 }
 
 export interface RejectedCase extends DerivedCase {
-  /** The kind, the table and the message of the only conflict. */
+  /** Matches the kind, table and message of the case's only conflict. */
   readonly conflict: RegExp;
 }
 
@@ -51,7 +51,7 @@ const INDEX_PROPERTIES = `SELECT relname, reloptions, indisclustered, obj_descri
   FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE relnamespace = '$s'::regnamespace AND NOT indisprimary
     AND indisvalid ORDER BY 1`;
 
-/** The first view is the older one, and reads the second through `link`. */
+/** Builds a case with two materialized views, where the older view reads the newer one through `link`. */
 const views = (link: (source: string) => string, query: string): Pick<MergedCase, 'base' | 'theirs' | 'sees'> => ({
   base: `${link('t')}; CREATE MATERIALIZED VIEW report AS ${query}; CREATE MATERIALIZED VIEW stored AS TABLE t;
     ${link('stored')};
@@ -437,7 +437,10 @@ export const REJECTED: Readonly<Record<string, RejectedCase>> = {
   },
 };
 
-/** Foreign keys are checked only if all else succeeds. */
+/**
+ * Cases that violate a foreign key. They are merged separately, because foreign keys are checked only if all else
+ * succeeds.
+ */
 export const ORPHANED: Readonly<Record<string, RejectedCase>> = {
   'a recomputed generated column that violates its foreign key is a conflict': {
     base: `CREATE TABLE keys (k text PRIMARY KEY); INSERT INTO keys VALUES ('a.a'), ('b.b'), ('aa');

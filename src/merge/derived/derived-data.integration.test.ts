@@ -1,5 +1,6 @@
 /**
- * After a merge, derived data agrees with what it is computed from. Three databases of a stock Postgres are the sides.
+ * Tests that derived data is consistent with its inputs after a merge. The base, source and target are three databases
+ * of a stock Postgres.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -28,7 +29,7 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** Returns the rows of the last statement, which must be a single one. */
+/** Runs SQL, and returns the rows of the last statement, which must be a single one. */
 async function run(database: string, ...statements: readonly string[]): Promise<string> {
   const client = await postgres.connect(database);
   try {

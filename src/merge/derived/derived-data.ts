@@ -1,11 +1,12 @@
 /**
- * Keeps the target's derived data in agreement with what it is computed from: indexes, stored generated columns, the
- * partitions that rows are in, and the validity of check constraints.
+ * Keeps the target's derived data consistent with its inputs: indexes, stored generated columns, the partitions that
+ * rows are in, and the validity of check constraints.
  *
  * A migration that replaces a function also rebuilds what uses it. Those steps leave no difference between the base and
- * the source, and do not cover the target's own objects and rows. So the merge works them out in the target.
+ * the source, and do not cover the target's own objects and rows. The merge therefore derives them in the target.
  *
- * Each table stays locked against writes until the commit, because other sessions still see the old definitions.
+ * Each affected table stays locked against writes until the commit, because other sessions still see the old
+ * definitions.
  */
 import type { Client, DatabaseError } from 'pg';
 import type { MergedTable } from '../../api/row-comparison.ts';
@@ -24,7 +25,7 @@ import { readStaleRows, recomputingTrigger, type RowCondition, type StaleRows } 
 export interface DerivedTarget {
   readonly client: Client;
   readonly rights: UsersRights | undefined;
-  /** Acts for all roles before and after each call. */
+  /** The session acts as the merge role before and after each method call. */
   readonly role: MergeRole | undefined;
   readonly conflicts: Conflicts;
 }
@@ -45,11 +46,11 @@ const FIX_OR_ACCEPT = 'update or delete those rows, or resolve this conflict ind
 const NOT_RECOMPUTED = 'its generation expression may read a table whose rows were merged: recompute it if needed';
 
 export class DerivedData {
-  /** Those that rebuilt indexes. */
+  /** The statements that rebuilt indexes. */
   readonly statements: string[] = [];
   /** The tables in which rows were recomputed or moved. Their foreign keys are still to be checked. */
   readonly repairedTables: Owned[] = [];
-  /** `OpenMerge.staleRelations` */
+  /** The relations whose contents or query results may have changed (`OpenMerge.staleRelations`). */
   readonly staleRelations = new Map<number, StaleReason>();
   readonly #target: DerivedTarget;
   #definitions: readonly Definition[];
@@ -61,12 +62,12 @@ export class DerivedData {
     this.#definitions = definitions;
   }
 
-  /** Call it before the merge changes the target, including its names. */
+  /** Reads the target's initial definitions. Call it before the merge changes or renames anything in the target. */
   static async of(target: DerivedTarget): Promise<DerivedData> {
     return new DerivedData(target, await readDefinitions(target.client));
   }
 
-  /** Call it after statements have changed the schema. It drops the stale indexes until `rebuild()`. */
+  /** Drops the indexes that have become stale, until `rebuild()`. Call it after statements have changed the schema. */
   async invalidate(hasNewLabels = false): Promise<void> {
     const { client, rights } = this.#target;
     const before = this.#definitions;
@@ -88,7 +89,10 @@ export class DerivedData {
     await this.#dropIndexes(stale.oidsOf('index'), generated);
   }
 
-  /** Call it when the rows are merged. `tables` are those whose rows were merged since the last call. */
+  /**
+   * Repairs or checks the rows and recreates the indexes, after rows are merged. `tables` are the tables merged since
+   * the last call.
+   */
   async rebuild(tables: readonly MergedTable[] = []): Promise<void> {
     const { client, role } = this.#target;
     await this.#invalidateReaders(tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0));
@@ -102,8 +106,9 @@ export class DerivedData {
   }
 
   /**
-   * An immutable function must not read a table, but Postgres does not enforce that. Indexes and partitions must still
-   * find their rows. A generated column or a check constraint may be meant to use the rows as they were at each write.
+   * An immutable function must not read a table, but Postgres does not enforce that. If such a table changes, indexes
+   * and partitions must still find their rows. A generated column or a check constraint may be meant to reflect the
+   * table as it was at each write.
    */
   async #invalidateReaders(written: readonly Owned[]): Promise<void> {
     const { client, conflicts } = this.#target;
@@ -181,7 +186,7 @@ export class DerivedData {
       const message = `${problem}: make the same change in the target branch and move the rows, then merge again`;
       conflicts.addOnce({ ...conflict, message });
     } else if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') {
-      // Postgres allows such rows, so the user can accept them. --ours says nothing about them.
+      // Postgres tolerates such rows, so the user can accept them with a resolution. `--ours` does not accept them.
       conflicts.notes.push(`${table.schema}.${table.name}: ${problem}`);
     } else {
       const message = `${problem}: ${FIX_OR_ACCEPT}`;
@@ -189,7 +194,10 @@ export class DerivedData {
     }
   }
 
-  /** The table's owner may lack the privileges for the statement. Postgres builds an index as that owner by itself. */
+  /**
+   * Runs DDL as the merge role, because the table's owner may lack the privileges. Postgres itself switches to that
+   * owner to build an index.
+   */
   async #define(table: Owned, statement: string): Promise<DatabaseError | undefined> {
     const { client, role } = this.#target;
     const withoutFunctions = async (): Promise<void> => {

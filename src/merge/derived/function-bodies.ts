@@ -54,12 +54,15 @@ const OPAQUE_BODIES = bodiesWhere(`prorettype NOT IN ('trigger'::regtype, 'event
 const LABEL_READERS = bodiesWhere(calls(`proname IN ('enum_first', 'enum_last', 'enum_range')`));
 
 const COMMENT = String.raw`--.*\n|/\*(?:[^*]|\*(?!/))*\*/`;
-/** What precedes a table in a query. A variable often has the name of a table. */
+/**
+ * Matches the text that precedes a table name in a query. This avoids matching variables, which often have the name of
+ * a table.
+ */
 const BEFORE_TABLE = String.raw`(?:\b(?:from|join|only|table)|\bfrom\b[^;]*,)(?:[\s(]|${COMMENT})*`;
 const NAME_START = String.raw`(?:(?=")|(?<![\w"]))`;
 const CALL = String.raw`(?:\s|${COMMENT})*\(`;
 
-/** The bodies that contain one of the words, in any case. */
+/** Returns the function bodies that contain one of the words, ignoring case. */
 export async function readBodies(client: Client, words: readonly string[]): Promise<StringBody[]> {
   if (words.length === 0) return [];
   const patterns = words.map((word) => {

@@ -1,4 +1,4 @@
-/** Which tables and columns of two databases are the same, and in which of their pages rows can differ. */
+/** Matches the tables and columns of two databases, and determines the pages in which their rows can differ. */
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { type ChangedPages, type ComparedTable, fileKey } from '../../api/row-comparison.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
@@ -7,16 +7,18 @@ import { type Column, type Part, type Table } from '../core/tables.ts';
 
 export interface ReadPart {
   readonly part: Part;
-  /** Where rows are that can differ, and fileKey() of their file; undefined: everywhere. */
+  /**
+   * Returns the positions of the rows that can differ, and their file's `fileKey()`. Undefined if any row can differ.
+   */
   readonly changed: (() => Promise<ChangedRows & { readonly file: string }>) | undefined;
   /** A WHERE clause for the rows to compare. */
   readonly filter: string | undefined;
 }
 
-/** What is to be read of one side; names are quoted, in the order of ComparedTable. */
+/** Describes what to read from one side. Names are quoted, and in the order of `ComparedTable`. */
 export interface Side {
   readonly columns: readonly string[];
-  /** SQL for those that it does not have, or has with another type. */
+  /** SQL expressions for the columns that this side lacks or has with a different type. */
   readonly read?: ReadonlyMap<string, string>;
   readonly key: readonly string[];
   readonly parts: readonly ReadPart[];
@@ -24,33 +26,37 @@ export interface Side {
 
 export interface TablePair {
   readonly table: ComparedTable;
-  /** Undefined: it is new. */
+  /** Undefined if the table is new. */
   readonly beforeTable: Table | undefined;
   readonly afterTable: Table;
   readonly before: Side;
   readonly after: Side;
-  /** Compared columns that only the target has (`PairOptions.own`): their cells are nobody's change. */
+  /** The compared columns that only the target has (`PairOptions.own`). Their cells never count as changed. */
   readonly ownColumns: readonly string[];
-  /** On both sides, and as it is read. */
+  /** True if the key is a single integer column on both sides, and also after any cast to the target's type. */
   readonly isKeyInteger: boolean;
 }
 
 export interface PairOptions {
   readonly databaseOids: readonly [before: number, after: number];
-  /** As in RowComparison. */
+  /** The changed pages, or the reason why they are unknown, as in `RowComparison`. */
   readonly changed: ChangedPages | string;
   readonly isBase: boolean;
   /**
-   * For a merge: columns that only the second side has are compared too, and all as they are in the target, where a type may be another. Undefined: as they are.
+   * For a merge: returns the target's column, to whose type the values are cast. Columns that only the second side has
+   * are then compared too. If undefined, values are compared in their own types.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
-  /** For a merge: the tables of the target as it began. Columns that only they have are compared too, with what old rows have there on both sides. */
+  /**
+   * For a merge: the target's tables before the merge. Columns that only the target has are compared too, using the
+   * column's initial value on both sides.
+   */
   readonly own?: ReadonlyMap<string, Table>;
-  /** What is too long for such a column is cut off, as by a cast. */
+  /** If true, a value that is too long for the target's column is truncated, as by a cast. */
   readonly isCutOff?: boolean;
 }
 
-/** For tables of which nothing is known: they are paired by name, and read whole. */
+/** Options for tables without a known history: they are matched by name and scanned in full. */
 export const WHOLE: PairOptions = { changed: 'the whole table is compared', isBase: false, databaseOids: [0, 0] };
 
 const INTEGERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint']);
@@ -59,12 +65,12 @@ const NEW_FILE = 'the table was rewritten, for example by TRUNCATE, VACUUM FULL 
 
 export interface Pairs {
   readonly pairs: readonly TablePair[];
-  /** Tables that the second side has no more. */
+  /** The tables that were dropped on the second side. */
   readonly gone: readonly Table[];
 }
 
 export function pairTables(before: readonly Table[], after: readonly Table[], options: PairOptions): Pairs {
-  // First by number, so that a name that went from one table to another misleads nobody.
+  // Match by OID first, so that a name that moved from one table to another causes no mismatch.
   const byOid = new Map(options.isBase ? before.map((table) => [table.oid, table]) : []);
   const sameOid = new Map(after.map((table) => [table, byOid.get(table.oid)]));
   const taken = new Set(sameOid.values());
@@ -77,7 +83,7 @@ export function pairTables(before: readonly Table[], after: readonly Table[], op
   return { pairs, gone: before.filter((table) => !taken.has(table)) };
 }
 
-/** Its rows are then compared by all their cells. */
+/** Returns the pair without its key, so that rows are compared by all their cells. */
 export function withoutKey(pair: TablePair): TablePair {
   const { table, before, after } = pair;
   return {
@@ -93,7 +99,7 @@ function nameOf({ schema, name }: Table): string {
   return quoteName(schema, name);
 }
 
-/** `target`: ours has made it too. */
+/** Builds the pair for a new table. `target` is set if the target has created the table too. */
 function newTable(table: Table, target: Table | undefined): TablePair {
   const { schema, name, isPartitioned, isReferenced, columns, key, parts } = table;
   const own = ownCells(table, table, target);
@@ -119,20 +125,21 @@ function newTable(table: Table, target: Table | undefined): TablePair {
 }
 
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
-  // A table that was dropped and made again has numbers of its own. In a merge, what is the same has one name.
+  // Match columns by number only in the same table, because a recreated table has new numbers. In a merge, names are
+  // already aligned.
   const { columns, added, notes, isAnyOther } = pairColumns(
     before,
     after,
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // Before a merge that is undone, a column had values that is dropped since.
+  // In an undo, a restored column may have had values before the merge dropped it.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
   const nameAfter = new Map(columns.map((each) => [each.before, each.after]));
   const keyAfter = before.key?.map((name) => nameAfter.get(name));
-  // With another key on the other side, a row there may be two here.
+  // Use the key only if both sides have the same one. Otherwise, one row on one side could match two on the other.
   const isSameKey = keyAfter?.length === after.key?.length && keyAfter?.every((name) => after.key!.includes(name!));
   const key = isSameKey === true ? before.key! : [];
   if (nameOf(before) !== nameOf(after)) notes.push(`the table was renamed to ${nameOf(after)}`);
@@ -145,22 +152,22 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       const name = quoteName(each[which]);
       const target = options.columnIn?.(after, each.after);
       const { type } = table.columns.find((column) => column.name === each[which])!;
-      // A type with a schema is a user's, which this side may not have.
+      // Avoid schema-qualified types: they are user-defined, and this side may lack them.
       const common = [target?.type, target?.bareType].find((each) => each?.includes('.') === false);
       if (common !== undefined && target!.type !== type)
         read.set(name, asIn({ ...target!, type: common }, name, options.isCutOff));
       return name;
     });
-    // Under a name that no column has.
+    // Adds a column that this side lacks, under an alias that no real column has.
     const addLacking = (name: string, cell: string): void => {
       names.push(quoteName(` ${name}`));
       read.set(names.at(-1)!, cell);
     };
     for (const column of extra) {
       if (which === 'after') names.push(quoteName(column.name));
-      // Its expression was dropped.
+      // The column was generated in the base, and its expression has been dropped since.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // Where each row has its own, something that none has.
+      // If the default gave each row its own value, use a value that no row has, so that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);
@@ -189,12 +196,15 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   };
 }
 
-/** SQL, by the names of the columns. Where there is none, or none that would do, new rows get the default. */
+/**
+ * Returns SQL for the initial values of the target's own columns, by name. A column without a usable value is omitted,
+ * so new rows get its default.
+ */
 function ownCells(before: Table, after: Table, target: Table | undefined): ReadonlyMap<string, string> {
   const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
   return new Map(
     (target?.columns ?? []).flatMap((column) => {
-      // Ours has dropped its expression.
+      // The column is generated in the base and the source, but the target has dropped its expression.
       if ([before, after].every(({ generated }) => generated.includes(column.name)))
         return [[column.name, quoteName(column.name)] as const];
       const cell = known.has(column.name) ? undefined : oldCellOf(before, target!, column);
@@ -207,7 +217,10 @@ function alwaysGenerated({ columns }: Table): string[] {
   return columns.flatMap((column) => (column.isAlwaysGenerated ? [column.name] : []));
 }
 
-/** As the column has it. What is too long for it stays whole, so that Postgres refuses it when it is written: a cast would cut it off. */
+/**
+ * Returns SQL that casts a value to the column's type. An overlong value is left intact, so that Postgres rejects it on
+ * write instead of truncating it.
+ */
 function asIn({ type, bareType }: Column, name: string, isCutOff = false): string {
   if (!/^(?:character|bit)\b.*\(/.test(type)) return `${name}::${type}`;
   const typed = `${name}::text::${type}`;
@@ -219,10 +232,10 @@ function asIn({ type, bareType }: Column, name: string, isCutOff = false): strin
 
 interface ColumnPairs {
   readonly columns: readonly { readonly before: string; readonly after: string }[];
-  /** That only the second side has. */
+  /** The columns that only the second side has. */
   readonly added: readonly Column[];
   readonly notes: string[];
-  /** Of the same name, and made apart from the other: rows that nobody has written may differ there. */
+  /** True if two matched columns were created independently, so that even unwritten rows may differ in them. */
   readonly isAnyOther: boolean;
 }
 
@@ -236,7 +249,7 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
   const notes: string[] = [];
   const added: Column[] = [];
   let isAnyOther = false;
-  // First by number, as tables are.
+  // Match by attribute number first, as tables are matched by OID.
   const sameNumber = after.columns.map((column) =>
     isBase ? take(({ number }) => number === column.number) : undefined,
   );
@@ -258,8 +271,8 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
 }
 
 /**
- * An extension's script writes the extension's own rows, in each database that runs it. If no script ran, a user has
- * changed such a row.
+ * Returns the filter that excludes an extension's own rows if its script has run, because the script writes them in
+ * each database. If no script ran, a user changed any such row that differs.
  */
 export function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
   const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;
@@ -272,8 +285,8 @@ interface PartPairs {
 }
 
 /**
- * A row that differs lies, on both sides, in a place that one of them wrote since, or in a file that the other does not have. So both read the same places of
- * the files that both have, and the others whole.
+ * Chooses what to read. A differing row is either at a position that one side wrote, or in a file that the other side
+ * lacks. Both sides therefore read the same positions of their shared files, and scan the other files in full.
  */
 function pairParts(before: Table, after: Table, { databaseOids, changed }: PairOptions): PartPairs {
   const [beforeOid, afterOid] = databaseOids;

@@ -1,4 +1,7 @@
-/** The classification of the system catalogs is complete and true, on each major. The oracle is the source itself: the target has no changes. */
+/**
+ * Tests that the classification of the system catalogs is complete and correct on each major version. The target has no
+ * changes, so the source itself is the oracle.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
@@ -100,7 +103,7 @@ async function createSides(
   );
 }
 
-/** A line for each of the columns and each object that users created. */
+/** Returns one line for each combination of catalog column and user-created object. */
 async function readLines(
   postgres: VanillaPostgres,
   database: string,
@@ -148,7 +151,10 @@ test('each column of each system catalog is classified, and each classified colu
   );
 });
 
-/** The three databases of these tests share one cluster. merge-cases.integration.test.ts covers the database's properties. */
+/**
+ * Shared catalogs are excluded, because the three databases share one cluster. merge-cases.integration.test.ts covers
+ * the database's properties.
+ */
 const isLocal = (column: string): boolean => CATALOGS[column.split('.')[0]!]!.isShared !== true;
 
 for (const [version, postgres] of servers) {
@@ -176,7 +182,8 @@ for (const [version, postgres] of servers) {
       const covered = new Set(set.map((line) => line.split(' ')[0]!));
       assert.deepEqual(
         merged.filter((column) => isLocal(column) && !covered.has(column)),
-        // The first has another name in this major. The second needs a transform, which is not merged.
+        // No case sets these: `colliculocale` has another name in this major version, and `protrftypes` needs a
+        // transform, which is not merged.
         ['pg_collation.colliculocale', 'pg_proc.protrftypes'],
         'no case sets them',
       );
