@@ -108,7 +108,7 @@ test('amcheck reports each stale index, and no other', async () => {
   assert.deepEqual(new Set(names), new Set(['s0.expression', 's0.partial']));
 });
 
-describe('a merge leaves nothing stale', () => {
+describe('derived data after a merge', () => {
   let check: (at: number) => Promise<void>;
   before(async () => (check = await mergeCases('merged', Object.values(MERGED))));
 
@@ -133,7 +133,7 @@ test('a changed text search configuration or dictionary is a conflict, which our
 });
 
 for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: ORPHANED })) {
-  describe(`rows that a changed object leaves ${database} are conflicts`, () => {
+  describe(`conflicts for rows that are ${database} after a definition changes`, () => {
     let outcome: MergeOutcome;
     before(async () => {
       await createSides(database, Object.values(cases));
@@ -150,7 +150,7 @@ for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: O
   });
 }
 
-test('a failed merge renames no label, and the next one can accept rows that violate a check', async () => {
+test('a failed merge renames no enum label, and a retry can accept rows that violate a check', async () => {
   await createSides('retried', [
     REJECTED['a function change that violates a check constraint is a conflict']!,
     MERGED['the source can give a new enum label the former name of a renamed label']!,

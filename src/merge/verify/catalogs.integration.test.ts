@@ -129,7 +129,7 @@ async function readLines(
   );
 }
 
-test('each column of each system catalog is classified, and each classified column exists in some major', async () => {
+test('every system catalog column is classified, and every classified column exists', async () => {
   const existing = new Set<string>();
   for (const postgres of servers.values()) {
     const { rows } = await (
@@ -162,7 +162,7 @@ for (const [version, postgres] of servers) {
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
   describe(`Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
-    test('a change to a merged column arrives, without a note', async () => {
+    test('a change to a catalog column classified as merged reaches the target without a note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
       const columns = [...new Set([...merged, ...reported])].filter(isLocal);
@@ -189,7 +189,7 @@ for (const [version, postgres] of servers) {
       );
     });
 
-    test('a change to a reported column has a note that names the object', async () => {
+    test('a change to a catalog column classified as reported has a note that names the object', async () => {
       const cases = supported(REPORTED);
       await createSides(postgres, 'reported', cases);
       const { notes } = await merge((side) => open(postgres, `reported_${side}`));
@@ -203,7 +203,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('each change alone arrives or has its note when the merge reads only its scope', { skip: unlessAll }, async () => {
+test('each catalog change on its own is merged or noted when the merge reads only its scope', { skip: unlessAll }, async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,
