@@ -37,7 +37,7 @@ const OBJECTS = `
   ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO app;
   ALTER DEFAULT PRIVILEGES REVOKE ALL ON TYPES FROM PUBLIC, postgres`;
 
-/** Every column that refers to a role, with the rows in which it refers to the platform's role. */
+/** Finds every catalog row that refers to Strata's own role, in any column. */
 const REFERENCES = `
   SELECT string_agg(format($$
     SELECT %1$L, pg_describe_object(classid, oid, 0)
@@ -50,7 +50,10 @@ const REFERENCES = `
     FROM pg_get_catalog_foreign_keys()
    WHERE pktable = 'pg_authid'::regclass AND fktable::text NOT IN ('pg_auth_members', 'pg_db_role_setting')`;
 
-/** The constructors of a range type are the bootstrap superuser's in any cluster. The view is the platform's own. */
+/**
+ * Expected references: a range type's constructors always belong to the bootstrap superuser, and the view is Strata's
+ * own.
+ */
 const EXPECTED = /^pg_proc\|function span|^pg_type\|type neon_local_pg\./;
 
 let platform: TestPlatform;
