@@ -98,7 +98,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       imported = await platform.cliJson(['import', '--pgdata', server.dataDir, '--name', `from-${version}`]);
     });
 
-    test("leaves no object to the platform's role, even in a closed database", async () => {
+    test("no imported object is owned by Strata's role, even in a closed database", async () => {
       assert.doesNotMatch(imported.notes.join('\n'), /still owned/);
       await assertNothingIsLeft(imported.connection_uri);
       const closed = imported.connection_uri.replace('/shop', '/closed');
@@ -107,7 +107,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       await assertNothingIsLeft(closed);
     });
 
-    test('lets the former superuser use and drop what it had', async () => {
+    test('the former superuser can still use and drop its objects', async () => {
       const use = `SET ROLE postgres; TRUNCATE of_boss; CREATE SERVER other FOREIGN DATA WRAPPER postgres_fdw;
         CREATE TABLE later (); SELECT has_table_privilege('app', 'later', 'SELECT');
         REVOKE SELECT ON LARGE OBJECT 7 FROM app; SELECT lomacl FROM pg_largeobject_metadata WHERE oid = 7;
@@ -117,10 +117,10 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(use), 't\n{postgres=rw/postgres}');
     });
 
-    test('lets the owner revoke the memberships that a superuser granted', () =>
+    test('the owner can revoke memberships that a superuser granted before the import', () =>
       assertOwnerRevokes(imported.connection_uri));
 
-    test('gives other roles nothing', async () => {
+    test('other roles gain no privileges through an import', async () => {
       await assert.rejects(rolledBack('SET ROLE app; DROP SCHEMA public CASCADE'), /must be owner/);
       assert.equal(await rolledBack(`SELECT rolname FROM pg_roles WHERE rolsuper AND oid >= 16384`), '');
       if (version < 16) return;
@@ -128,7 +128,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(`SELECT pg_has_role('limited', 'strata_owner', 'USAGE')`), 'f');
     });
 
-    test('keeps all of that in an upgrade', { skip: version === 19 || unlessAll }, async () => {
+    test('imported ownership and privileges survive a major upgrade', { skip: version === 19 || unlessAll }, async () => {
       const uri = await createBranch('next', '--pg-version', '18');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);
