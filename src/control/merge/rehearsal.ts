@@ -11,7 +11,10 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 /** The file of pg_enum, unless VACUUM FULL has replaced it. */
 const LABELS_FILE = 3501;
 
-/** `preview` and `commit` return an outcome for each merge. */
+/**
+ * Commits the merges, after a preview on a copy if they may change the schema. `preview` and `commit` each return one
+ * outcome per merge.
+ */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],
   hasMaxWait: boolean,
@@ -24,7 +27,10 @@ export async function mergeAfterRehearsal<Merge extends RowMerge>(
   return commit(merges.map((merge, at) => ({ ...merge, verifiedStatements: rehearsed[at]!.statements })));
 }
 
-/** A wrong guess here only costs time: a merge that was not rehearsed is verified in the target. */
+/**
+ * Guesses whether the merge changes the schema. A wrong guess only costs time, because a merge that was not rehearsed
+ * is verified in the target.
+ */
 function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
   if (pick !== undefined) return false;
   return typeof changed === 'string' || [...changed.files].some((key) => Number(/\d+$/.exec(key)) < FIRST_NORMAL_OID);
