@@ -19,8 +19,8 @@ export interface Definition extends Name {
 }
 
 /**
- * Skips trigger functions, which no expression calls. Includes enums and composite types, whose labels and attributes
- * affect the text of their values.
+ * Selects a hash of the definition of each user function, relation and type. Skips trigger functions, which no
+ * expression calls. Includes enums and composite types, whose labels and attributes affect the text of their values.
  */
 const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name,
   hashtextextended(definition COLLATE "C", 0) AS hash,

@@ -14,7 +14,10 @@ import {
   type StringBody,
 } from './function-bodies.ts';
 
-/** The last four kinds are stored data, or conditions that stored data must meet. */
+/**
+ * The kinds of database objects. `index`, `check`, `generated` and `partitionKey` are stored data, or conditions that
+ * stored data must meet.
+ */
 export type Kind = Name['kind'] | 'operatorClass' | 'column' | 'index' | 'check' | 'generated' | 'partitionKey';
 
 export interface DatabaseObject {
@@ -24,7 +27,7 @@ export interface DatabaseObject {
    * pg_attrdef.
    */
   readonly oid: number;
-  /** The attribute number for a column, otherwise 0. */
+  /** The attribute number if the object is a column. 0 for any other object. */
   readonly part: number;
   /** The object's schema and name. Null if no function body can refer to the object by name. */
   readonly schema: string | null;
@@ -33,7 +36,7 @@ export interface DatabaseObject {
 
 export interface Changes {
   readonly objects: readonly DatabaseObject[];
-  /** Names that may now refer to a different object, or to none. */
+  /** Names in function bodies that may now refer to a different object, or to none. */
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
   /** An opaque function that is volatile counts only as a user of what it names. */
@@ -51,7 +54,8 @@ const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid
   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
 
 /**
- * Each of these queries describes the dependent object of the pg_depend row `d`, if that object is of the query's kind.
+ * Queries for dependent functions and views. Each describes the dependent object of the pg_depend row `d`, if that
+ * object is of the query's kind.
  */
 const READERS = [
   `SELECT 'function', oid, 0, pronamespace, proname FROM pg_proc WHERE ${isIn('pg_proc')}`,
@@ -82,7 +86,10 @@ const CAST_TYPES = `SELECT 'type', t.oid, 0, typnamespace, typname FROM pg_cast 
 const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE ${isIn('pg_type')}`;
 const COLUMNS = `SELECT 'column', objid, objsubid, ${UNNAMED} WHERE classid = 'pg_class'::regclass AND objsubid > 0`;
 
-/** These queries start from `object` itself, because pg_depend records their relationship in the opposite direction. */
+/**
+ * Queries for a table's parents, row type and partition key. They start from `object` itself, because pg_depend records
+ * these relationships in the opposite direction.
+ */
 const PARENTS = `SELECT 'relation', oid, 0, relnamespace, relname FROM pg_inherits JOIN pg_class ON oid = inhparent
   WHERE inhrelid = object`;
 const ROW_TYPE = `SELECT 'type', reltype, 0, relnamespace, CASE relkind WHEN 'c' THEN relname END FROM pg_class

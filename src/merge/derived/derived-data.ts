@@ -25,12 +25,12 @@ import { readStaleRows, recomputingTrigger, type RowCondition, type StaleRows } 
 export interface DerivedTarget {
   readonly client: Client;
   readonly rights: UsersRights | undefined;
-  /** The session acts as the merge role before and after each method call. */
+  /** The merge role. The session acts as this role before and after each method call. */
   readonly role: MergeRole | undefined;
   readonly conflicts: Conflicts;
 }
 
-/** Generated columns come first, because a check constraint can use them. */
+/** The order in which stale rows are handled. Generated columns come first, because a check constraint can use them. */
 const ROW_CONDITIONS: readonly RowCondition[] = ['generated', 'partitionKey', 'check'];
 
 /**
@@ -186,7 +186,8 @@ export class DerivedData {
       const message = `${problem}: make the same change in the target branch and move the rows, then merge again`;
       conflicts.addOnce({ ...conflict, message });
     } else if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') {
-      // Postgres tolerates such rows, so the user can accept them with a resolution. `--ours` does not accept them.
+      // Postgres tolerates existing rows that violate a check constraint, so the user can accept them by resolving this
+      // conflict. `--ours` alone does not accept them.
       conflicts.notes.push(`${table.schema}.${table.name}: ${problem}`);
     } else {
       const message = `${problem}: ${FIX_OR_ACCEPT}`;

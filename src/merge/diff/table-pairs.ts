@@ -26,7 +26,7 @@ export interface Side {
 
 export interface TablePair {
   readonly table: ComparedTable;
-  /** Undefined if the table is new. */
+  /** The table in the first database. Undefined if the table is new. */
   readonly beforeTable: Table | undefined;
   readonly afterTable: Table;
   readonly before: Side;
@@ -133,7 +133,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // In an undo, a restored column may have had values before the merge dropped it.
+  // Detect a column that an undo restores, because it may have had values before the merge dropped it.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
@@ -165,7 +165,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     };
     for (const column of extra) {
       if (which === 'after') names.push(quoteName(column.name));
-      // The column was generated in the base, and its expression has been dropped since.
+      // If the column was generated in the base and its expression has been dropped since, read its generated values.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
       // If the default gave each row its own value, use a value that no row has, so that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
@@ -204,7 +204,8 @@ function ownCells(before: Table, after: Table, target: Table | undefined): Reado
   const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
   return new Map(
     (target?.columns ?? []).flatMap((column) => {
-      // The column is generated in the base and the source, but the target has dropped its expression.
+      // If the column is generated in the base and the source but the target has dropped its expression, use the
+      // generated values.
       if ([before, after].every(({ generated }) => generated.includes(column.name)))
         return [[column.name, quoteName(column.name)] as const];
       const cell = known.has(column.name) ? undefined : oldCellOf(before, target!, column);
@@ -249,7 +250,7 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
   const notes: string[] = [];
   const added: Column[] = [];
   let isAnyOther = false;
-  // Match by attribute number first, as tables are matched by OID.
+  // Match columns by attribute number before matching them by name, as tables are matched by OID first.
   const sameNumber = after.columns.map((column) =>
     isBase ? take(({ number }) => number === column.number) : undefined,
   );

@@ -182,8 +182,8 @@ for (const [version, postgres] of servers) {
       const covered = new Set(set.map((line) => line.split(' ')[0]!));
       assert.deepEqual(
         merged.filter((column) => isLocal(column) && !covered.has(column)),
-        // No case sets these: `colliculocale` has another name in this major version, and `protrftypes` needs a
-        // transform, which is not merged.
+        // No case sets these two columns: `colliculocale` has another name in this major version, and `protrftypes`
+        // needs a transform, which is not merged.
         ['pg_collation.colliculocale', 'pg_proc.protrftypes'],
         'no case sets them',
       );
