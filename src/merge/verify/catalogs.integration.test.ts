@@ -161,7 +161,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`catalog changes on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
     test('a change to a catalog column classified as merged reaches the target without a note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
@@ -203,7 +203,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('each catalog change on its own is merged or noted when the merge reads only its scope', { skip: unlessAll }, async () => {
+test('each catalog change is merged or noted by a scoped merge', { skip: unlessAll }, async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,
