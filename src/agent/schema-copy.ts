@@ -26,8 +26,11 @@ const BEGINNING_MAX = 200;
 /** pg_dump writes this for every server, although Postgres before 17 lacks the setting. */
 const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
-const IS_FOR_SUPERUSER =
-  /^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|ALTER [^]* OWNER TO (?:\w+|"(?:[^"]|"")+")$)(?!\w)/;
+const IS_FOR_SUPERUSER = new RegExp(
+  '^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|' +
+    '(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|' +
+    'ALTER [^]* OWNER TO (?:\\w+|"(?:[^"]|"")+")$)(?!\\w)',
+);
 
 /** Only a superuser can create some objects of these kinds, such as functions in C. An import can bring them. */
 const MAY_NEED_SUPERUSER = new RegExp(
@@ -81,11 +84,18 @@ interface Role {
 
 async function copyRoles(there: Client, here: Client): Promise<void> {
   const { rows: roles } = await there.query<Role>(
-    `SELECT rolname AS name, rolpassword AS verifier, rolvaliduntil::text AS valid_until, shobj_description(a.oid, 'pg_authid') AS comment,
-            concat_ws(' ', CASE WHEN rolcanlogin THEN 'LOGIN' END, CASE WHEN NOT rolinherit THEN 'NOINHERIT' END, CASE WHEN rolcreatedb THEN 'CREATEDB' END,
-                      CASE WHEN rolcreaterole THEN 'CREATEROLE' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, CASE WHEN rolreplication THEN 'REPLICATION' END,
+    `SELECT rolname AS name, rolpassword AS verifier, rolvaliduntil::text AS valid_until,
+            shobj_description(a.oid, 'pg_authid') AS comment,
+            concat_ws(' ',
+                      CASE WHEN rolcanlogin THEN 'LOGIN' END,
+                      CASE WHEN NOT rolinherit THEN 'NOINHERIT' END,
+                      CASE WHEN rolcreatedb THEN 'CREATEDB' END,
+                      CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
+                      CASE WHEN rolbypassrls THEN 'BYPASSRLS' END,
+                      CASE WHEN rolreplication THEN 'REPLICATION' END,
                       'CONNECTION LIMIT ' || rolconnlimit) AS attributes,
-            coalesce((SELECT setconfig FROM pg_db_role_setting WHERE setrole = a.oid AND setdatabase = 0), '{}') AS settings
+            coalesce((SELECT setconfig FROM pg_db_role_setting WHERE setrole = a.oid AND setdatabase = 0), '{}')
+              AS settings
        FROM pg_authid AS a WHERE oid >= $1 AND rolname <> $2 ORDER BY oid`,
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
@@ -98,7 +108,8 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
   }
   // It marks an imported cluster as adopted.
   const group = await there.query<{ sql: string }>(
-    `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql FROM pg_roles WHERE rolname = $1`,
+    `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql
+       FROM pg_roles WHERE rolname = $1`,
     [OWNER_GROUP],
   );
   for (const { sql } of group.rows) await here.query(sql);
@@ -156,7 +167,8 @@ async function copyDatabase(
       await make(client, item.sql, role, item.kind === 'copy' ? item.data : undefined).catch((error: Error) => {
         const what = entry === undefined ? item.sql.toString('utf8', 0, BEGINNING_MAX) : `${entry.kind} ${entry.name}`;
         const kind = from.spec.pgVersion === to.spec.pgVersion ? 'schema-only' : `Postgres ${to.spec.pgVersion}`;
-        const message = `could not create ${what} in the ${kind} copy of database ${JSON.stringify(name)}: ${error.message}`;
+        const copyName = `the ${kind} copy of database ${JSON.stringify(name)}`;
+        const message = `could not create ${what} in ${copyName}: ${error.message}`;
         throw new StrataError('conflict', message, { cause: error });
       });
     }

@@ -52,14 +52,17 @@ import { verifySchema } from './verify/verify-schema.ts';
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
 const GIVING_WAY = 'SET LOCAL deadlock_timeout = 10';
-const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY}; SET LOCAL check_function_bodies = off; ${COMPARING}`;
+const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY};
+  SET LOCAL check_function_bodies = off; ${COMPARING}`;
 /** Some rows of a table are found by its index, whatever its statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
 const UNDEFINED_OBJECT = '42704';
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
 const BASE_UNSURE =
-  'the merge base is older than some changes that both branches share: if a branch has since reverted such a change, for example by deleting a merged row, the merge does not detect it';
+  'the merge base is older than some changes that both branches share: ' +
+  'if a branch has since reverted such a change, for example by deleting a merged row, ' +
+  'the merge does not detect it';
 
 /** Of `SchemaStep.alone`, what is committed: it stays when the merge begins again. */
 export interface DoneAlone {

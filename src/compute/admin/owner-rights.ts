@@ -140,10 +140,14 @@ async function grantFunctions(connect: Connect, database: string): Promise<void>
   try {
     await client.query(
       `WITH granted AS (
-         UPDATE pg_proc SET proacl = coalesce(proacl, acldefault('f', proowner)) || makeaclitem($1::regrole, proowner, 'EXECUTE', false)
-          WHERE oid = ANY (SELECT to_regprocedure(name) FROM unnest($2::text[]) AS name) AND NOT has_function_privilege($1, oid, 'EXECUTE')
+         UPDATE pg_proc
+            SET proacl = coalesce(proacl, acldefault('f', proowner))
+              || makeaclitem($1::regrole, proowner, 'EXECUTE', false)
+          WHERE oid = ANY (SELECT to_regprocedure(name) FROM unnest($2::text[]) AS name)
+            AND NOT has_function_privilege($1, oid, 'EXECUTE')
          RETURNING oid, proacl
-       ) UPDATE pg_init_privs SET initprivs = proacl FROM granted WHERE classoid = 'pg_proc'::regclass AND objoid = granted.oid`,
+       ) UPDATE pg_init_privs SET initprivs = proacl FROM granted
+         WHERE classoid = 'pg_proc'::regclass AND objoid = granted.oid`,
       [OWNER_GROUP, FUNCTIONS.map((name) => `pg_catalog.${name}`)],
     );
     await hidePlatformSchema(client);

@@ -35,8 +35,10 @@ const JOIN_USERS = `INSERT INTO pg_catalog.pg_auth_members
   SELECT COLUMNS FROM pg_catalog.pg_roles AS role, pg_catalog.pg_roles AS member
   WHERE member.rolname = $1 AND NOT role.rolsuper AND role.oid >= 16384 AND role.oid <> member.oid`;
 /** Those of merges that have ended, and the databases in which each has something. */
-const LEFT_ROLES = `SELECT rolname AS role, array_agg(DISTINCT datname::text) FILTER (WHERE datname IS NOT NULL) AS databases
-  FROM pg_catalog.pg_authid AS role LEFT JOIN pg_catalog.pg_shdepend ON refclassid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND refobjid = role.oid
+const LEFT_ROLES = `SELECT rolname AS role,
+    array_agg(DISTINCT datname::text) FILTER (WHERE datname IS NOT NULL) AS databases
+  FROM pg_catalog.pg_authid AS role
+    LEFT JOIN pg_catalog.pg_shdepend ON refclassid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND refobjid = role.oid
     LEFT JOIN pg_catalog.pg_database AS database ON database.oid = dbid
   WHERE ${IS_MERGE_ROLE} GROUP BY rolname`;
 /** Of pg_auth_members, as versions before 16 have them, and since. */
@@ -52,19 +54,26 @@ interface Owner {
   readonly sees_some_rows: boolean;
 }
 
-const TABLE_OWNER = `SELECT rolname AS name, rolsuper AS is_superuser, NOT has_schema_privilege(r.oid, relnamespace, 'USAGE') AS lacks_schema,
-    ARRAY(SELECT right_to FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS right_to WHERE NOT has_table_privilege(r.oid, c.oid, right_to)) AS lacks,
+const TABLE_OWNER = `SELECT rolname AS name, rolsuper AS is_superuser,
+    NOT has_schema_privilege(r.oid, relnamespace, 'USAGE') AS lacks_schema,
+    ARRAY(SELECT right_to FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS right_to
+      WHERE NOT has_table_privilege(r.oid, c.oid, right_to)) AS lacks,
     relrowsecurity AND relforcerowsecurity AND NOT rolbypassrls AS sees_some_rows
   FROM pg_class c JOIN pg_authid r ON r.oid = relowner WHERE c.oid = $1::regclass`;
-const DOMAIN_OWNER = `SELECT rolname AS name, rolsuper AS is_superuser, NOT has_schema_privilege(r.oid, typnamespace, 'USAGE') AS lacks_schema,
-    '{}'::text[] AS lacks, false AS sees_some_rows FROM pg_type t JOIN pg_authid r ON r.oid = typowner WHERE t.oid = $1::regtype`;
+const DOMAIN_OWNER = `SELECT rolname AS name, rolsuper AS is_superuser,
+    NOT has_schema_privilege(r.oid, typnamespace, 'USAGE') AS lacks_schema,
+    '{}'::text[] AS lacks, false AS sees_some_rows
+  FROM pg_type t JOIN pg_authid r ON r.oid = typowner WHERE t.oid = $1::regtype`;
 /**
  * Triggers that wait for the commit and fire for a replica, by table, as SET CONSTRAINTS has them. That knows them by schema and name alone: what has the name of one in
  * somebody else's table is left out.
  */
-const DEFERRED_TRIGGERS = `SELECT nspname AS schema, relname AS name, string_agg(format('%I.%I', nspname, conname), ', ') AS triggers
-  FROM (SELECT *, min(relowner) OVER named = max(relowner) OVER named AS has_one_owner FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint JOIN pg_class c ON c.oid = tgrelid
-    WHERE tgdeferrable AND tgenabled IN ('A', 'R') AND NOT tgisinternal WINDOW named AS (PARTITION BY connamespace, conname)) AS found
+const DEFERRED_TRIGGERS = `SELECT nspname AS schema, relname AS name,
+    string_agg(format('%I.%I', nspname, conname), ', ') AS triggers
+  FROM (SELECT *, min(relowner) OVER named = max(relowner) OVER named AS has_one_owner
+    FROM pg_trigger JOIN pg_constraint k ON k.oid = tgconstraint JOIN pg_class c ON c.oid = tgrelid
+    WHERE tgdeferrable AND tgenabled IN ('A', 'R') AND NOT tgisinternal
+    WINDOW named AS (PARTITION BY connamespace, conname)) AS found
   JOIN pg_namespace n ON n.oid = relnamespace WHERE has_one_owner GROUP BY nspname, relname ORDER BY 1, 2`;
 /** Has no rights to anybody's tables. */
 const NOBODY = 'pg_checkpoint';

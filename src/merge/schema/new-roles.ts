@@ -74,5 +74,8 @@ function inGrantOrder(memberships: readonly Membership[]): Membership[] {
 }
 
 export function noteOnRole(role: string): string {
-  return `role ${quoteName(role)} is created in the target branch without login or role memberships: set its password and grant what it needs`;
+  return (
+    `role ${quoteName(role)} is created in the target branch without login or role memberships: ` +
+    'set its password and grant what it needs'
+  );
 }

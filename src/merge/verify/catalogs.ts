@@ -98,7 +98,9 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       created(
         'generation expression',
         'adbin',
-        `(adrelid, adnum) IN (SELECT attrelid, attnum FROM pg_inherits JOIN pg_attribute ON attrelid = inhrelid WHERE attgenerated <> '' AND NOT attislocal)`,
+        `(adrelid, adnum) IN (
+          SELECT attrelid, attnum FROM pg_inherits JOIN pg_attribute ON attrelid = inhrelid
+          WHERE attgenerated <> '' AND NOT attislocal)`,
       ),
       { ...inExtension('adbin', 'pg_class', 'adrelid'), aspect: 'default' },
     ],
@@ -126,7 +128,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     isShared: true,
     reported: [
       whole(
-        'rolname rolsuper rolinherit rolcreaterole rolcreatedb rolcanlogin rolreplication rolbypassrls rolconnlimit rolvaliduntil',
+        'rolname rolsuper rolinherit rolcreaterole rolcreatedb rolcanlogin rolreplication rolbypassrls ' +
+          'rolconnlimit rolvaliduntil',
         `${IS_CREATED} AND ${isLasting('t.oid')}`,
       ),
     ],
@@ -167,7 +170,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       // Since Postgres 18. The merge only sets and drops NOT NULL.
       whole(
         'conname convalidated connoinherit',
-        `${IS_CREATED} AND contype = 'n' AND conrelid <> 0 AND (NOT convalidated OR connoinherit OR conname !~ '_not_null\\d*$')`,
+        `${IS_CREATED} AND contype = 'n' AND conrelid <> 0
+          AND (NOT convalidated OR connoinherit OR conname !~ '_not_null\\d*$')`,
       ),
       created('validity', 'convalidated', `contype = 'c' AND NOT conislocal AND NOT convalidated`),
       inExtension('conbin', 'pg_class', 'conrelid'),
@@ -209,8 +213,10 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       created(
         'comment',
         'description',
-        `CASE WHEN classoid = 'pg_constraint'::regclass THEN (SELECT contype IN ('n', 't') FROM pg_constraint WHERE oid = objoid)
-          ELSE classoid::regclass::text ~ '^pg_(am|cast|conversion|language|op.*|statistic_ext|subscription|transform|ts_.*)$' END`,
+        `CASE WHEN classoid = 'pg_constraint'::regclass
+          THEN (SELECT contype IN ('n', 't') FROM pg_constraint WHERE oid = objoid)
+          ELSE classoid::regclass::text
+            ~ '^pg_(am|cast|conversion|language|op.*|statistic_ext|subscription|transform|ts_.*)$' END`,
       ),
     ],
   },
@@ -382,8 +388,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     // The name of an internal trigger contains its oid.
     object: `CASE WHEN tgisinternal THEN 'pg_constraint'::regclass ELSE t.tableoid END,
       CASE WHEN tgisinternal THEN tgconstraint ELSE t.oid END, 0`,
-    merged: `tgrelid tgname tgfoid tgtype tgenabled tgconstrrelid tgdeferrable tginitdeferred tgnargs tgattr tgargs tgqual
-      tgoldtable tgnewtable`,
+    merged: `tgrelid tgname tgfoid tgtype tgenabled tgconstrrelid tgdeferrable tginitdeferred tgnargs tgattr tgargs
+      tgqual tgoldtable tgnewtable`,
     reported: [
       created('trigger state', 'tgenabled', `tgisinternal AND tgenabled <> 'O'`),
       inExtension('tgfoid tgtype tgenabled tgargs', 'pg_class', 'tgrelid'),
@@ -404,13 +410,14 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   pg_ts_parser: { reported: [whole('prsname prsnamespace prsstart prstoken prsend prsheadline prslextype')] },
   pg_ts_template: { reported: [whole('tmplname tmplnamespace tmplinit tmpllexize')] },
   pg_type: {
-    merged: `typname typnamespace typowner typtype typnotnull typbasetype typtypmod typcollation typdefaultbin typdefault
-      typacl`,
+    merged: `typname typnamespace typowner typtype typnotnull typbasetype typtypmod typcollation
+      typdefaultbin typdefault typacl`,
     reported: [
       // Base types and shell types. In other types, these columns follow from the definition.
       whole(
         `typname typowner typlen typbyval typcategory typispreferred typisdefined typdelim typsubscript typelem typinput
-          typoutput typreceive typsend typmodin typmodout typanalyze typalign typstorage typcollation typdefault typacl`,
+          typoutput typreceive typsend typmodin typmodout typanalyze typalign typstorage typcollation typdefault
+          typacl`,
         `typtype IN ('b', 'p') AND typinput <> 'array_in'::regproc AND ${IS_OWN}`,
       ),
       created('owner', 'typowner', `typowner BETWEEN 11 AND 16383 AND typtype IN ('d', 'e', 'r')`),

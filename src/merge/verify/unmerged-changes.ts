@@ -100,7 +100,8 @@ function notesOn({ rule, base, theirs, ours }: Compared, result: CatalogValues, 
         : isWhole && was === undefined && now === undefined
           ? ['was created', 'create']
           : ['changed', 'change'];
-    const text = `${subject} ${did} in the source branch and is not merged: ${action} it in the target branch if needed`;
+    const advice = `${action} it in the target branch if needed`;
+    const text = `${subject} ${did} in the source branch and is not merged: ${advice}`;
     return [{ object, isWhole, text }];
   });
 }
