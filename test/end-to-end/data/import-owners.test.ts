@@ -128,7 +128,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(`SELECT pg_has_role('limited', 'strata_owner', 'USAGE')`), 'f');
     });
 
-    test('imported ownership and privileges survive a major upgrade', { skip: version === 19 || unlessAll }, async () => {
+    test('imported owners and grants survive an upgrade', { skip: version === 19 || unlessAll }, async () => {
       const uri = await createBranch('next', '--pg-version', '18');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);
