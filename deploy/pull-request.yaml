@@ -1,8 +1,12 @@
-# A branch of the database for each pull request, and a comment that says what merging it would change: the schema, how many rows of which tables, and where the two
-# are in conflict. No values of rows are in it.
+# Creates a database branch for each pull request, and posts a comment with what merging it would change: the schema,
+# row counts by table, and conflicts. The comment contains no row values.
 #
-# Copy it to .github/workflows, and write your own command under "Migrate". It is for a self-hosted runner on the platform's machine, as the platform's user, with
-# jq and GitHub's gh. Pull requests of forks are left out: their code would run there.
+# 1. Copy this file to .github/workflows, and put your own command under "Migrate".
+# 2. Run `strata api-keys create ci --project PROJECT`, and save the key as the repository secret STRATA_API_KEY.
+# 3. Start a self-hosted runner on the platform's machine, as a user of its own, with strata, jq and GitHub's gh.
+#    For a runner elsewhere, use an https URL, set NODE_EXTRA_CA_CERTS, and add --host to connection-string.
+#
+# Pull requests from forks are skipped, because the key grants access to all branches of the project.
 name: Database
 
 on:
@@ -17,6 +21,8 @@ concurrency: database-${{ github.event.number }}
 
 env:
   BRANCH: pr-${{ github.event.number }}
+  STRATA_API_URL: http://127.0.0.1:55480
+  STRATA_API_KEY: ${{ secrets.STRATA_API_KEY }}
 
 jobs:
   compare:
