@@ -48,6 +48,7 @@ export const ROWS: readonly Row[] = [
     paths: ['README.md', 'docs/quickstart.md', 'docs/guides/merging.md'],
     tests: endToEnd('platform/tour', 'platform/slow-machine'),
   },
+  { paths: ['docs/guides/ci.md', 'docs/guides/point-in-time-restore.md'], tests: endToEnd('branches/recipes') },
   { paths: ['docs/reference/sharding.md'], tests: ['src/sharding/check'] },
   { paths: ['deploy/', 'docs/reference/helm-values.md'], tests: ['tools/chart'] },
   { paths: ['deploy/'], tests: ['src/compute/process/', ...endToEnd('platform/start', 'platform/metrics')] },
