@@ -51,10 +51,11 @@ export function differenceOf(actual: readonly string[] = [], expected: readonly 
 }
 
 const BTREES = `SELECT c.oid, c.oid::regclass::text AS name FROM pg_class c
-  JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace
-  WHERE relkind = 'i' AND indisvalid AND relam = (SELECT oid FROM pg_am WHERE amname = 'btree')`;
+  JOIN pg_index ON indexrelid = c.oid JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE nspname ~ '^(s\\d|public$)' AND relkind = 'i' AND indisvalid
+    AND relam = (SELECT oid FROM pg_am WHERE amname = 'btree')`;
 
-/** What amcheck finds in the indexes of those schemas, including rows that an index lacks. It changes nothing. */
+/** What amcheck finds in the indexes of those schemas and `public`, including missing rows. It changes nothing. */
 export async function corruptIndexesOf(client: Client): Promise<string[]> {
   const found: string[] = [];
   await client.query(

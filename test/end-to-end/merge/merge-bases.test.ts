@@ -226,6 +226,7 @@ test(
         const expected = merged.flatMap(({ value }, id) => (value === null ? [] : [`(${id},${value})`])).join(' ');
         steps.push(`${source} into ${into}: ${ids.join()}`);
         const { conflicts, notes } = await branches.merge(source, { into, ...pick });
+        await branches.assertIndexesIntact(into);
         const isRight = conflicts.length === 0 && (await rowsOf(into, table)) === expected;
         if (notes.length === 0)
           assert(isRight, [`seed ${seed}`, ...steps, JSON.stringify(conflicts), await rowsOf(into, table)].join('\n'));

@@ -64,6 +64,7 @@ test(`repeated merges preserve random changes that each side makes to its own ro
           const { conflicts, tables } = await branches.merge(source, { into });
           assert.deepEqual(conflicts, []);
           assert.deepEqual([await rowsOf(into, 0), await rowsOf(into, 1)], expected);
+          await branches.assertIndexesIntact(into);
           for (const { inserted_rows: inserted, updated_rows: updated, deleted_rows: deleted } of tables) {
             brought[side] = [inserted, updated, deleted].map((rows, kind) => rows + brought[side]![kind]!);
           }

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import type { MergeAnswer, MergeOptions } from '../../../src/api/v2/merges.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { corruptIndexesOf } from '../../harness/schema-contents.ts';
 
 export type MergedInto = Partial<MergeOptions> & { readonly into?: string };
 
@@ -86,6 +87,11 @@ export class MergedBranches {
     const { uri } = body as { uri: string };
     this.#uris.set(key, uri);
     return uri;
+  }
+
+  async assertIndexesIntact(name: string): Promise<void> {
+    const client = await this.#platform.connect(await this.uri(name));
+    assert.deepEqual(await corruptIndexesOf(client).finally(() => client.end()), [], name);
   }
 
   /** As TestPlatform.psql() does it. */
