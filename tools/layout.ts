@@ -45,6 +45,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     'changed-tables.ts',
     'cluster',
     'door',
+    'client',
     'v2',
     '.',
     'shards',

@@ -1,10 +1,7 @@
 /** How long does an upgrade in place pause a client, and does that depend on the size of the data? */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { BranchCreated } from '../../src/api/v2/branches.ts';
-import type { ProjectCreated } from '../../src/api/v2/projects.ts';
-import type { ProjectStorage } from '../../src/api/v2/storage.ts';
-import { type Api, httpApi } from '../../src/library/broker/api.ts';
+import { type Api, HttpClient } from '../../src/library/broker/api.ts';
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
 
@@ -52,9 +49,9 @@ export async function majorUpgrade({ quick }: { readonly quick: boolean }): Prom
   }
 }
 
-/** Resolves to the project's path in the API. */
+/** Resolves to the project's ID. */
 async function createProject(platform: TestPlatform, gigabytes: number): Promise<string> {
-  const created = await apiOf(platform).post<ProjectCreated>('/projects', { project: { pg_version: FROM } });
+  const created = await apiOf(platform).request('POST /projects', { body: { project: { pg_version: FROM } } });
   const run = (sql: string) => platform.psql(sql, created.connection_uris[0]!.connection_uri);
   const rowCount = Math.round((gigabytes * 1e9) / ROW_BYTES / TABLE_COUNT);
   for (let table = 0; table < TABLE_COUNT; table++) {
@@ -62,23 +59,31 @@ async function createProject(platform: TestPlatform, gigabytes: number): Promise
       INSERT INTO documents_${table} SELECT n, repeat(md5(n::text), ${ROW_BYTES} / 32) FROM generate_series(1, ${rowCount}) n`);
   }
   await run('VACUUM ANALYZE');
-  return `/projects/${created.project.id}`;
+  return created.project.id;
 }
 
-async function upgradeBranch(platform: TestPlatform, projectPath: string): Promise<Sample> {
-  const created = await apiOf(platform).post<BranchCreated>(`${projectPath}/branches`, {
-    endpoints: [{ type: 'read_write' }],
+async function upgradeBranch(platform: TestPlatform, projectId: string): Promise<Sample> {
+  const created = await apiOf(platform).request('POST /projects/:project/branches', {
+    project: projectId,
+    body: {
+      endpoints: [{ type: 'read_write' }],
+    },
   });
   const [id, uri] = [created.branch.id, created.connection_uris![0]!.connection_uri];
   await platform.psql('CREATE TABLE commits ()', uri);
   const done = new AbortController();
-  const upgrade = () => apiOf(platform).post(`${projectPath}/branches/${id}/upgrade`, { pg_version: TO });
+  const upgrade = () =>
+    apiOf(platform).request('POST /projects/:project/branches/:branch/upgrade', {
+      project: projectId,
+      branch: id,
+      body: { pg_version: TO },
+    });
   const [pauseMs, commandMs] = await Promise.all([
     longestPauseMs(platform, uri, done.signal),
     elapsedMs(upgrade).finally(() => done.abort()),
   ]);
   assert.equal(await platform.psql(`SELECT current_setting('server_version_num')::int / 10000`, uri), String(TO));
-  const { branches } = await apiOf(platform).get<ProjectStorage>(`${projectPath}/storage`);
+  const { branches } = await apiOf(platform).request('GET /projects/:project/storage', { project: projectId });
   const { history_size: historyBytes, unwritten_size: unwrittenBytes } = branches.find(
     (each) => each.branch_id === id,
   )!;
@@ -101,5 +106,5 @@ async function longestPauseMs(platform: TestPlatform, uri: string, signal: Abort
 }
 
 function apiOf({ httpPort, apiKey }: TestPlatform): Api {
-  return httpApi(`http://127.0.0.1:${httpPort}`, apiKey);
+  return new HttpClient(`http://127.0.0.1:${httpPort}`, apiKey);
 }

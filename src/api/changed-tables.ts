@@ -45,18 +45,15 @@ export interface TableChange {
   readonly partNotes: Set<string>;
 }
 
-/** `path` is the branch's, `query` says which changes are meant. */
+/** Reads all pages of the response. `readPage` gets no cursor for the first page. */
 export async function readChangedFiles(
-  get: (path: string) => Promise<unknown>,
-  path: string,
-  query: Readonly<Record<string, string>>,
+  readPage: (cursor: string | undefined) => Promise<BlockChanges>,
   onProgress: (fileCount: number) => void = () => {},
 ): Promise<ChangedFiles> {
   const files = new Map<string, FileChange>();
   let indexBlocksRead = 0;
   for (let cursor: string | undefined; ;) {
-    const search = new URLSearchParams({ ...query, ...(cursor === undefined ? {} : { cursor }) });
-    const page = (await get(`${path}/changes?${search.toString()}`)) as BlockChanges;
+    const page = await readPage(cursor);
     for (const fork of page.forks) addFork(files, fork);
     indexBlocksRead += page.index_blocks_read;
     cursor = page.pagination?.next;

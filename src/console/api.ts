@@ -1,5 +1,14 @@
 /** The platform's API, as everybody has it under /api/v2. */
 import { QueryClient, useQuery } from '@tanstack/preact-query';
+import {
+  ApiClient,
+  type EncodedRequest,
+  encodeRequest,
+  type JsonRouteName,
+  type RequestArguments,
+  type RequestInput,
+} from '../api/client/api-client.ts';
+import type { RouteName } from '../api/v2/routes.ts';
 import type { ErrorResponse } from '../api/v2/values.ts';
 import { currentKey, forgetKey } from './session.ts';
 
@@ -25,15 +34,30 @@ export const queries = new QueryClient({
   },
 });
 
-export async function callApi<T>(method: string, path: string, body?: unknown, signal?: AbortSignal): Promise<T> {
-  const response = await openApi(path, signal, method, body);
-  return response.status === 204 ? (undefined as T) : ((await response.json()) as T);
+interface RequestOptions {
+  readonly signal?: AbortSignal;
 }
 
-/** For an answer that is no JSON, or goes on. */
-export async function openApi(path: string, signal?: AbortSignal, method = 'GET', body?: unknown): Promise<Response> {
+class BrowserClient extends ApiClient<RequestOptions> {
+  /** For a response that is not JSON, or is streamed. */
+  async open<Name extends RouteName>(
+    name: Name,
+    ...[input]: RequestArguments<Name, RequestOptions>
+  ): Promise<Response> {
+    return send(encodeRequest(name, input), input?.signal);
+  }
+
+  protected async fetchJson(request: EncodedRequest, options?: RequestOptions): Promise<unknown> {
+    const response = await send(request, options?.signal);
+    return response.status === 204 ? undefined : response.json();
+  }
+}
+
+export const api = new BrowserClient();
+
+async function send({ method, path, body }: EncodedRequest, signal: AbortSignal | undefined): Promise<Response> {
   const isBinary = body instanceof Blob;
-  const response = await fetch(`/api/v2${path}`, {
+  const response = await fetch(path, {
     method,
     headers: {
       authorization: `Bearer ${currentKey() ?? ''}`,
@@ -51,12 +75,15 @@ export async function openApi(path: string, signal?: AbortSignal, method = 'GET'
   throw new ApiError(response.status, answer.message ?? response.statusText, answer);
 }
 
-/** What a path of the API answers, kept up to date. */
-export function useApi<T>(path: string, { enabled = true } = {}) {
+/** The response of a route, refetched after each change. Sends no request while `input` is undefined. */
+export function useApi<Name extends JsonRouteName & `GET ${string}`>(
+  name: Name,
+  input: NoInfer<RequestInput<Name>> | undefined,
+) {
   return useQuery({
-    queryKey: ['api', path],
-    queryFn: ({ signal }) => callApi<T>('GET', path, undefined, signal),
-    enabled,
+    queryKey: ['api', name, input],
+    queryFn: ({ signal }) => api.request(name, ...([{ ...input, signal }] as RequestArguments<Name, RequestOptions>)),
+    enabled: input !== undefined,
   });
 }
 
@@ -99,7 +126,8 @@ async function inSight(): Promise<void> {
 export async function followChanges(onConnection: (isConnected: boolean) => void): Promise<never> {
   for (;;) {
     try {
-      const response = await fetch('/api/v2/events', { headers: { authorization: `Bearer ${currentKey() ?? ''}` } });
+      const { path } = encodeRequest('GET /events', {});
+      const response = await fetch(path, { headers: { authorization: `Bearer ${currentKey() ?? ''}` } });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       onConnection(response.ok);
       // Something may have changed while nobody listened.

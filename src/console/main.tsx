@@ -5,8 +5,7 @@ import { Suspense } from 'preact/compat';
 import { useEffect, useState } from 'preact/hooks';
 import { Link, Redirect, Router, useLocation } from 'wouter-preact';
 import { useHashLocation } from 'wouter-preact/use-hash-location';
-import type { Release } from '../api/v2/monitoring.ts';
-import type { Project, ProjectList } from '../api/v2/projects.ts';
+import type { Project } from '../api/v2/projects.ts';
 import { followChanges, queries, useApi } from './api.ts';
 import { BranchesPage } from './branches/branches-page.tsx';
 import {
@@ -46,8 +45,8 @@ const PAGES = {
 function Console() {
   const [isConnected, setIsConnected] = useState(true);
   useEffect(() => void followChanges(setIsConnected), []);
-  const { data, error } = useApi<ProjectList>('/projects?limit=400');
-  const version = useApi<Release>('/version').data?.version;
+  const { data, error } = useApi('GET /projects', { query: { limit: 400 } });
+  const version = useApi('GET /version', {}).data?.version;
   const [location, navigate] = useLocation();
   const [, projectId, page, branchId, moment] = location.split('/');
   const isReview = page === 'merge' || page === 'undo';

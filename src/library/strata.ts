@@ -3,7 +3,7 @@
  * It runs in the user's process, so it and its imports must work on Node 20, as CommonJS, and on any operating system.
  */
 import { StrataError } from '../base/errors.ts';
-import { httpApi } from './broker/api.ts';
+import { HttpClient } from './broker/api.ts';
 import { Broker } from './broker/broker.ts';
 import { findTestProject } from './broker/project.ts';
 import { strataOf } from './client.ts';
@@ -36,7 +36,7 @@ export async function connectStrata(options: ConnectOptions = {}): Promise<Strat
     throw new StrataError('bad-request', 'the API key contains a space or another invalid character: copy it again');
   }
   const origin = apiOrigin(url);
-  const api = httpApi(origin, key.trim());
+  const api = new HttpClient(origin, key.trim());
   const projectId = await findTestProject(api, options.project);
   const broker = new Broker(api, projectId, sharedHost(origin, projectId));
   // Runners kill their workers without notice, and a pool in this process would then stay until it expires.

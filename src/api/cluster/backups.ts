@@ -1,6 +1,8 @@
 /** The backup of a cluster. Control serves the parts, and the command line writes them to a directory. */
 import type { BackupAdmin } from '../backups.ts';
+import type { ApiClient, RequestArguments, RequestTimeout } from '../client/api-client.ts';
 import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse, BackupShards } from '../v2/backups.ts';
+import type { RouteName } from '../v2/routes.ts';
 
 /** The routes below `/backup_source`. */
 export interface ClusterBackupSource {
@@ -18,10 +20,8 @@ export interface ServedBackups extends BackupAdmin {
 }
 
 /** The command line's client of the API. */
-export interface BackupApi {
-  get<T>(path: string, timeoutMs?: number): Promise<T>;
-  post<T>(path: string, body?: unknown, timeoutMs?: number): Promise<T>;
-  bytes(path: string, timeoutMs?: number): Promise<Buffer>;
+export interface BackupApi extends ApiClient<RequestTimeout> {
+  bytes<Name extends RouteName>(name: Name, ...input: RequestArguments<Name, RequestTimeout>): Promise<Buffer>;
 }
 
 export interface BackupJob {

@@ -21,13 +21,11 @@ export type ApiKey = Static<typeof apiKey>;
 
 /** The only response that contains the secret. */
 const apiKeyCreated = record({ ...keyFields, key: text, created_by: text }, optionalKeyFields);
-export type ApiKeyCreated = Static<typeof apiKeyCreated>;
 
 const apiKeyRevoked = record(
   { ...keyFields, last_used_from_addr: text, created_by: text, revoked: flag },
   optionalKeyFields,
 );
-export type ApiKeyRevoked = Static<typeof apiKeyRevoked>;
 
 const listKeys = { response: list(apiKey) };
 const createKey = {
@@ -54,12 +52,10 @@ const auditEntry = record(
 export type AuditLogEntry = Static<typeof auditEntry>;
 
 const auditLog = record({ audit_log: list(auditEntry) }, { pagination: cursorPagination });
-export type AuditLogPage = Static<typeof auditLog>;
 
 const auditFilter = { type: 'string', maxLength: 100 } as const;
 
 const consoleLink = record({ path: text });
-export type ConsoleLink = Static<typeof consoleLink>;
 
 const organization = record({
   id: text,

@@ -51,7 +51,6 @@ const indexes = record({ objects: list(record({ name: text, size_bytes: bytes, m
 export type BackupIndexes = Static<typeof indexes>;
 
 const head = record({ lsn });
-export type BackupHead = Static<typeof head>;
 
 /** A shorter part is the last one of its object. */
 export const OBJECT_PART_BYTES = 8 * 1024 * 1024;

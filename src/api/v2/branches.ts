@@ -66,7 +66,6 @@ export type BranchAnnotation = Static<typeof annotation>;
 const sortKey = enumOf('name', 'created_at', 'updated_at');
 
 const branchResponse = record({ branch, annotation });
-export type BranchResponse = Static<typeof branchResponse>;
 
 const branchList = record({
   branches: list(branch),
@@ -88,7 +87,6 @@ const upgrade = record({
 export type UpgradeReport = Static<typeof upgrade>;
 
 const upgradePlan = record({ upgrade });
-export type UpgradePlan = Static<typeof upgradePlan>;
 
 const branchUpgraded = record({ branch, operations, backup: branch, upgrade });
 export type BranchUpgraded = Static<typeof branchUpgraded>;
@@ -100,14 +98,11 @@ const branchCreated = record(
 export type BranchCreated = Static<typeof branchCreated>;
 
 const branchChanged = record({ branch, operations });
-export type BranchChanged = Static<typeof branchChanged>;
 
 const branchRecovered = record({ branch, endpoints: list(endpoint) });
-export type BranchRecovered = Static<typeof branchRecovered>;
 
 /** `backup` holds the branch's state before the restore. It is not in Neon's API. */
 const branchRestored = record({ branch, operations, backup: branch });
-export type BranchRestored = Static<typeof branchRestored>;
 
 const point = record(
   { branch_id: text, branch_name: text, timeline_id: timelineId, lsn },

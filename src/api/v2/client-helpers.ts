@@ -1,5 +1,16 @@
 /** Functions on responses that the CLI and the console share. This file builds no schemas, so they can load it. */
+import type { Branch } from './branches.ts';
 import type { Operation } from './operations.ts';
+
+export interface BranchParams {
+  readonly project: string;
+  readonly branch: string;
+}
+
+/** The path parameters of a branch's routes. */
+export function branchParams(branch: Branch): BranchParams {
+  return { project: branch.project_id, branch: branch.id };
+}
 
 /** Counts of changed rows, in diffs and merges. */
 export type RowCounts = Readonly<Record<'inserted_rows' | 'updated_rows' | 'deleted_rows', number>>;

@@ -19,10 +19,8 @@ export const database = record({
 export type Database = Static<typeof database>;
 
 const databaseList = record({ databases: list(database) });
-export type DatabaseList = Static<typeof databaseList>;
 
 const databaseChanged = record({ database, operations });
-export type DatabaseChanged = Static<typeof databaseChanged>;
 
 const requestFields = { name: identifier, owner_name: shortText };
 

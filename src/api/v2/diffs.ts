@@ -89,7 +89,6 @@ const schemaDifference = record({
 export type SchemaDifference = Static<typeof schemaDifference>;
 
 const schemaDiff = record({ diff: text });
-export type SchemaTextDiff = Static<typeof schemaDiff>;
 
 const forkChange = record(
   { tablespace_oid: count, database_oid: count, relfilenode: count, fork: text, changed_blocks: count },

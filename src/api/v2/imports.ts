@@ -31,7 +31,6 @@ const dataImportStarted = record({
   branch: neonObject(branch, 'The branch'),
   endpoints: list(neonObject(endpoint, 'An endpoint')),
 });
-export type DataImportStarted = Static<typeof dataImportStarted>;
 
 const dataImportResponse = record(
   { import: dataImport },
@@ -60,10 +59,8 @@ const databaseImport = record(
 export type DatabaseImport = Static<typeof databaseImport>;
 
 const databaseImportResponse = record({ import: databaseImport });
-export type DatabaseImportResponse = Static<typeof databaseImportResponse>;
 
 const databaseImportList = record({ imports: list(databaseImport) });
-export type DatabaseImportList = Static<typeof databaseImportList>;
 
 const databaseImportRequest = object(
   {
@@ -106,6 +103,7 @@ export const importRoutes = {
   'PUT /database_imports/:import/dump': {
     summary: 'Upload part of a dump as application/octet-stream. The import starts after the last part.',
     query: object({ offset: sizeDigits, size: sizeDigits }, ['offset', 'size']),
+    hasBinaryBody: true,
     response: databaseImportResponse,
   },
   'DELETE /database_imports/:import': {

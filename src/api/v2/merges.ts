@@ -66,7 +66,6 @@ const resolvedConflict = record(
   },
   conflictDetails,
 );
-export type ResolvedConflictAnswer = Static<typeof resolvedConflict>;
 
 const warning = record(
   {

@@ -38,13 +38,11 @@ const endpointSample = record({
 export type EndpointSample = Static<typeof endpointSample>;
 
 const endpointMetrics = record({ ...periodFields, samples: list(endpointSample) });
-export type EndpointMetrics = Static<typeof endpointMetrics>;
 
 const serviceMetrics = record({
   ...periodFields,
   services: list(record({ name: text, samples: list(processSample) })),
 });
-export type ServiceMetrics = Static<typeof serviceMetrics>;
 
 const service = record(
   { name: text, state: enumOf('up', 'silent'), restart_count: count },
@@ -53,7 +51,6 @@ const service = record(
 export type Service = Static<typeof service>;
 
 const serviceList = record({ services: list(service) });
-export type ServiceList = Static<typeof serviceList>;
 
 const release = record({ version: text });
 export type Release = Static<typeof release>;
@@ -62,7 +59,6 @@ const requestProgress = record({ progress: text });
 export type RequestProgress = Static<typeof requestProgress>;
 
 const logList = record({ logs: list(text) });
-export type LogList = Static<typeof logList>;
 
 const finding = record(
   {

@@ -21,7 +21,6 @@ const nodeList = record({ nodes: list(node) }, { cluster_version: record({ curre
 export type NodeList = Static<typeof nodeList>;
 
 const projectMoved = record({ project_id: text, pageserver: text });
-export type ProjectMoved = Static<typeof projectMoved>;
 
 export const nodeRoutes = {
   'GET /nodes': {

@@ -29,7 +29,6 @@ export type Operation = Static<typeof operation>;
 export const operations = list(operation);
 
 const operationResponse = record({ operation });
-export type OperationResponse = Static<typeof operationResponse>;
 
 const operationList = record({ operations }, { pagination: cursorPagination });
 export type OperationList = Static<typeof operationList>;

@@ -4,8 +4,15 @@ import { RETENTION_MS } from '../settings/retention.ts';
 import { branch } from './branches.ts';
 import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
-import { connectionDetails, endpoint, endpointSettings, sizeLimitFields, suspendTimeout } from './endpoints.ts';
-import { list, object, record } from './json-schema.ts';
+import {
+  connectionDetails,
+  endpoint,
+  type EndpointSettings,
+  endpointSettings,
+  sizeLimitFields,
+  suspendTimeout,
+} from './endpoints.ts';
+import { list, object, record, typed } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -75,7 +82,6 @@ export const project = record(
 export type ProjectDetails = Static<typeof project>;
 
 const projectResponse = record({ project });
-export type ProjectResponse = Static<typeof projectResponse>;
 
 const listFields = { projects: list(projectListItem), unavailable_project_ids: list(text) };
 const projectList = record(
@@ -96,17 +102,16 @@ const projectCreated = record({
 export type ProjectCreated = Static<typeof projectCreated>;
 
 const projectChanged = record({ project, operations });
-export type ProjectChanged = Static<typeof projectChanged>;
 
 const projectRecovered = record({ project, branches: list(branch) });
-export type ProjectRecovered = Static<typeof projectRecovered>;
 
 const extensionList = record({
   extensions: list(record({ name: text, version: text, description: text }, { refusal: text })),
 });
-export type ExtensionList = Static<typeof extensionList>;
 
-const defaultEndpointSettings = object({ ...sizeLimitFields, suspend_timeout_seconds: suspendTimeout });
+const defaultFields = object({ ...sizeLimitFields, suspend_timeout_seconds: suspendTimeout });
+/** The control plane validates `pg_settings`. */
+const defaultEndpointSettings = typed<Static<typeof defaultFields> & EndpointSettings>(defaultFields);
 const retentionSeconds = {
   type: 'integer',
   minimum: RETENTION_MS.min / 1000,

@@ -20,11 +20,9 @@ export const role = record(
 export type Role = Static<typeof role>;
 
 const roleList = record({ roles: list(role) });
-export type RoleList = Static<typeof roleList>;
 
 /** A password reset that names a database also returns `connection_uri`, which is not in Neon's API. */
 const roleChanged = record({ role, operations }, { connection_uri: text });
-export type RoleChanged = Static<typeof roleChanged>;
 
 export const roleRoutes = {
   'GET /projects/:project/branches/:branch/roles': { response: roleList },

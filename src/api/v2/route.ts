@@ -17,6 +17,8 @@ export interface Route {
   readonly access?: RouteAccess;
   readonly query?: TSchema;
   readonly body?: TSchema;
+  /** The body is `application/octet-stream` instead of JSON. */
+  readonly hasBinaryBody?: true;
   /** The status of a successful response; 200 by default. */
   readonly status?: number;
   /** Of the response; `application/json` by default. */

@@ -50,6 +50,11 @@ type Routes = typeof ROUTES;
 /** For example `GET /projects/:project`. */
 export type RouteName = keyof Routes;
 
+/** The names of the routes whose definition has this part. */
+export type RoutesWith<Part extends keyof Route> = {
+  [Name in RouteName]: Part extends keyof Routes[Name] ? Name : never;
+}[RouteName];
+
 export type ParamsOf<Name extends RouteName> = Readonly<Record<ParameterNames<Name>, string>>;
 export type QueryOf<Name extends RouteName> = PartOf<Name, 'query'>;
 export type BodyOf<Name extends RouteName> = PartOf<Name, 'body'>;

@@ -27,7 +27,6 @@ const safekeeperList = record(
 export type SafekeeperList = Static<typeof safekeeperList>;
 
 const changeStarted = record({ members: list(count) });
-export type MembershipChangeStarted = Static<typeof changeStarted>;
 
 const rebuildReport = record({
   done: flag,

@@ -15,10 +15,8 @@ const snapshot = record(
 export type Snapshot = Static<typeof snapshot>;
 
 const snapshotResponse = record({ snapshot });
-export type SnapshotResponse = Static<typeof snapshotResponse>;
 
 const snapshotList = record({ snapshots: list(snapshot) });
-export type SnapshotList = Static<typeof snapshotList>;
 
 const snapshotCreated = record({ snapshot, operations });
 export type SnapshotCreated = Static<typeof snapshotCreated>;
@@ -41,7 +39,6 @@ const scheduleItem = object(
 export type ScheduleItem = Static<typeof scheduleItem>;
 
 const backupSchedule = object({ schedule: list(scheduleItem, { maxItems: 16 }) }, ['schedule']);
-export type BackupSchedule = Static<typeof backupSchedule>;
 
 const updateRequest = object({ name: displayName, expires_at: expiry }, []);
 export type SnapshotUpdateOptions = Static<typeof updateRequest>;

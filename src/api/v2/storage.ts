@@ -18,7 +18,6 @@ const objectStore = record(
 export type ObjectStore = Static<typeof objectStore>;
 
 const objectStoreResponse = record({ object_store: orNull(objectStore) });
-export type ObjectStoreResponse = Static<typeof objectStoreResponse>;
 
 const branchKind = enumOf('branch', 'snapshot', 'merge_base', 'temporary', 'shard');
 export type BranchKind = Static<typeof branchKind>;
@@ -46,7 +45,6 @@ const projectStorage = record({ branches: list(branchStorage) });
 export type ProjectStorage = Static<typeof projectStorage>;
 
 const timelineList = record({ timelines: list(record({ timeline_id: text, project_name: text, label: branchLabel })) });
-export type TimelineList = Static<typeof timelineList>;
 
 const storageHistory = record({
   branches: list(record({ branch_id: text, samples: list(record({ at: time, stored_bytes: bytes })) })),

@@ -1,6 +1,6 @@
 /** `strata api-keys [list] | create | revoke`: who may call the API. */
 import { Command, Option } from 'commander';
-import type { ApiKey, ApiKeyCreated, ApiKeyRevoked } from '../../api/v2/accounts.ts';
+import type { ApiKey } from '../../api/v2/accounts.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { findProject } from '../client/entities.ts';
@@ -16,7 +16,7 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
     'list the API keys and when each was last used (default subcommand)',
     'api-keys list',
   ).action(async (options: CommonOptions) => {
-    const keys = await openPlatform(context, options).api.get<readonly ApiKey[]>('/api_keys');
+    const keys = await openPlatform(context, options).api.request('GET /api_keys');
     show(context, options, keys, () => tableOf(keys, context.now()));
   });
   const create = withNewName(
@@ -33,11 +33,13 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
     .addOption(new Option('--metrics', 'create a key that can only read metrics').conflicts('readOnly'))
     .action(async (_, options: CommonOptions & { name: string; readOnly?: true; metrics?: true; project?: string }) => {
       const { api } = openPlatform(context, options);
-      const created = await api.post<ApiKeyCreated>('/api_keys', {
-        key_name: options.name,
-        ...(options.readOnly ? { scope: 'read' } : {}),
-        ...(options.metrics ? { scope: 'metrics' } : {}),
-        ...(options.project === undefined ? {} : { project_id: (await findProject(api, options.project)).id }),
+      const created = await api.request('POST /api_keys', {
+        body: {
+          key_name: options.name,
+          ...(options.readOnly ? { scope: 'read' } : {}),
+          ...(options.metrics ? { scope: 'metrics' } : {}),
+          ...(options.project === undefined ? {} : { project_id: (await findProject(api, options.project)).id }),
+        },
       });
       show(context, options, created, () => created.key);
       context.printError(
@@ -58,9 +60,9 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
       const { api } = openPlatform(context, options);
       const asked = options.yes ? undefined : ask();
       // Of one that is not there the API says so.
-      const key = asked && (await api.get<readonly ApiKey[]>('/api_keys')).find((each) => String(each.id) === id);
+      const key = asked && (await api.request('GET /api_keys')).find((each) => String(each.id) === id);
       if (key) await confirm(`Revoke key ${id} (${key.name}) permanently?`, [key.name, id], asked, 'revoked');
-      const revoked = await api.delete<ApiKeyRevoked>(`/api_keys/${id}`);
+      const revoked = await api.request('DELETE /api_keys/:key', { key: id });
       show(context, options, revoked, () => `revoked key ${revoked.id} (${revoked.name})`);
     });
   return new Command('api-keys')

@@ -1,6 +1,5 @@
 /** `strata audit`: who changed what by the API or the command line, and what the platform did by itself. */
 import type { Command } from 'commander';
-import type { AuditLogPage } from '../../api/v2/accounts.ts';
 import { type CliContext, type ProjectOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { findProject } from '../client/entities.ts';
 import { formatAgo, formatTable } from '../../base/format.ts';
@@ -14,9 +13,10 @@ export function auditCommand(context: CliContext): Command {
     .option('--limit <count>', 'maximum number of entries', wholeNumber(1, MAX_LIMIT), 20)
     .action(async (options: ProjectOptions & { readonly limit: number }) => {
       const { api } = openPlatform(context, options);
-      const ofProject =
-        options.project === undefined ? '' : `&project_id=${(await findProject(api, options.project)).id}`;
-      const { audit_log: entries } = await api.get<AuditLogPage>(`/audit_log?limit=${options.limit}${ofProject}`);
+      const project = options.project === undefined ? undefined : await findProject(api, options.project);
+      const { audit_log: entries } = await api.request('GET /audit_log', {
+        query: { limit: options.limit, project_id: project?.id },
+      });
       show(context, options, entries, () =>
         formatTable(
           ['TIME', 'KEY', 'ADDRESS', 'REQUEST', 'OBJECT', 'RESULT'],

@@ -3,8 +3,7 @@ import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import type { BackupJob, PullBackup } from '../../api/cluster/backups.ts';
-import type { NodeList } from '../../api/v2/nodes.ts';
-import type { Backup, BackupResponse } from '../../api/v2/backups.ts';
+import type { Backup } from '../../api/v2/backups.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration, formatFields } from '../../base/format.ts';
@@ -52,11 +51,13 @@ async function begin(
   directory: string,
   pull?: PullBackup,
 ): Promise<BackupJob> {
-  const isCluster = dataDirectory === undefined && (await api.get<NodeList>('/nodes')).nodes.length > 0;
+  const isCluster = dataDirectory === undefined && (await api.request('GET /nodes')).nodes.length > 0;
   if (isCluster && pull !== undefined) return pull(api, directory);
-  const { backup } = await api.post<BackupResponse>('/backups', { backup: { directory } });
-  const path = `/backups/${backup.id}`;
-  return { status: () => api.get(path), cancel: () => api.delete(path) };
+  const { backup } = await api.request('POST /backups', { body: { backup: { directory } } });
+  return {
+    status: () => api.request('GET /backups/:id', { id: backup.id }),
+    cancel: () => api.request('DELETE /backups/:id', { id: backup.id }),
+  };
 }
 
 async function follow(context: CliContext, job: BackupJob): Promise<Backup> {

@@ -1,7 +1,6 @@
 /** `strata cluster init | load | token | status | remove`. */
 import { Argument, Command, Option } from 'commander';
 import { type ClusterTools, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
-import type { NodeList } from '../../api/v2/nodes.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatFields, formatTable } from '../../base/format.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
@@ -90,7 +89,7 @@ function statusCommand(context: CliContext): Command {
     .addHelpText('after', helpText('cluster status'))
     .action(async (options: CommonOptions) => {
       const api = clusterApi(context);
-      const [state, listed] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
+      const [state, listed] = await Promise.all([api.health(), api.request('GET /nodes')]);
       show(context, options, { state, ...listed }, () => {
         const { nodes, cluster_version: version } = listed;
         const rows = nodes.map((node) => [
@@ -112,7 +111,7 @@ function removeCommand(context: CliContext): Command {
     .addOption(outputOption())
     .addHelpText('after', helpText('cluster remove agent-2'))
     .action(async (name: string, options: CommonOptions) => {
-      const left = await clusterApi(context).delete<NodeList>(`/nodes/${encodeURIComponent(name)}`);
+      const left = await clusterApi(context).request('DELETE /nodes/:node', { node: name });
       show(context, options, left, () => `removed ${name}`);
     });
 }
@@ -123,7 +122,7 @@ function finalizeCommand(context: CliContext): Command {
     .addOption(outputOption())
     .addHelpText('after', helpText('cluster finalize'))
     .action(async (options: CommonOptions) => {
-      const listed = await clusterApi(context).post<NodeList>('/nodes/finalize');
+      const listed = await clusterApi(context).request('POST /nodes/finalize');
       show(context, options, listed, () => `the cluster has version ${listed.cluster_version?.current}`);
     });
 }

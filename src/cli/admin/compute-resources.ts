@@ -2,14 +2,14 @@
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
-import type { ApiClient } from '../client/platform.ts';
+import type { PlatformClient } from '../client/platform.ts';
 
 const TIMEOUT_MS = 3_000;
 
 /** Undefined if the platform does not answer, or runs an earlier version. */
-export async function readComputeResources(api: ApiClient): Promise<ComputeResources | undefined> {
+export async function readComputeResources(api: PlatformClient): Promise<ComputeResources | undefined> {
   try {
-    return await api.get<ComputeResources>('/compute_resources', TIMEOUT_MS);
+    return await api.request('GET /compute_resources', { timeoutMs: TIMEOUT_MS });
   } catch (error) {
     if (error instanceof CliError) return undefined;
     throw error;

@@ -1,13 +1,12 @@
 /** `strata console`: the console in a browser. */
 import type { Command } from 'commander';
-import type { ConsoleLink } from '../../api/v2/accounts.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 
 export function consoleCommand(context: CliContext): Command {
   return platformCommand('console', 'print a single-use sign-in link for the web console', 'console').action(
     async (options: CommonOptions) => {
       const { api } = openPlatform(context, options);
-      const { path } = await api.post<ConsoleLink>('/console/links');
+      const { path } = await api.request('POST /console/links');
       const url = new URL(path, api.origin).href;
       show(context, options, { url }, () => url);
     },

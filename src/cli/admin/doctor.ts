@@ -1,8 +1,7 @@
 /** `strata doctor`: what is wrong with the platform, and what to do about it. */
 import { statfs } from 'node:fs/promises';
 import type { Command } from 'commander';
-import type { DoctorReport, Finding } from '../../api/v2/monitoring.ts';
-import type { NodeList } from '../../api/v2/nodes.ts';
+import type { Finding } from '../../api/v2/monitoring.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes } from '../../base/format.ts';
@@ -38,7 +37,7 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
 async function examine(platform: SelectedPlatform, fix: boolean): Promise<readonly Finding[]> {
   const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
   try {
-    const { findings } = (await (fix ? platform.api.post('/doctor') : platform.api.get('/doctor'))) as DoctorReport;
+    const { findings } = await platform.api.request(fix ? 'POST /doctor' : 'GET /doctor');
     return [...own.filter(({ about }) => !findings.some((other) => other.about === about)), ...findings];
   } catch (error) {
     if (own.length === 0 || !(error instanceof CliError)) throw error;
@@ -53,7 +52,7 @@ function describe({ about, problem, next_step: next, is_mended: isMended }: Find
 
 async function silentServices({ api, file }: SelectedPlatform): Promise<Finding[]> {
   if (file === undefined) {
-    const { nodes } = await api.get<NodeList>('/nodes');
+    const { nodes } = await api.request('GET /nodes');
     return nodes
       .filter(({ state }) => state !== 'up')
       .map(({ name, address, state }) => ({

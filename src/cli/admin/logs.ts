@@ -4,7 +4,6 @@
 import { existsSync, readdirSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { Command } from 'commander';
-import type { LogList } from '../../api/v2/monitoring.ts';
 import { lastLines } from '../../base/disk/last-lines.ts';
 import { readableLogLine } from '../../base/log-line.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand } from '../client/context.ts';
@@ -12,7 +11,7 @@ import { findEndpoint } from '../client/find-endpoint.ts';
 import { quote } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { jsonLogLine } from './log-json.ts';
-import { type ApiClient, findDataDirectory, remoteApi } from '../client/platform.ts';
+import { type PlatformClient, findDataDirectory, remoteApi } from '../client/platform.ts';
 
 interface LogsOptions extends ProjectOptions {
   readonly follow?: boolean;
@@ -42,14 +41,14 @@ export function logsCommand(context: CliContext): Command {
 /** The API formats the lines. */
 async function printRemoteLog(
   context: CliContext,
-  api: ApiClient,
+  api: PlatformClient,
   wanted: string,
   options: LogsOptions,
 ): Promise<void> {
-  const { logs } = await api.get<LogList>('/logs');
+  const { logs } = await api.request('GET /logs');
   const name = logs.includes(wanted) ? wanted : await endpointIdOf(context, wanted, options, logs);
-  const query = `lines=${options.lines}&follow=${options.follow === true}`;
-  for await (const text of api.lines(`/logs/${encodeURIComponent(name)}?${query}`)) {
+  const query = { lines: options.lines, follow: options.follow === true };
+  for await (const text of api.lines('GET /logs/:log', { log: name, query })) {
     for (const line of text.split('\n')) context.print(options.output === 'json' ? jsonLogLine(line) : line);
   }
 }

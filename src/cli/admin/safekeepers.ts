@@ -2,12 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { describeDamage } from '../../api/files/rebuilt-logs.ts';
-import type {
-  MembershipChangeRequest,
-  MembershipChangeStarted,
-  RebuildReport,
-  SafekeeperList,
-} from '../../api/v2/safekeepers.ts';
+import type { MembershipChangeRequest, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { branchNames } from '../client/entities.ts';
@@ -25,7 +20,7 @@ export function safekeepersCommand(context: CliContext): Command {
     'safekeepers list',
   ).action(async (options: CommonOptions) => {
     const { api } = openPlatform(context, options);
-    const found = await api.get<SafekeeperList>('/safekeepers');
+    const found = await api.request('GET /safekeepers');
     show(context, options, found, () => tableOf(found));
   });
   const add = platformCommand('add', 'add safekeepers and wait until they have caught up', 'safekeepers add')
@@ -55,7 +50,7 @@ export function safekeepersCommand(context: CliContext): Command {
   const cancel = platformCommand('cancel', 'cancel the membership change in progress', 'safekeepers cancel').action(
     async (options: CommonOptions) => {
       const { api } = openPlatform(context, options);
-      const found = await api.delete<SafekeeperList>('/safekeepers/change');
+      const found = await api.request('DELETE /safekeepers/change');
       show(context, options, found, () => `the safekeepers remain ${idsOf(found)}`);
     },
   );
@@ -86,7 +81,7 @@ export function safekeepersCommand(context: CliContext): Command {
 /** Begins the change and follows it to its end. */
 async function change(context: CliContext, options: CommonOptions, wanted: MembershipChangeRequest): Promise<void> {
   const { api } = openPlatform(context, options);
-  const { members } = await api.post<MembershipChangeStarted>('/safekeepers/change', { change: wanted });
+  const { members } = await api.request('POST /safekeepers/change', { body: { change: wanted } });
   const found = await ended(context, api, members);
   show(context, options, found, () => tableOf(found));
   const isDone = idsOf(found) === members.join(', ');
@@ -101,7 +96,7 @@ async function rebuildWithout(
 ): Promise<void> {
   const { api, dataDirectory = 'DATA_DIR' } = openPlatform(context, options);
   const body = { ids, accept_loss: acceptsLoss };
-  const found = await api.post<RebuildReport>('/safekeepers/rebuild', body);
+  const found = await api.request('POST /safekeepers/rebuild', { body });
   const names = await branchNames(api);
   const logs = found.logs.map((log) => ({ ...log, branch: names.get(log.timeline_id) ?? null }));
   const failed = found.failed.map((log) => ({ ...log, branch: names.get(log.timeline_id) ?? null }));
@@ -144,7 +139,7 @@ async function ended(
 ): Promise<SafekeeperList> {
   let said = '';
   for (;;) {
-    const found = await api.get<SafekeeperList>('/safekeepers');
+    const found = await api.request('GET /safekeepers');
     const { change: underWay } = found;
     if (underWay === undefined) return found;
     const { moved_timelines: moved, timeline_count: count, last_error: lastError } = underWay;

@@ -1,7 +1,7 @@
 /** `strata status`: what runs, where, and how much of it. */
 import { connect } from 'node:net';
 import type { Command } from 'commander';
-import type { ObjectStore, ObjectStoreResponse } from '../../api/v2/storage.ts';
+import type { ObjectStore } from '../../api/v2/storage.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import type { PlatformFile } from '../../api/control.ts';
 import { describeRebuiltLog, readRebuiltLogs } from '../../api/files/rebuilt-logs.ts';
@@ -10,14 +10,12 @@ import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { lostLogAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
-import { type ApiClient, isLocal, type RunningPlatform } from '../client/platform.ts';
+import { type PlatformClient, isLocal, type RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
-import type { Release } from '../../api/v2/monitoring.ts';
-import type { NodeList } from '../../api/v2/nodes.ts';
 
 const PAGESERVER = 'pageserver';
 const PROBE_TIMEOUT_MS = 1_000;
@@ -148,8 +146,8 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
 }
 
 /** The part of the status that the API knows. */
-async function showRemoteStatus(context: CliContext, options: CommonOptions, api: ApiClient): Promise<void> {
-  const [health, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
+async function showRemoteStatus(context: CliContext, options: CommonOptions, api: PlatformClient): Promise<void> {
+  const [health, { nodes }] = await Promise.all([api.health(), api.request('GET /nodes')]);
   const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
   const endpoints = (await Promise.all(projects.map((project) => listEndpoints(api, project)))).flat();
   const version = await readVersion(api);
@@ -180,9 +178,9 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
 }
 
 /** Null while the platform is starting, and for releases before 0.4.0, which lack the route. */
-async function readVersion(api: ApiClient): Promise<string | null> {
+async function readVersion(api: PlatformClient): Promise<string | null> {
   try {
-    return (await api.get<Release>('/version')).version;
+    return (await api.request('GET /version')).version;
   } catch (error) {
     if (error instanceof CliError) return null;
     throw error;
@@ -245,10 +243,9 @@ function nextStep({ damaged }: WalLag, safekeeperCount: number): string | undefi
 }
 
 /** Undefined when there is nothing to be said of it. */
-async function readObjectStore(api: ApiClient): Promise<ObjectStore | 'no answer' | undefined> {
+async function readObjectStore(api: PlatformClient): Promise<ObjectStore | 'no answer' | undefined> {
   try {
-    const path = '/object_store';
-    const { object_store } = await api.get<ObjectStoreResponse>(path, PAGESERVER_TIMEOUT_MS);
+    const { object_store } = await api.request('GET /object_store', { timeoutMs: PAGESERVER_TIMEOUT_MS });
     return object_store ?? undefined;
   } catch (error) {
     if (error instanceof CliError) return 'no answer';

@@ -1,7 +1,7 @@
 /** `strata storage`: what each branch takes on disk, what of it is its parent's, and what deleting it would free; and what deleted projects still take. */
 import { type Command, Option } from 'commander';
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
-import type { BranchStorage, ProjectStorage } from '../../api/v2/storage.ts';
+import type { BranchStorage } from '../../api/v2/storage.ts';
 import {
   type CliContext,
   type ProjectOptions,
@@ -12,7 +12,7 @@ import {
 } from '../client/context.ts';
 import { listDeletedProjects } from '../client/entities.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
-import type { ApiClient } from '../client/platform.ts';
+import type { PlatformClient } from '../client/platform.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { describeCaches, readComputeResources } from './compute-resources.ts';
 
@@ -45,11 +45,11 @@ export function storageCommand(context: CliContext): Command {
     )
     .action(async (options: ProjectOptions & { readonly gc?: true; readonly caches?: true }) => {
       if (options.caches) {
-        const { caches } = await openPlatform(context, options).api.get<ComputeResources>('/compute_resources');
+        const { caches } = await openPlatform(context, options).api.request('GET /compute_resources');
         return show(context, options, caches, () => cacheLine(caches));
       }
       const { api, project } = await openProject(context, options);
-      if (options.gc) await api.post(`/projects/${project.id}/storage/collect`, {});
+      if (options.gc) await api.request('POST /projects/:project/storage/collect', { project: project.id });
       const branches = await storageOf(api, project.id);
       const deleted = options.output === 'json' ? [] : await storageOfDeleted(api);
       const resources = options.output === 'json' ? undefined : await readComputeResources(api);
@@ -85,8 +85,8 @@ function cacheLine(caches: ComputeResources['caches']): string {
   return `compute caches of all projects: ${describeCaches(caches)}`;
 }
 
-async function storageOf(api: ApiClient, projectId: string): Promise<readonly BranchStorage[]> {
-  return (await api.get<ProjectStorage>(`/projects/${projectId}/storage`)).branches;
+async function storageOf(api: PlatformClient, projectId: string): Promise<readonly BranchStorage[]> {
+  return (await api.request('GET /projects/:project/storage', { project: projectId })).branches;
 }
 
 function labelOf({ label, kind, deleted, recoverable_until: until }: BranchStorage): string {
@@ -95,7 +95,7 @@ function labelOf({ label, kind, deleted, recoverable_until: until }: BranchStora
 }
 
 /** A line for each. */
-async function storageOfDeleted(api: ApiClient): Promise<string[]> {
+async function storageOfDeleted(api: PlatformClient): Promise<string[]> {
   const projects = await listDeletedProjects(api);
   return Promise.all(
     projects.map(async ({ id, name, recoverable_until: until }) => {

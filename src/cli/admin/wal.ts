@@ -7,6 +7,7 @@
 import { statSync } from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { WalConnection } from '../../api/wal-status.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { addIgnoreRules, ruleForName } from '../../base/disk/git-ignore.ts';
@@ -246,9 +247,9 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
 async function findPlace(context: CliContext, place: string | undefined, options: ProjectOptions): Promise<DumpPlace> {
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
-  const { branchPath, ...found } = await findBranchPlace(context, place, options);
+  const { params, ...found } = await findBranchPlace(context, place, options);
   // To ask for its head brings all that is committed into the log. WAL is looked at when things are broken, too.
-  await found.platform.api.get(`${branchPath}/point`).catch((error: Error) => {
+  await found.platform.api.request('GET /projects/:project/branches/:branch/point', params).catch((error: Error) => {
     context.printError(`the latest commits of the branch may be missing: ${error.message}`);
   });
   return found;
@@ -266,8 +267,7 @@ function assertOrder({ start, end }: { readonly start?: Lsn; readonly end?: Lsn 
 async function findBranchPlace(context: CliContext, place: string | undefined, options: ProjectOptions) {
   const { project, ...platform } = await openProject(context, options);
   const branch = findBranch(await listBranches(platform.api, project), place);
-  const branchPath = `/projects/${project.id}/branches/${branch.id}`;
-  return { kind: 'branch', platform, timelineId: branch.timeline_id, branchPath } as const;
+  return { kind: 'branch', platform, timelineId: branch.timeline_id, params: branchParams(branch) } as const;
 }
 
 /** A line for each safekeeper, 0600: libpq reads it only so. */

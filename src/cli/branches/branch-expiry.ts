@@ -1,6 +1,5 @@
 /** When a branch expires, as people say it; `strata branches set-expiration`. */
 import { type Command, InvalidArgumentError } from 'commander';
-import type { BranchChanged } from '../../api/v2/branches.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -45,8 +44,11 @@ export function setExpirationCommand(context: CliContext): Command {
         throw new CliError('no expiration specified: use --expires-at, --expires-in or --never', 2);
       const { api, project } = await openProject(context, options);
       const { id } = findBranch(await listBranches(api, project), wanted);
-      const path = `/projects/${project.id}/branches/${id}`;
-      const { branch } = await api.patch<BranchChanged>(path, { branch: { expires_at: time } });
+      const { branch } = await api.request('PATCH /projects/:project/branches/:branch', {
+        project: project.id,
+        branch: id,
+        body: { branch: { expires_at: time } },
+      });
       const when = branch.expires_at === undefined ? 'does not expire' : `expires at ${branch.expires_at}`;
       show(context, options, branch, () => `branch ${branch.name} (${id}) ${when}`);
     });

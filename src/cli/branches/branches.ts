@@ -1,12 +1,8 @@
 /** `strata branches create | at | list | rename | set-default`; the others are in branch-expiry.ts, changes.ts, deleted-branches.ts, restore-branch.ts and schema-diff.ts. */
 import { Command } from 'commander';
-import type {
-  BranchChanged,
-  BranchCreated,
-  DeletedBranch,
-  HistoryPoint,
-  UpgradeMethod,
-} from '../../api/v2/branches.ts';
+import type { DeletedBranch, UpgradeMethod } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { BodyOf } from '../../api/v2/routes.ts';
 import { expiresAt, type ExpiryOptions, setExpirationCommand, withExpiry } from './branch-expiry.ts';
 import { type Ask, terminalAsk } from '../client/ask.ts';
 import { changesCommand } from './changes.ts';
@@ -65,7 +61,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
         const plan = await announceUpgrade(context, { api }, parent, { ...options, to: pgVersion, isNewBranch: true });
         reportStart(context, options, plan);
       }
-      const body = {
+      const body: BodyOf<'POST /projects/:project/branches'> = {
         branch: {
           name: options.name,
           parent_id: parent.id,
@@ -78,7 +74,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],
       };
-      const created = await api.post<BranchCreated>(`/projects/${project.id}/branches`, body);
+      const created = await api.request('POST /projects/:project/branches', { project: project.id, body });
       const { branch } = created;
       // A point of before the parent began is one of the parent's parent.
       const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;
@@ -142,8 +138,10 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .action(async (wanted: string, name: string, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
       const branch = findBranch(await listBranches(api, project), wanted);
-      const path = `/projects/${project.id}/branches/${branch.id}`;
-      const renamed = await api.patch<BranchChanged>(path, { branch: { name } });
+      const renamed = await api.request('PATCH /projects/:project/branches/:branch', {
+        ...branchParams(branch),
+        body: { branch: { name } },
+      });
       show(
         context,
         options,
@@ -161,8 +159,10 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .action(async (wanted: string, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
       const branch = findBranch(await listBranches(api, project), wanted);
-      const path = `/projects/${project.id}/branches/${branch.id}/set_as_default`;
-      const changed = await api.post<BranchChanged>(path);
+      const changed = await api.request(
+        'POST /projects/:project/branches/:branch/set_as_default',
+        branchParams(branch),
+      );
       show(context, options, changed.branch, () => `branch ${branch.name} (${branch.id}) is now the default`);
     });
 
@@ -173,10 +173,11 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const { api, project } = await openProject(context, options);
       const asked = wanted === undefined ? undefined : parsePoint(wanted, context, 'the point');
       const branch = findBranch(await listBranches(api, project), options.branch);
-      const query = new URLSearchParams(asked === undefined ? {} : { [asked.kind]: asked.value });
-      const point = await api.get<HistoryPoint>(
-        `/projects/${project.id}/branches/${branch.id}/point?${query.toString()}`,
-      );
+      const query = asked === undefined ? {} : { [asked.kind]: asked.value };
+      const point = await api.request('GET /projects/:project/branches/:branch/point', {
+        ...branchParams(branch),
+        query,
+      });
       show(context, options, point, () =>
         formatFields([
           ['lsn', point.lsn],

@@ -16,8 +16,7 @@ import {
   withOldNames,
 } from '../../api/changed-tables.ts';
 import type { Branch } from '../../api/v2/branches.ts';
-import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { type CatalogNames, readCatalogNames, type TextRow } from '../../postgres/relation-names.ts';
 import { withClient } from '../projects/connect.ts';
@@ -130,13 +129,17 @@ function askedEnds(context: CliContext, options: ChangesOptions, other: string |
 
 async function readChanges(
   context: CliContext,
-  { api, project }: ProjectScope,
+  { api }: ProjectScope,
   branch: Branch,
   query: Record<string, string>,
 ): Promise<BranchChanges> {
   const progress = occasionally<number>(context, (count) => `${count} changed relation files found so far`);
-  const path = `/projects/${project.id}/branches/${branch.id}`;
-  return { branch, ...(await readChangedFiles((each) => api.get(each), path, query, progress)) };
+  const readPage = (cursor?: string) =>
+    api.request('GET /projects/:project/branches/:branch/changes', {
+      ...branchParams(branch),
+      query: { ...query, cursor },
+    });
+  return { branch, ...(await readChangedFiles(readPage, progress)) };
 }
 
 /** Undefined when there are none to be had. */
@@ -177,12 +180,12 @@ async function namesOf(
     return undefined;
   }
   if (!mayWake && endpoint.current_state !== 'active') return undefined;
-  const path = `/projects/${project.id}/branches/${branch.id}/databases`;
-  const first = (await api.get<DatabaseList>(path)).databases[0];
+  const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', branchParams(branch));
+  const [first] = databases;
   if (first === undefined) return undefined;
   const uriOf = async (database = first.name): Promise<string> => {
-    const query = new URLSearchParams({ branch_id: branch.id, database_name: database, role_name: first.login_role });
-    return (await api.get<ConnectionUri>(`/projects/${project.id}/connection_uri?${query.toString()}`)).uri;
+    const query = { branch_id: branch.id, database_name: database, role_name: first.login_role };
+    return (await api.request('GET /projects/:project/connection_uri', { project: project.id, query })).uri;
   };
   try {
     return await readCatalogNames(

@@ -1,6 +1,7 @@
 /** `strata branches delete | recover`. */
 import type { Command } from 'commander';
-import type { BranchChanged, BranchRecovered, DeletedBranch } from '../../api/v2/branches.ts';
+import type { DeletedBranch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches, listDeletedBranches, quote } from '../client/entities.ts';
@@ -30,8 +31,10 @@ export function deleteCommand(context: CliContext, ask: () => Ask): Command {
         const question = now ? `Delete ${name} permanently?` : `Delete ${name}? It can be recovered for 7 days.`;
         await confirm(question, [branch.name, branch.id], ask());
       }
-      const path = `/projects/${project.id}/branches/${branch.id}${now ? '?hard_delete=true' : ''}`;
-      const deleted = await api.delete<BranchChanged>(path);
+      const deleted = await api.request('DELETE /projects/:project/branches/:branch', {
+        ...branchParams(branch),
+        query: { hard_delete: now },
+      });
       const recovery = deleted.branch && 'recovery' in deleted.branch ? deleted.branch.recovery : undefined;
       show(context, options, deleted.branch, () =>
         recovery === undefined
@@ -47,7 +50,10 @@ export function recoverCommand(context: CliContext): Command {
     .action(async (wanted: string, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
       const { id } = findDeleted(await listDeletedBranches(api, project), wanted);
-      const { branch } = await api.post<BranchRecovered>(`/projects/${project.id}/branches/${id}/recover`, {});
+      const { branch } = await api.request('POST /projects/:project/branches/:branch/recover', {
+        project: project.id,
+        branch: id,
+      });
       show(context, options, branch, () => `recovered branch ${branch.name} (${id})`);
     });
 }

@@ -1,7 +1,8 @@
 /** `strata branches merge` and `branches cherry-pick`: apply the changes of one branch to another, and undo a merge. */
 import { type Command, InvalidArgumentError } from 'commander';
 import { MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts';
-import type { MergeAnswer } from '../../api/v2/merges.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { MergeAnswer, MergeOptions as MergeRequest } from '../../api/v2/merges.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -191,7 +192,12 @@ function collect(value: string, before: readonly string[]): string[] {
   return [...before, value];
 }
 
-async function merge(context: CliContext, wanted: string, options: SharedOptions, more: object): Promise<void> {
+async function merge(
+  context: CliContext,
+  wanted: string,
+  options: SharedOptions,
+  more: Partial<MergeRequest>,
+): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
   const settle = Object.fromEntries(options.resolve.map(parseSettlement));
   // In an undo, a rule such as `theirs` would discard later writes, so the file must be named.
@@ -205,7 +211,7 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
   if (into === undefined)
     throw new CliError(`branch ${branch.name} has no parent: specify the target branch with --into`, 2);
   const target = findBranch(branches, into);
-  const body = {
+  const body: MergeRequest = {
     ...{ source_branch_id: branch.id, preview: options.preview, ...more },
     ...(options.database === undefined ? {} : { db_name: options.database }),
     ...{ source_lsn: options.sourceLsn, lsn: options.targetLsn },
@@ -214,31 +220,35 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
     ...(options.resolve.length === 0 ? {} : { settle }),
     ...(options.ours ? { prefer: 'ours' } : options.theirs ? { prefer: 'theirs' } : {}),
   };
-  const path = `/projects/${project.id}/branches/${target.id}/merge`;
   const verb = 'undo' in more ? 'undo' : 'pick' in more ? 'pick' : 'merge';
   const told = { from: branch.name, into: target.name, verb, ...options } as const;
   const fileNotes =
     file === undefined ? [] : [`read ${formatCount(Object.keys(file.rules).length, 'rule')} from ${file.path}`];
-  const merged = await api.post<MergeAnswer>(path, { merge: body }).catch((error: unknown) => {
-    if (!(error instanceof CliError)) throw error;
-    // The answer to a merge that did not happen has its conflicts.
-    const refused = error.answer as Partial<MergeAnswer> | undefined;
-    if (refused?.conflicts === undefined) {
-      for (const note of fileNotes) context.printError(note);
-      if (refused?.can_fast_forward) error.message += `: ${fastForwardHint(target.name)}`;
-      throw error;
-    }
-    const notes = [...fileNotes, ...(refused.notes ?? [])];
-    const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...notes];
-    if (options.output === 'json') {
-      show(context, options, { ...refused, notes }, () => '');
-      context.printError(lines.join('\n'));
-      throw error;
-    }
-    context.printError([CONFLICTS_HEADING, ...lines].join('\n'));
-    const count = formatCount(refused.conflict_count ?? refused.conflicts.length, 'conflict');
-    throw new CliError(`${count}: nothing was merged; ${resolutionHint(refused, told)}`, 1, { cause: error });
-  });
+  const merged = await api
+    .request('POST /projects/:project/branches/:branch/merge', {
+      ...branchParams(target),
+      body: { merge: body },
+    })
+    .catch((error: unknown) => {
+      if (!(error instanceof CliError)) throw error;
+      // The answer to a merge that did not happen has its conflicts.
+      const refused = error.answer as Partial<MergeAnswer> | undefined;
+      if (refused?.conflicts === undefined) {
+        for (const note of fileNotes) context.printError(note);
+        if (refused?.can_fast_forward) error.message += `: ${fastForwardHint(target.name)}`;
+        throw error;
+      }
+      const notes = [...fileNotes, ...(refused.notes ?? [])];
+      const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...notes];
+      if (options.output === 'json') {
+        show(context, options, { ...refused, notes }, () => '');
+        context.printError(lines.join('\n'));
+        throw error;
+      }
+      context.printError([CONFLICTS_HEADING, ...lines].join('\n'));
+      const count = formatCount(refused.conflict_count ?? refused.conflicts.length, 'conflict');
+      throw new CliError(`${count}: nothing was merged; ${resolutionHint(refused, told)}`, 1, { cause: error });
+    });
   const answer = { ...merged, notes: [...fileNotes, ...merged.notes] };
   show(context, options, answer, () => textOf(answer, told));
 }

@@ -1,6 +1,5 @@
 /** `strata branches merges`: list past merges. */
 import type { Command } from 'commander';
-import type { MergeList } from '../../api/v2/merges.ts';
 import { formatAgo, formatTable } from '../../base/format.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
@@ -20,8 +19,8 @@ export function mergesCommand(context: CliContext): Command {
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
       const branches = await listBranches(api, project);
-      const query = wanted === undefined ? '' : `?branch_id=${findBranch(branches, wanted).id}`;
-      const { merges } = await api.get<MergeList>(`/projects/${project.id}/merges${query}`);
+      const query = wanted === undefined ? {} : { branch_id: findBranch(branches, wanted).id };
+      const { merges } = await api.request('GET /projects/:project/merges', { project: project.id, query });
       const nameOf = (id: string | undefined) => branches.find((branch) => branch.id === id)?.name ?? '(deleted)';
       const rows = merges.map((merge) => [
         formatAgo(merge.merged_at, context.now()),

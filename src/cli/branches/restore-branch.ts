@@ -1,6 +1,7 @@
 /** `strata branches restore` and `reset`: a branch gets other data in place, and what it was before is kept as a branch. */
 import type { Command } from 'commander';
-import type { Branch, BranchRestored } from '../../api/v2/branches.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import {
   type CliContext,
   openProject,
@@ -94,15 +95,18 @@ export function withBackupName(command: Command): Command {
 
 async function restore(
   context: CliContext,
-  { api, project }: ProjectScope,
+  { api }: ProjectScope,
   branch: Branch,
   source: Source,
   options: RestoreOptions,
 ): Promise<void> {
-  const restored = await api.post<BranchRestored>(`/projects/${project.id}/branches/${branch.id}/restore`, {
-    source_branch_id: source.branch.id,
-    ...(source.point === undefined ? {} : { [`source_${source.point.kind}`]: source.point.value }),
-    ...(options.preserveUnderName === undefined ? {} : { preserve_under_name: options.preserveUnderName }),
+  const restored = await api.request('POST /projects/:project/branches/:branch/restore', {
+    ...branchParams(branch),
+    body: {
+      source_branch_id: source.branch.id,
+      ...(source.point === undefined ? {} : { [`source_${source.point.kind}`]: source.point.value }),
+      ...(options.preserveUnderName === undefined ? {} : { preserve_under_name: options.preserveUnderName }),
+    },
   });
   const { backup } = restored;
   const from = source.branch.id === branch.id ? 'its own history' : source.branch.name;

@@ -1,7 +1,7 @@
 /** `strata branches diff`: the rows that a branch has and another, or itself of another time, has not, or has otherwise. */
 import type { Command } from 'commander';
-import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { RowDifference } from '../../api/v2/diffs.ts';
+import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
+import type { ApiClient, Query } from '../../api/client/api-client.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -19,6 +19,7 @@ interface RowDiffOptions extends ProjectOptions {
 }
 
 const SHOWN_ROWS = 100;
+const ROUTE = 'GET /projects/:project/branches/:branch/compare_rows';
 
 const HELP: CommandHelp = {
   notes: `
@@ -61,21 +62,20 @@ export function rowDiffCommand(context: CliContext): Command {
       if (base === undefined && from === undefined && branch.parent_id === undefined) {
         throw new CliError(`branch ${branch.name} has no parent to compare with: specify --from or a base branch`, 2);
       }
-      const query = new URLSearchParams();
-      if (base !== undefined) query.set('base_branch_id', base.id);
-      if (from !== undefined) query.set(`base_${from.kind}`, from.value);
-      if (to !== undefined) query.set(to.kind, to.value);
-      if (options.table !== undefined) query.set('table', options.table);
-      const path = `/projects/${project.id}/branches/${branch.id}`;
+      const params = branchParams(branch);
+      const query = {
+        base_branch_id: base?.id,
+        ...(from && { [`base_${from.kind}`]: from.value }),
+        ...(to && { [to.kind]: to.value }),
+        table: options.table,
+      } satisfies Query<typeof ROUTE>;
       if (options.sql) {
-        query.set('format', 'sql');
-        query.set('db_name', options.database ?? (await onlyDatabase(api, path)));
-        for await (const text of api.lines(`${path}/compare_rows?${query.toString()}`)) context.print(text);
+        const database = options.database ?? (await onlyDatabase(api, params));
+        const script = api.lines(ROUTE, { ...params, query: { ...query, format: 'sql', db_name: database } });
+        for await (const text of script) context.print(text);
         return;
       }
-      if (options.database !== undefined) query.set('db_name', options.database);
-      query.set('rows', String(rows));
-      const difference = await api.get<RowDifference>(`${path}/compare_rows?${query.toString()}`);
+      const difference = await api.request(ROUTE, { ...params, query: { ...query, db_name: options.database, rows } });
       show(context, options, difference, () => diffText(difference));
     });
 }
@@ -92,8 +92,9 @@ function parseRows(asked: string): number {
   );
 }
 
-async function onlyDatabase(api: { get<T>(path: string): Promise<T> }, path: string): Promise<string> {
-  const names = (await api.get<DatabaseList>(`${path}/databases`)).databases.map(({ name }) => name);
+async function onlyDatabase(api: ApiClient, params: BranchParams): Promise<string> {
+  const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', params);
+  const names = databases.map(({ name }) => name);
   if (names.length === 1) return names[0]!;
   throw new CliError(`--sql requires a single database: select one with --database (${names.join(', ')})`, 2);
 }

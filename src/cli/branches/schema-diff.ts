@@ -1,7 +1,6 @@
 /** `strata branches schema-diff`: what a branch's databases have that another's, or its own of another time, have not. */
 import type { Command } from 'commander';
-import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { SchemaDifference, SchemaTextDiff } from '../../api/v2/diffs.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -52,23 +51,27 @@ export function schemaDiffCommand(context: CliContext): Command {
       if (baseId === undefined) {
         throw new CliError(`branch ${branch.name} has no parent to compare with: specify --at or a base branch`, 2);
       }
-      const path = `/projects/${project.id}/branches/${branch.id}`;
-      const base = new URLSearchParams({ base_branch_id: baseId });
-      if (point !== undefined) base.set(`base_${point.kind}`, point.value);
+      const params = branchParams(branch);
+      const base = { base_branch_id: baseId, ...(point && { [`base_${point.kind}`]: point.value }) };
       if (options.byObject) {
-        if (options.database !== undefined) base.set('db_name', options.database);
-        const difference = await api.get<SchemaDifference>(`${path}/compare_objects?${base.toString()}`);
+        const difference = await api.request('GET /projects/:project/branches/:branch/compare_objects', {
+          ...params,
+          query: { ...base, db_name: options.database },
+        });
         return show(context, options, difference, () => objectsText(difference));
       }
       const names =
         options.database === undefined
-          ? (await api.get<DatabaseList>(`${path}/databases`)).databases.map(({ name }) => name)
+          ? (await api.request('GET /projects/:project/branches/:branch/databases', params)).databases.map(
+              ({ name }) => name,
+            )
           : [options.database];
       const diffs: { database: string; diff: string }[] = [];
       for (const name of names) {
-        const { diff } = await api.get<SchemaTextDiff>(
-          `${path}/compare_schema?${base.toString()}&${new URLSearchParams({ db_name: name }).toString()}`,
-        );
+        const { diff } = await api.request('GET /projects/:project/branches/:branch/compare_schema', {
+          ...params,
+          query: { ...base, db_name: name },
+        });
         diffs.push({ database: name, diff });
       }
       const text = diffs.map(({ diff }) => diff).join('');

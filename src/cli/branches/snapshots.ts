@@ -1,14 +1,6 @@
 /** `strata snapshots create | list | rename | delete | restore | finalize | schedule`. */
 import { Command, InvalidArgumentError, Option } from 'commander';
-import type { BranchResponse } from '../../api/v2/branches.ts';
-import type {
-  BackupSchedule,
-  Snapshot,
-  SnapshotCreated,
-  SnapshotList,
-  SnapshotResponse,
-  SnapshotRestored,
-} from '../../api/v2/snapshots.ts';
+import type { ScheduleItem, Snapshot } from '../../api/v2/snapshots.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { expiresAt, type ExpiryOptions, withExpiry } from './branch-expiry.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
@@ -27,7 +19,7 @@ import { withNewName } from '../client/new-name.ts';
 import { parsePoint, POINT_FORMS } from '../client/point.ts';
 
 interface ScheduleOptions extends BranchOptions {
-  readonly every?: string;
+  readonly every?: ScheduleItem['frequency'];
   readonly hour?: number;
   readonly day?: number;
   readonly month?: number;
@@ -46,13 +38,11 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .action(async (_, options: BranchOptions & ExpiryOptions & { readonly name?: string; readonly at?: string }) => {
       const point = options.at === undefined ? undefined : parsePoint(options.at, context);
       const expiry = expiresAt(options, context);
-      const { api, path } = await openBranch(context, options);
-      const query = new URLSearchParams({
-        ...(point === undefined ? {} : { [point.kind]: point.value }),
-        ...(options.name === undefined ? {} : { name: options.name }),
-        ...(expiry === undefined ? {} : { expires_at: expiry }),
+      const { api, params } = await openBranch(context, options);
+      const { snapshot } = await api.request('POST /projects/:project/branches/:branch/snapshot', {
+        ...params,
+        query: { ...(point && { [point.kind]: point.value }), name: options.name, expires_at: expiry },
       });
-      const { snapshot } = await api.post<SnapshotCreated>(`${path}/snapshot?${query.toString()}`);
       show(context, options, snapshot, () =>
         formatFields([
           ['snapshot', snapshot.name],
@@ -90,8 +80,11 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .action(async (wanted: string, name: string, options: ProjectOptions) => {
       const scope = await openProject(context, options);
       const { id, name: before } = await findSnapshot(scope, wanted);
-      const path = `/projects/${scope.project.id}/snapshots/${id}`;
-      const { snapshot } = await scope.api.patch<SnapshotResponse>(path, { snapshot: { name } });
+      const { snapshot } = await scope.api.request('PATCH /projects/:project/snapshots/:snapshot', {
+        project: scope.project.id,
+        snapshot: id,
+        body: { snapshot: { name } },
+      });
       show(context, options, snapshot, () => `renamed snapshot ${before} (${id}) to ${snapshot.name}`);
     });
 
@@ -103,7 +96,10 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
       const snapshot = await findSnapshot(scope, wanted);
       const name = `snapshot ${snapshot.name} (${snapshot.id})`;
       if (!yes) await confirm(`Delete ${name} permanently?`, [snapshot.name, snapshot.id], ask());
-      await scope.api.delete(`/projects/${scope.project.id}/snapshots/${snapshot.id}`);
+      await scope.api.request('DELETE /projects/:project/snapshots/:snapshot', {
+        project: scope.project.id,
+        snapshot: snapshot.id,
+      });
       show(context, options, snapshot, () => `deleted ${name}`);
     });
 
@@ -135,11 +131,14 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
           options.targetBranch === undefined
             ? undefined
             : findBranch(await listBranches(api, project), options.targetBranch);
-        const path = `/projects/${project.id}/snapshots/${snapshot.id}/restore`;
-        const restored = await api.post<SnapshotRestored>(path, {
-          ...(options.name === undefined ? {} : { name: options.name }),
-          ...(target === undefined ? {} : { target_branch_id: target.id }),
-          finalize_restore: options.finalize === true,
+        const restored = await api.request('POST /projects/:project/snapshots/:snapshot/restore', {
+          project: project.id,
+          snapshot: snapshot.id,
+          body: {
+            ...(options.name === undefined ? {} : { name: options.name }),
+            ...(target === undefined ? {} : { target_branch_id: target.id }),
+            finalize_restore: options.finalize === true,
+          },
         });
         const { id, name } = restored.branch;
         show(context, options, restored, () =>
@@ -164,9 +163,15 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .action(async (wanted: string, options: ProjectOptions & { readonly name?: string }) => {
       const { api, project } = await openProject(context, options);
       const { id } = findBranch(await listBranches(api, project), wanted);
-      const path = `/projects/${project.id}/branches/${id}`;
-      await api.post(`${path}/finalize_restore`, options.name === undefined ? {} : { name: options.name });
-      const { branch } = await api.get<BranchResponse>(path);
+      await api.request('POST /projects/:project/branches/:branch/finalize_restore', {
+        project: project.id,
+        branch: id,
+        body: options.name === undefined ? {} : { name: options.name },
+      });
+      const { branch } = await api.request('GET /projects/:project/branches/:branch', {
+        project: project.id,
+        branch: id,
+      });
       show(
         context,
         options,
@@ -192,16 +197,20 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .option('--keep <time>', 'how long to keep each snapshot, such as 36h or 7d (default: forever)', keptSeconds)
     .option('--never', 'disable automatic snapshots')
     .action(async (options: ScheduleOptions) => {
-      const { api, path, branch } = await openBranch(context, options);
+      const { api, params, branch } = await openBranch(context, options);
       const { every, hour, day, month, keep } = options;
       if (every === undefined && [hour, day, month, keep].some((value) => value !== undefined)) {
         throw new CliError('--hour, --day, --month and --keep require --every', 2);
       }
       if (every !== undefined || options.never) {
-        const item = { frequency: every, hour, day, month, retention_seconds: keep };
-        await api.put(`${path}/backup_schedule`, { schedule: options.never ? [] : [item] });
+        const schedule =
+          every === undefined || options.never ? [] : [{ frequency: every, hour, day, month, retention_seconds: keep }];
+        await api.request('PUT /projects/:project/branches/:branch/backup_schedule', {
+          ...params,
+          body: { schedule },
+        });
       }
-      const answer = await api.get<BackupSchedule>(`${path}/backup_schedule`);
+      const answer = await api.request('GET /projects/:project/branches/:branch/backup_schedule', params);
       show(context, options, answer.schedule, () =>
         answer.schedule.length === 0
           ? `no snapshots of ${branch.name} are scheduled`
@@ -231,7 +240,7 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
 }
 
 async function listSnapshots({ api, project }: Pick<ProjectScope, 'api' | 'project'>): Promise<readonly Snapshot[]> {
-  return (await api.get<SnapshotList>(`/projects/${project.id}/snapshots`)).snapshots;
+  return (await api.request('GET /projects/:project/snapshots', { project: project.id })).snapshots;
 }
 
 async function findSnapshot(scope: ProjectScope, wanted: string): Promise<Snapshot> {

@@ -1,6 +1,7 @@
 /** `strata branches upgrade`, and what `branches create --pg-version` shares with it. */
 import { type Command, Option } from 'commander';
-import type { Branch, BranchUpgraded, UpgradeMethod, UpgradePlan, UpgradeReport } from '../../api/v2/branches.ts';
+import type { Branch, UpgradeMethod, UpgradeReport } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatFields } from '../../base/format.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import {
@@ -56,10 +57,13 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
         await confirm(`Upgrade branch ${branch.name}?`, [branch.name], ask(), 'upgraded');
       }
       reportStart(context, options, plan);
-      const upgraded = await scope.api.post<BranchUpgraded>(pathOf(branch), {
-        pg_version: options.to,
-        upgrade_method: plan.upgrade_method,
-        preserve_under_name: options.preserveUnderName,
+      const upgraded = await scope.api.request('POST /projects/:project/branches/:branch/upgrade', {
+        ...branchParams(branch),
+        body: {
+          pg_version: options.to,
+          upgrade_method: plan.upgrade_method,
+          preserve_under_name: options.preserveUnderName,
+        },
       });
       const { name: backup } = upgraded.backup;
       show(context, options, upgraded, () =>
@@ -87,9 +91,10 @@ export async function announceUpgrade(
   branch: Branch,
   { to, upgradeMethod, isNewBranch }: Pick<UpgradeOptions, 'to' | 'upgradeMethod'> & { readonly isNewBranch: boolean },
 ): Promise<UpgradeReport> {
-  const query = new URLSearchParams({ pg_version: String(to), new_branch: String(isNewBranch) });
-  if (upgradeMethod !== undefined) query.set('upgrade_method', upgradeMethod);
-  const { upgrade } = await api.get<UpgradePlan>(`${pathOf(branch)}?${query.toString()}`);
+  const { upgrade } = await api.request('GET /projects/:project/branches/:branch/upgrade', {
+    ...branchParams(branch),
+    query: { pg_version: to, new_branch: isNewBranch, upgrade_method: upgradeMethod },
+  });
   for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
   return upgrade;
 }
@@ -106,8 +111,4 @@ export function upgradeFields(upgrade: UpgradeReport): (readonly [string, string
     ['Postgres', `${upgrade.from_pg_version} to ${upgrade.pg_version}, with ${method}`],
     ...upgrade.notes.map((note) => ['note', note] as const),
   ];
-}
-
-function pathOf(branch: Branch): string {
-  return `/projects/${branch.project_id}/branches/${branch.id}/upgrade`;
 }

@@ -1,6 +1,6 @@
 /** What commands read of the past: a branch as it was at a point, which is a branch of its own for as long as it is read. */
 import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
-import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
+import type { Branch } from '../../api/v2/branches.ts';
 import type { CliContext, ProjectScope } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
 import { parsePoint, type AskedPoint } from './point.ts';
@@ -31,20 +31,26 @@ export async function withTemporaryBranch<T>(
   point: AskedPoint | undefined,
   use: (branchId: string, readOnlyId: string) => Promise<T>,
 ): Promise<T> {
-  const path = `/projects/${project.id}/branches`;
   // One that expires itself has no children that live longer.
   const expiresMs = Math.min(context.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity);
-  const created = await api.post<BranchCreated>(path, {
-    branch: {
-      parent_id: branch.id,
-      ...(point && { [`parent_${point.kind}`]: point.value }),
-      expires_at: new Date(expiresMs).toISOString(),
+  const created = await api.request('POST /projects/:project/branches', {
+    project: project.id,
+    body: {
+      branch: {
+        parent_id: branch.id,
+        ...(point && { [`parent_${point.kind}`]: point.value }),
+        expires_at: new Date(expiresMs).toISOString(),
+      },
+      endpoints: [{ type: 'read_write' }, { type: 'read_only', settings: PAST_SETTINGS }],
     },
-    endpoints: [{ type: 'read_write' }, { type: 'read_only', settings: PAST_SETTINGS }],
   });
   try {
     return await use(created.branch.id, created.endpoints.find(({ type }) => type === 'read_only')!.id);
   } finally {
-    await api.delete(`${path}/${created.branch.id}?hard_delete=true`);
+    await api.request('DELETE /projects/:project/branches/:branch', {
+      project: project.id,
+      branch: created.branch.id,
+      query: { hard_delete: true },
+    });
   }
 }

@@ -1,6 +1,7 @@
 /** Commands about what is in one branch: its databases and roles. */
 import type { Command } from 'commander';
 import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, type ProjectScope } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
 import type { CommandHelp } from './help.ts';
@@ -11,8 +12,7 @@ export interface BranchOptions extends ProjectOptions {
 
 export interface BranchScope extends ProjectScope {
   readonly branch: Branch;
-  /** Of the branch, in the API. */
-  readonly path: string;
+  readonly params: BranchParams;
 }
 
 export function branchCommand(name: string, description: string, help: string | CommandHelp): Command {
@@ -26,5 +26,5 @@ export function branchCommand(name: string, description: string, help: string | 
 export async function openBranch(context: CliContext, options: BranchOptions): Promise<BranchScope> {
   const scope = await openProject(context, options);
   const branch = findBranch(await listBranches(scope.api, scope.project), options.branch);
-  return { ...scope, branch, path: `/projects/${scope.project.id}/branches/${branch.id}` };
+  return { ...scope, branch, params: branchParams(branch) };
 }

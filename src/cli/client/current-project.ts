@@ -7,7 +7,7 @@ import type { Project } from '../../api/v2/projects.ts';
 import { findProject, label, listProjects, quote } from './entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findUpwards } from './find-upwards.ts';
-import type { ApiClient, Surroundings } from './platform.ts';
+import type { PlatformClient, Surroundings } from './platform.ts';
 
 export const CURRENT_PROJECT_FILE = '.strata-project';
 
@@ -20,7 +20,7 @@ export interface CurrentProject {
 /** `named`, else STRATA_PROJECT, else what `strata use` chose, else the only one. */
 export async function currentProject(
   { environment, directory = process.cwd() }: Surroundings,
-  api: ApiClient,
+  api: PlatformClient,
   named: string | undefined,
 ): Promise<CurrentProject> {
   if (named !== undefined) return { project: await findProject(api, named), source: '--project' };

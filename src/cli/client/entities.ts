@@ -1,63 +1,68 @@
 /** Lists projects, branches and endpoints, and finds one by the name or ID that the user gave. */
-import type { Branch, BranchList, DeletedBranch } from '../../api/v2/branches.ts';
-import type { Endpoint, EndpointList } from '../../api/v2/endpoints.ts';
-import type { DeletedProject, Project, ProjectList } from '../../api/v2/projects.ts';
-import type { TimelineList } from '../../api/v2/storage.ts';
+import type { Query } from '../../api/client/api-client.ts';
+import type { Branch, DeletedBranch } from '../../api/v2/branches.ts';
+import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { DeletedProject, Project } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
-import type { ApiClient } from './platform.ts';
+import type { PlatformClient } from './platform.ts';
 
 const PAGE_SIZE = 400;
 /** In an error's list of what there is. */
 const SHOWN_NAMES = 20;
 
-export function listProjects(api: ApiClient): Promise<Project[]> {
-  return allProjects(api, '');
+export function listProjects(api: PlatformClient): Promise<Project[]> {
+  return allProjects(api);
 }
 
 /** Those that can be recovered. */
-export function listDeletedProjects(api: ApiClient): Promise<DeletedProject[]> {
-  return allProjects(api, '&recoverable=true') as Promise<DeletedProject[]>;
+export function listDeletedProjects(api: PlatformClient): Promise<DeletedProject[]> {
+  return allProjects(api, { recoverable: true }) as Promise<DeletedProject[]>;
 }
 
-async function allProjects(api: ApiClient, filter: string): Promise<Project[]> {
+async function allProjects(api: PlatformClient, filter?: Query<'GET /projects'>): Promise<Project[]> {
   const projects: Project[] = [];
-  for (let cursor = ''; ;) {
-    const page = await api.get<ProjectList>(`/projects?limit=${PAGE_SIZE}${filter}${cursor}`);
+  for (let cursor: string | undefined; ;) {
+    const page = await api.request('GET /projects', { query: { limit: PAGE_SIZE, ...filter, cursor } });
     projects.push(...page.projects);
     if (page.projects.length < PAGE_SIZE || page.pagination === undefined) return projects;
-    cursor = `&cursor=${encodeURIComponent(page.pagination.cursor)}`;
+    cursor = page.pagination.cursor;
   }
 }
 
 /** In the order in which they were made. */
-export function listBranches(api: ApiClient, project: Project): Promise<Branch[]> {
-  return allBranches(api, project, '');
+export function listBranches(api: PlatformClient, project: Project): Promise<Branch[]> {
+  return allBranches(api, project);
 }
 
 /** Those that can be recovered. */
-export async function listDeletedBranches(api: ApiClient, project: Project): Promise<DeletedBranch[]> {
-  const branches = await allBranches(api, project, '&include_deleted=true');
+export async function listDeletedBranches(api: PlatformClient, project: Project): Promise<DeletedBranch[]> {
+  const branches = await allBranches(api, project, { include_deleted: true });
   return branches.filter((branch): branch is DeletedBranch => 'recovery' in branch);
 }
 
-async function allBranches(api: ApiClient, project: Project, filter: string): Promise<Branch[]> {
+async function allBranches(
+  api: PlatformClient,
+  project: Project,
+  filter?: Query<'GET /projects/:project/branches'>,
+): Promise<Branch[]> {
   const branches: Branch[] = [];
-  for (let cursor = ''; ;) {
-    const page = await api.get<BranchList>(
-      `/projects/${project.id}/branches?sort_by=created_at&sort_order=asc${filter}${cursor}`,
-    );
+  for (let cursor: string | undefined; ;) {
+    const page = await api.request('GET /projects/:project/branches', {
+      project: project.id,
+      query: { sort_by: 'created_at', sort_order: 'asc', ...filter, cursor },
+    });
     branches.push(...page.branches);
     if (page.pagination.next === undefined) return branches;
-    cursor = `&cursor=${encodeURIComponent(page.pagination.next)}`;
+    cursor = page.pagination.next;
   }
 }
 
-export async function listEndpoints(api: ApiClient, project: Project): Promise<readonly Endpoint[]> {
-  return (await api.get<EndpointList>(`/projects/${project.id}/endpoints`)).endpoints;
+export async function listEndpoints(api: PlatformClient, project: Project): Promise<readonly Endpoint[]> {
+  return (await api.request('GET /projects/:project/endpoints', { project: project.id })).endpoints;
 }
 
 /** By id or name; without either, the only one. `origin`: who names it, where that is not the command line. */
-export async function findProject(api: ApiClient, wanted: string | undefined, origin?: string): Promise<Project> {
+export async function findProject(api: PlatformClient, wanted: string | undefined, origin?: string): Promise<Project> {
   const projects = await listProjects(api);
   if (wanted !== undefined) return chooseProject(projects, wanted, 'project', origin);
   const [first, ...others] = projects;
@@ -140,7 +145,7 @@ export function label(project: Project): string {
 }
 
 /** By timeline: `project/branch`. */
-export async function branchNames(api: ApiClient): Promise<Map<string, string>> {
-  const { timelines } = await api.get<TimelineList>('/timelines');
+export async function branchNames(api: PlatformClient): Promise<Map<string, string>> {
+  const { timelines } = await api.request('GET /timelines');
   return new Map(timelines.map((each) => [each.timeline_id, `${each.project_name}/${each.label}`]));
 }

@@ -4,8 +4,16 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { text } from 'node:stream/consumers';
+import {
+  ApiClient,
+  type EncodedRequest,
+  encodeRequest,
+  type RequestArguments,
+  type RequestTimeout,
+} from '../../api/client/api-client.ts';
 import { API_KEY_FILE_NAME, NODE_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
 import { notedPlatforms } from '../../api/files/running-platforms.ts';
+import type { RouteName } from '../../api/v2/routes.ts';
 import type { ErrorResponse } from '../../api/v2/values.ts';
 import type { Health, RequestProgress } from '../../api/v2/monitoring.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -32,7 +40,7 @@ export interface Surroundings {
 export interface RunningPlatform {
   readonly dataDirectory: string;
   readonly file: PlatformFile;
-  readonly api: ApiClient;
+  readonly api: PlatformClient;
 }
 
 /** A platform or cluster that was selected by URL has only `api`. */
@@ -45,7 +53,7 @@ export function selectPlatform(dataDir: string | undefined, surroundings: Surrou
 }
 
 /** Undefined unless STRATA_API_URL is set. */
-export function remoteApi(environment: NodeJS.ProcessEnv): ApiClient | undefined {
+export function remoteApi(environment: NodeJS.ProcessEnv): PlatformClient | undefined {
   const { STRATA_API_URL: text, STRATA_API_KEY: key } = environment;
   if (!text) return undefined;
   const url = URL.parse(text);
@@ -57,7 +65,7 @@ export function remoteApi(environment: NodeJS.ProcessEnv): ApiClient | undefined
     throw new CliError(`STRATA_API_URL would send the API key to ${host} unencrypted: use https://`, 2);
   }
   if (!key?.trim()) throw new CliError('STRATA_API_URL is set, but STRATA_API_KEY is not: set it to an API key', 2);
-  return new ApiClient(url.origin, key.trim(), undefined);
+  return new PlatformClient(url.origin, key.trim(), undefined);
 }
 
 export function isLocal(platform: SelectedPlatform): platform is RunningPlatform {
@@ -117,7 +125,7 @@ export function findPlatform(directory: string): RunningPlatform {
   const file = readPlatformFile(join(dataDirectory, PLATFORM_FILE_NAME));
   if (file === undefined || !isAlive(file.pid)) throw notRunning(dataDirectory);
   const origin = `http://${file.host.includes(':') ? `[${file.host}]` : file.host}:${file.httpPort}`;
-  return { dataDirectory, file, api: new ApiClient(origin, key, dataDirectory) };
+  return { dataDirectory, file, api: new PlatformClient(origin, key, dataDirectory) };
 }
 
 export function refuseClusterRole(dataDirectory: string, nextStep: string): void {
@@ -125,7 +133,7 @@ export function refuseClusterRole(dataDirectory: string, nextStep: string): void
   throw new CliError(`${dataDirectory} belongs to a role of a cluster: ${nextStep}`, 2);
 }
 
-export class ApiClient {
+export class PlatformClient extends ApiClient<RequestTimeout> {
   readonly origin: string;
   /** Receives the progress of slow requests. */
   onProgress: (text: string) => void = () => {};
@@ -134,43 +142,25 @@ export class ApiClient {
   readonly #dataDirectory: string | undefined;
 
   constructor(origin: string, key: string, dataDirectory: string | undefined) {
+    super();
     this.origin = origin;
     this.#key = key;
     this.#dataDirectory = dataDirectory;
   }
 
-  get<T>(path: string, timeoutMs?: number): Promise<T> {
-    return this.#call<T>('GET', path, undefined, timeoutMs);
-  }
-
-  post<T>(path: string, body?: unknown, timeoutMs?: number): Promise<T> {
-    return this.#call<T>('POST', path, body, timeoutMs);
-  }
-
-  patch<T>(path: string, body: unknown): Promise<T> {
-    return this.#call<T>('PATCH', path, body);
-  }
-
-  put<T>(path: string, body: unknown): Promise<T> {
-    return this.#call<T>('PUT', path, body);
-  }
-
-  delete<T>(path: string): Promise<T> {
-    return this.#call<T>('DELETE', path);
-  }
-
-  async bytes(path: string, timeoutMs?: number): Promise<Buffer> {
-    const answer = await this.#send('GET', `/api/v2${path}`, undefined, timeoutMs);
+  async bytes<Name extends RouteName>(name: Name, ...[input]: RequestArguments<Name, RequestTimeout>): Promise<Buffer> {
+    const answer = await this.#send(encodeRequest(name, input), input?.timeoutMs);
     if (answer.status !== 200 || answer.bytes === undefined) throw this.#refusal(answer);
     return answer.bytes;
   }
 
-  /** An answer that is a text, as it comes: whole lines, without the last one's end. However long it takes. A body makes it a POST. */
-  async *lines(path: string, body?: object): AsyncGenerator<string> {
+  /** Streams a text response in batches of whole lines, without the last newline. It has no time limit. */
+  async *lines<Name extends RouteName>(name: Name, ...[input]: RequestArguments<Name>): AsyncGenerator<string> {
+    const { method, path, body } = encodeRequest(name, input);
     const headers = { authorization: `Bearer ${this.#key}`, 'content-type': 'application/json' };
-    const request = body === undefined ? { method: 'GET' } : { method: 'POST', body: JSON.stringify(body) };
+    const request = { method, body: JSON.stringify(body) };
     const signal = new AbortController().signal;
-    const url = `${this.origin}/api/v2${path}`;
+    const url = `${this.origin}${path}`;
     const answer = await openRequest(url, { ...request, headers, signal }).catch((error: unknown) => {
       throw this.#unreachable(error);
     });
@@ -197,17 +187,17 @@ export class ApiClient {
   }
 
   async health(): Promise<Health> {
-    const answer = await this.#send('GET', '/health');
+    const answer = await this.#send({ method: 'GET', path: '/health' });
     const body = parsed<{ status?: Health }>(answer.text);
     if (body?.status === undefined) throw this.#notOurs(answer);
     return body.status;
   }
 
-  async #call<T>(method: string, path: string, body?: unknown, timeoutMs?: number): Promise<T> {
-    const answer = await this.#send(method, `/api/v2${path}`, body, timeoutMs);
+  protected async fetchJson(request: EncodedRequest, options?: RequestTimeout): Promise<unknown> {
+    const answer = await this.#send(request, options?.timeoutMs);
     const { status } = answer;
     if (status === 204) throw new CliError('the requested object has already been deleted', 1, { code: 'NOT_FOUND' });
-    const content = parsed<T>(answer.text);
+    const content = parsed<unknown>(answer.text);
     if (status < 300 && typeof content === 'object' && content !== null) return content;
     throw this.#refusal(answer);
   }
@@ -256,7 +246,7 @@ export class ApiClient {
     );
   }
 
-  async #send(method: string, path: string, body?: unknown, timeoutMs?: number): Promise<HttpAnswer> {
+  async #send({ method, path, body }: EncodedRequest, timeoutMs?: number): Promise<HttpAnswer> {
     const id = crypto.randomUUID();
     const headers = {
       authorization: `Bearer ${this.#key}`,
@@ -291,8 +281,9 @@ export class ApiClient {
     let shownMs = startedMs;
     let shown: string | undefined;
     return async () => {
-      const request = { method: 'GET', headers: { authorization: `Bearer ${this.#key}` }, signal };
-      const answer = await sendRequest(`${this.origin}/api/v2/requests/${id}/progress`, request);
+      const { method, path } = encodeRequest('GET /requests/:request/progress', { request: id });
+      const headers = { authorization: `Bearer ${this.#key}` };
+      const answer = await sendRequest(`${this.origin}${path}`, { method, headers, signal });
       const progress = parsed<RequestProgress>(answer.text)?.progress ?? shown;
       const nowMs = performance.now();
       if (progress === shown && nowMs - shownMs < NOTICE_INTERVAL_MS) return true;

@@ -1,15 +1,15 @@
 /** The storage of a cluster, through its API (api/v2/tools.ts). */
+import assert from 'node:assert/strict';
 import { relayedPageserver, type WalStream } from '../../api/cluster/storage-tools.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import type { ScrubReport, ScrubRequest } from '../../api/scrub.ts';
 import type { BodyOf } from '../../api/v2/routes.ts';
-import type { StorageReply } from '../../api/v2/tools.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import type { ApiClient } from './platform.ts';
+import type { PlatformClient } from './platform.ts';
 
-export async function scrubRemotely(api: ApiClient, request: ScrubRequest): Promise<ScrubReport> {
+export async function scrubRemotely(api: PlatformClient, request: ScrubRequest): Promise<ScrubReport> {
   const { timelineIds, branches, sample, seed, repair } = request;
   const body: BodyOf<'POST /scrub'> = {
     ...(timelineIds === undefined ? {} : { timeline_ids: timelineIds }),
@@ -20,7 +20,7 @@ export async function scrubRemotely(api: ApiClient, request: ScrubRequest): Prom
     wal_bytes: request.walBytes,
     delete_orphans: request.deleteOrphans,
   };
-  for await (const value of parseLines(api.lines('/scrub', body))) {
+  for await (const value of parseLines(api.lines('POST /scrub', { body }))) {
     request.signal.throwIfAborted();
     const line = value as { progress: string } | { report: ScrubReport };
     if ('report' in line) return line.report;
@@ -29,9 +29,9 @@ export async function scrubRemotely(api: ApiClient, request: ScrubRequest): Prom
   throw new CliError('the scrub ended without a report: run "strata logs" for details');
 }
 
-export async function openRemoteWal(api: ApiClient, timelineId: string, startLsn?: Lsn): Promise<WalStream> {
-  const query = startLsn === undefined ? '' : `?start_lsn=${formatLsn(startLsn)}`;
-  const lines = parseLines(api.lines(`/timelines/${timelineId}/wal${query}`));
+export async function openRemoteWal(api: PlatformClient, timelineId: string, startLsn?: Lsn): Promise<WalStream> {
+  const query = startLsn === undefined ? {} : { start_lsn: formatLsn(startLsn) };
+  const lines = parseLines(api.lines('GET /timelines/:timeline/wal', { timeline: timelineId, query }));
   const range = (await lines.next()).value as Omit<WalStream, 'chunks'>;
   async function* chunks(): WalStream['chunks'] {
     for await (const { lsn, data } of lines as AsyncIterable<{ lsn: Lsn; data: string }>) {
@@ -42,15 +42,17 @@ export async function openRemoteWal(api: ApiClient, timelineId: string, startLsn
 }
 
 /** Supports only leases, `basebackup` and `getPages`. */
-export function remotePageserver(api: ApiClient): PageserverClient {
+export function remotePageserver(api: PlatformClient): PageserverClient {
   return relayedPageserver(async (method, request, timeoutMs) => {
     const { timelineId, ...params } = request as { readonly timelineId: string };
-    const path = `/timelines/${timelineId}`;
-    const query = new URLSearchParams({ method, params: JSON.stringify(params) });
     try {
-      if (method === 'leaseLsn' || method === 'releaseLsn')
-        return await api.post<StorageReply>(`${path}/lease`, params);
-      return await api.get<StorageReply>(`${path}/data?${query.toString()}`, timeoutMs);
+      if (method === 'basebackup' || method === 'getPages') {
+        const query = { method, params: JSON.stringify(params) } as const;
+        return await api.request('GET /timelines/:timeline/data', { timeline: timelineId, query, timeoutMs });
+      }
+      assert(method === 'leaseLsn' || method === 'releaseLsn', 'the API relays the method');
+      const body = params as BodyOf<'POST /timelines/:timeline/lease'>;
+      return await api.request('POST /timelines/:timeline/lease', { timeline: timelineId, body });
     } catch (error) {
       if (!(error instanceof CliError)) throw error;
       // The code decides whether the caller retries.

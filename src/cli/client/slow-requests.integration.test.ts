@@ -3,13 +3,13 @@ import { once } from 'node:events';
 import { createServer, type RequestListener } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { test, type TestContext } from 'node:test';
-import { ApiClient } from './platform.ts';
+import { PlatformClient } from './platform.ts';
 
-async function clientOf(context: TestContext, listener: RequestListener): Promise<ApiClient> {
+async function clientOf(context: TestContext, listener: RequestListener): Promise<PlatformClient> {
   const server = createServer(listener).listen(0, '127.0.0.1');
   context.after(() => server.close().closeAllConnections());
   await once(server, 'listening');
-  return new ApiClient(`http://127.0.0.1:${(server.address() as AddressInfo).port}`, 'key', undefined);
+  return new PlatformClient(`http://127.0.0.1:${(server.address() as AddressInfo).port}`, 'key', undefined);
 }
 
 test('a slow request reports its own progress', async (context) => {
@@ -21,17 +21,17 @@ test('a slow request reports its own progress', async (context) => {
     void shown.promise.then(() => response.end('{"done": true}'));
   });
   api.onProgress = shown.resolve;
-  assert.deepEqual(await api.post('/projects', {}), { done: true });
+  assert.deepEqual(await api.request('POST /projects', { body: { project: {} } }), { done: true });
   assert.equal(await shown.promise, '40 %');
 });
 
 test('a request without a response names itself and its limit, and says whether it may complete', async (context) => {
   const api = await clientOf(context, () => {});
-  await assert.rejects(api.post('/projects', {}, 50), {
+  await assert.rejects(api.request('POST /projects', { body: { project: {} }, timeoutMs: 50 }), {
     code: 'TIMEOUT',
     message: /^the request POST \/api\/v2\/projects to \S+ timed out after 0.05 s: .* may still complete/,
   });
-  await assert.rejects(api.get('/projects?limit=1', 50), {
+  await assert.rejects(api.request('GET /projects', { query: { limit: 1 }, timeoutMs: 50 }), {
     message: /GET \/api\/v2\/projects to .* nothing was changed/,
   });
 });

@@ -2,8 +2,7 @@
 import { createWriteStream, rmSync } from 'node:fs';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
-import type { Branch, BranchResponse } from '../../api/v2/branches.ts';
-import type { ShardList } from '../../api/v2/shards.ts';
+import type { Branch } from '../../api/v2/branches.ts';
 import { renameDurably } from '../../base/disk/durable-file.ts';
 import { withBranchAt, withTemporaryBranch } from '../client/branch-at.ts';
 import { connectionUri, openClient, withTarget } from '../projects/connect.ts';
@@ -72,9 +71,10 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
       };
       await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
         const uri = await connectionUri(scope, branchId, options);
-        const path = `/projects/${scope.project.id}/branches/${branchId}`;
-        const { branch } = await scope.api.get<BranchResponse>(path);
-        const isSharded = (await scope.api.get<ShardList>(`${path}/shards`)).database === databaseOf(uri);
+        const params = { project: scope.project.id, branch: branchId };
+        const { branch } = await scope.api.request('GET /projects/:project/branches/:branch', params);
+        const shards = await scope.api.request('GET /projects/:project/branches/:branch/shards', params);
+        const isSharded = shards.database === databaseOf(uri);
         if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
         // Shards have no common snapshot, but nobody writes to a new branch.
         await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>

@@ -3,7 +3,7 @@
  */
 import type { Command } from 'commander';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
-import type { HistoryPoint } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import { type AskedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
@@ -57,14 +57,15 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
     .option('--data-checksums', 'enable data checksums in the exported cluster', false)
     .action(async (wanted: string | undefined, options: ExportOptions) => {
       const asked = askedPoint(context, options);
-      const query = new URLSearchParams(asked === undefined ? {} : { [asked.kind]: asked.value });
+      const query = asked === undefined ? {} : { [asked.kind]: asked.value };
       assertRoleName(options.superuser);
       if (options.pgdata === '') throw new CliError('--pgdata must not be an empty string', 2);
       const { project, ...platform } = await openProject(context, options);
       const branch = findBranch(await listBranches(platform.api, project), wanted);
-      const point = await platform.api.get<HistoryPoint>(
-        `/projects/${project.id}/branches/${branch.id}/point?${query.toString()}`,
-      );
+      const point = await platform.api.request('GET /projects/:project/branches/:branch/point', {
+        ...branchParams(branch),
+        query,
+      });
       if (point.is_sharded === true) {
         throw new CliError(
           `cannot export branch ${branch.name} as a data directory because it is or was sharded: use "strata dump" instead`,

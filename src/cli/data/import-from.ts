@@ -47,7 +47,10 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       const { restored, bytes } = await copy(context, source, target, database.encoding, interrupted.signal);
       await database.finish();
       if (target.isNew && !options.keep) {
-        await platform.api.patch(`/projects/${target.project.id}`, { project: { incomplete: false } });
+        await platform.api.request('PATCH /projects/:project', {
+          project: target.project.id,
+          body: { project: { incomplete: false } },
+        });
       }
       context.printError('restore complete; gathering statistics');
       await withClient(target.uri, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
@@ -121,7 +124,7 @@ async function undone(
   }
   if (options.keep) return failure(`; project ${project.id} was kept`);
   try {
-    await platform.api.delete(`/projects/${project.id}?hard_delete=true`);
+    await platform.api.request('DELETE /projects/:project', { project: project.id, query: { hard_delete: true } });
     return failure('; the new project was removed');
   } catch (problem) {
     return failure(

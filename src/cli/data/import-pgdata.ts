@@ -1,14 +1,13 @@
 /** `strata import --pgdata`: the platform reads the directory; this begins it, follows it and tells what came of it. */
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { DataImportResponse, DataImportStarted } from '../../api/v2/imports.ts';
+import type { DataImportResponse } from '../../api/v2/imports.ts';
 import { type CliContext, openPlatform, show } from '../client/context.ts';
 import { listProjects } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import type { ImportOptions } from './import-options.ts';
 import { byteProgressPrinter } from '../client/progress.ts';
-import type { NodeList } from '../../api/v2/nodes.ts';
 import { withUpload } from './upload-pgdata.ts';
 
 const POLL_MS = 200;
@@ -20,11 +19,13 @@ export async function importDataDirectory(
   const { api, file } = openPlatform(context, options);
   const startedMs = context.now();
   const begin = (dataDirectory: string) =>
-    api.post<DataImportStarted>('/projects/import', {
-      import: { data_directory: dataDirectory, name: options.name, role_name: options.role, keep: options.keep },
+    api.request('POST /projects/import', {
+      body: {
+        import: { data_directory: dataDirectory, name: options.name, role_name: options.role, keep: options.keep },
+      },
     });
   const directory = resolve(options.pgdata);
-  const isCluster = file === undefined && (await api.get<NodeList>('/nodes')).nodes.length > 0;
+  const isCluster = file === undefined && (await api.request('GET /nodes')).nodes.length > 0;
   const begun = await (isCluster ? withUpload(api, directory, byteProgressPrinter(context), begin) : begin(directory));
   const { project } = begun;
   const print = byteProgressPrinter(context);
@@ -32,7 +33,7 @@ export async function importDataDirectory(
   const cancel = (): void => {
     isInterrupted = true;
     context.printError('cancelling the import');
-    api.delete(`/imports/${begun.import.id}`).catch((error: unknown) => {
+    api.request('DELETE /imports/:import', { import: begun.import.id }).catch((error: unknown) => {
       context.printError(`could not cancel the import: ${error instanceof Error ? error.message : String(error)}`);
     });
   };
@@ -42,7 +43,7 @@ export async function importDataDirectory(
   while (answer.import.state === 'importing' || answer.import.state === 'starting') {
     await sleep(POLL_MS);
     const before = answer.import.state;
-    answer = await api.get<DataImportResponse>(`/imports/${begun.import.id}`);
+    answer = await api.request('GET /imports/:import', { import: begun.import.id });
     const { state, done_bytes: doneBytes, total_bytes: totalBytes } = answer.import;
     if (doneBytes !== undefined && totalBytes !== undefined) print({ doneBytes, totalBytes });
     if (state === 'starting' && before === 'importing') context.printError('pages imported; starting the compute');

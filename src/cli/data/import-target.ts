@@ -1,6 +1,6 @@
 /** Where `strata import --from` restores into: a new project, or a database of a branch. */
 import type { Client } from 'pg';
-import type { Project, ProjectCreated } from '../../api/v2/projects.ts';
+import type { Project } from '../../api/v2/projects.ts';
 import { connectionUri, withClient } from '../projects/connect.ts';
 import type { CliContext } from '../client/context.ts';
 import { currentProject } from '../client/current-project.ts';
@@ -69,13 +69,15 @@ export async function openTarget(
   }
   const { pgVersion, notes } = chooseVersion(platform, options, source);
   const database = options.database ?? (source.database === 'postgres' ? undefined : source.database);
-  const { project, connection_uris: uris } = await api.post<ProjectCreated>('/projects', {
-    project: {
-      name: options.name,
-      pg_version: pgVersion,
-      // Should everything end meanwhile, nobody takes what is left for the whole.
-      ...(options.keep ? {} : { incomplete: true }),
-      branch: { role_name: options.role, database_name: database },
+  const { project, connection_uris: uris } = await api.request('POST /projects', {
+    body: {
+      project: {
+        name: options.name,
+        pg_version: pgVersion,
+        // Should everything end meanwhile, nobody takes what is left for the whole.
+        ...(options.keep ? {} : { incomplete: true }),
+        branch: { role_name: options.role, database_name: database },
+      },
     },
   });
   return targetOf(project, uris[0]?.connection_uri ?? '', true, notes);

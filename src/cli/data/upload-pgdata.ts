@@ -1,11 +1,11 @@
 /** Sends a stopped Postgres data directory to a cluster. The pageserver then checks it as it does on one machine. */
 import { createReadStream, existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Upload, UploadEntry } from '../../api/v2/tools.ts';
+import type { UploadEntry } from '../../api/v2/tools.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { CONTROL_FILE_PATH, decodeControlFile } from '../../postgres/control-file.ts';
 import { WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
-import type { ApiClient } from '../client/platform.ts';
+import type { PlatformClient } from '../client/platform.ts';
 import type { ByteProgress } from '../client/progress.ts';
 
 const PART_BYTES = 2 * 1024 * 1024;
@@ -16,24 +16,24 @@ const NEEDED =
 
 /** `use` gets the name by which the cluster knows the copy. The copy is discarded if anything fails. */
 export async function withUpload<T>(
-  api: ApiClient,
+  api: PlatformClient,
   directory: string,
   onProgress: (progress: ByteProgress) => void,
   use: (dataDirectory: string) => Promise<T>,
 ): Promise<T> {
-  const upload = await api.post<Upload>('/uploads');
+  const upload = await api.request('POST /uploads');
   try {
     const control = readStopped(directory);
     const { checkPoint, checkPointCopy } = decodeControlFile(control);
     const segments = [0, WAL_SEGMENT_SIZE].map((ahead) => walFileName(checkPointCopy.timelineId, checkPoint + ahead));
     for await (const entries of partsOf(directory, segments, onProgress))
-      await api.patch(`/uploads/${upload.id}`, { entries });
+      await api.request('PATCH /uploads/:id', { id: upload.id, body: { entries } });
     if (!readStopped(directory).equals(control)) {
       throw new CliError(`${directory} was started during the import: stop it and import it again`);
     }
     return await use(upload.data_directory);
   } catch (error) {
-    await api.delete(`/uploads/${upload.id}`).catch(() => {}); // It also expires.
+    await api.request('DELETE /uploads/:id', { id: upload.id }).catch(() => {}); // It also expires.
     if (error instanceof CliError) throw error;
     throw new CliError(`could not read ${directory}: ${(error as Error).message}`, 1, { cause: error });
   }

@@ -2,9 +2,7 @@
 import type { Command } from 'commander';
 import type { Client } from 'pg';
 import type { Branch } from '../../api/v2/branches.ts';
-import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
-import type { RoleChanged } from '../../api/v2/roles.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import {
   type CliContext,
   type ProjectOptions,
@@ -108,11 +106,12 @@ export function resetPasswordCommand(context: CliContext): Command {
     async (wanted: string | undefined, options: ConnectOptions) => {
       const scope = await openProject(context, options);
       const target = await findTarget(scope, wanted, options);
-      const role = `/branches/${target.branch.id}/roles/${encodeURIComponent(target.roleName)}`;
-      const path = `/projects/${scope.project.id}${role}/reset_password?database_name=${encodeURIComponent(target.databaseName)}`;
-      const { operations, connection_uri: uri } = await scope.api.post<Required<RoleChanged>>(path);
+      const { operations, connection_uri: uri } = await scope.api.request(
+        'POST /projects/:project/branches/:branch/roles/:role/reset_password',
+        { ...branchParams(target.branch), role: target.roleName, query: { database_name: target.databaseName } },
+      );
       for (const operation of operations) await waitFor(scope, operation, context);
-      show(context, options, { connection_uri: uri }, () => uri);
+      show(context, options, { connection_uri: uri }, () => uri!);
     },
   );
 }
@@ -150,7 +149,7 @@ async function findTarget(
   const endpoints = wanted?.startsWith('ep-') ? await listEndpoints(api, project) : [];
   const endpoint = endpoints.find(({ id }) => id === wanted);
   const branch = findBranch(await listBranches(api, project), endpoint?.branch_id ?? wanted);
-  const { databases } = await api.get<DatabaseList>(`/projects/${project.id}/branches/${branch.id}/databases`);
+  const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', branchParams(branch));
   const known = databases.find((each) => each.name === options.database) ?? databases[0];
   const databaseName = options.database ?? known?.name;
   const roleName = options.role ?? known?.login_role;
@@ -165,11 +164,18 @@ async function uriOf(
   { branch, endpointId, databaseName, roleName }: Target,
   { host, pooled }: Pick<ConnectOptions, 'host' | 'pooled'>,
 ): Promise<string> {
-  const query = new URLSearchParams({ branch_id: branch.id, database_name: databaseName, role_name: roleName });
-  if (endpointId !== undefined) query.set('endpoint_id', endpointId);
-  if (host !== undefined) query.set('host', host);
-  if (pooled === true) query.set('pooled', 'true');
-  return (await api.get<ConnectionUri>(`/projects/${project.id}/connection_uri?${query.toString()}`)).uri;
+  const { uri } = await api.request('GET /projects/:project/connection_uri', {
+    project: project.id,
+    query: {
+      branch_id: branch.id,
+      database_name: databaseName,
+      role_name: roleName,
+      endpoint_id: endpointId,
+      host,
+      pooled,
+    },
+  });
+  return uri;
 }
 
 /** A connection string as libpq's environment variables. */

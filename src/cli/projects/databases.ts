@@ -1,6 +1,5 @@
 /** `strata databases list | create | rename | change-owner | delete`. */
 import { Command } from 'commander';
-import type { DatabaseChanged, DatabaseList } from '../../api/v2/databases.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, show } from '../client/context.ts';
@@ -11,8 +10,8 @@ import { withNewName } from '../client/new-name.ts';
 export function databasesCommand(context: CliContext, ask: () => Ask = terminalAsk): Command {
   const list = branchCommand('list', 'list the databases of a branch', 'databases list').action(
     async (options: BranchOptions) => {
-      const { api, path } = await openBranch(context, options);
-      const { databases } = await api.get<DatabaseList>(`${path}/databases`);
+      const { api, params } = await openBranch(context, options);
+      const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', params);
       show(context, options, databases, () =>
         formatTable(
           ['NAME', 'OWNER', 'FIRST SEEN'],
@@ -29,10 +28,15 @@ export function databasesCommand(context: CliContext, ask: () => Ask = terminalA
   )
     .option('--owner <role>', 'role that owns the database (default: the owner of the first database)')
     .action(async (_, { name, ...options }: BranchOptions & { readonly name: string; readonly owner?: string }) => {
-      const { api, path, branch } = await openBranch(context, options);
-      const owner = options.owner ?? (await api.get<DatabaseList>(`${path}/databases`)).databases[0]?.login_role;
+      const { api, params, branch } = await openBranch(context, options);
+      const owner =
+        options.owner ??
+        (await api.request('GET /projects/:project/branches/:branch/databases', params)).databases[0]?.login_role;
       if (owner === undefined) throw new CliError('no owner specified: use --owner', 2);
-      const created = await api.post<DatabaseChanged>(`${path}/databases`, { database: { name, owner_name: owner } });
+      const created = await api.request('POST /projects/:project/branches/:branch/databases', {
+        ...params,
+        body: { database: { name, owner_name: owner } },
+      });
       show(
         context,
         options,
@@ -45,9 +49,13 @@ export function databasesCommand(context: CliContext, ask: () => Ask = terminalA
     .argument('<database>', 'name of the database')
     .argument('<name>', 'new name of the database')
     .action(async (name: string, newName: string, options: BranchOptions) => {
-      const { api, path } = await openBranch(context, options);
+      const { api, params } = await openBranch(context, options);
       const changes = { database: { name: newName } };
-      const { database } = await api.patch<DatabaseChanged>(`${path}/databases/${encodeURIComponent(name)}`, changes);
+      const { database } = await api.request('PATCH /projects/:project/branches/:branch/databases/:database', {
+        ...params,
+        database: name,
+        body: changes,
+      });
       show(context, options, database, () => `renamed database ${name} to ${newName}`);
     });
 
@@ -59,9 +67,13 @@ export function databasesCommand(context: CliContext, ask: () => Ask = terminalA
     .argument('<database>', 'name of the database')
     .argument('<role>', 'new owner of the database')
     .action(async (name: string, owner: string, options: BranchOptions) => {
-      const { api, path } = await openBranch(context, options);
+      const { api, params } = await openBranch(context, options);
       const changes = { database: { owner_name: owner } };
-      const { database } = await api.patch<DatabaseChanged>(`${path}/databases/${encodeURIComponent(name)}`, changes);
+      const { database } = await api.request('PATCH /projects/:project/branches/:branch/databases/:database', {
+        ...params,
+        database: name,
+        body: changes,
+      });
       show(context, options, database, () => `database ${name} is now owned by ${owner}`);
     });
 
@@ -69,11 +81,14 @@ export function databasesCommand(context: CliContext, ask: () => Ask = terminalA
     .argument('<database>', 'name of the database')
     .option('--yes', 'do not ask for confirmation')
     .action(async (name: string, { yes, ...options }: BranchOptions & { readonly yes?: true }) => {
-      const { api, path, branch } = await openBranch(context, options);
-      const one = `${path}/databases/${encodeURIComponent(name)}`;
-      await api.get(one); // Whoever misspelt it is told so first.
+      const { api, params, branch } = await openBranch(context, options);
+      // Report a misspelled name before asking for confirmation.
+      await api.request('GET /projects/:project/branches/:branch/databases/:database', { ...params, database: name });
       if (!yes) await confirm(`Delete database ${name} on branch ${branch.name} and all its contents?`, [name], ask());
-      const deleted = await api.delete<DatabaseChanged>(one);
+      const deleted = await api.request('DELETE /projects/:project/branches/:branch/databases/:database', {
+        ...params,
+        database: name,
+      });
       show(context, options, deleted.database, () => `deleted database ${name} on branch ${branch.name}`);
     });
 

@@ -1,13 +1,7 @@
 /** `strata endpoints set`. */
 import type { Command } from 'commander';
 import { REPLICAS } from '../../api/settings/read-only-settings.ts';
-import type {
-  EndpointChanged,
-  EndpointResponse,
-  EndpointSettings,
-  RequestedSizeLimits,
-} from '../../api/v2/endpoints.ts';
-import type { ProjectChanged, ProjectResponse } from '../../api/v2/projects.ts';
+import type { EndpointSettings, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import { describeSize, sizeOption } from './compute-size.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
@@ -53,17 +47,23 @@ export function setCommand(context: CliContext): Command {
       }
       const scope = await openProject(context, options);
       const { api, project } = scope;
-      const path = options.all ? '' : `/endpoints/${(await findEndpoint(scope, target)).id}`;
-      const address = `/projects/${project.id}${path}`;
-      if (options.cu !== undefined && changes.length === 0) {
-        const { endpoint } = await api.patch<EndpointChanged>(address, { endpoint: options.cu });
+      const id = options.all ? undefined : (await findEndpoint(scope, target)).id;
+      const params = id === undefined ? undefined : { project: project.id, endpoint: id };
+      if (params !== undefined && options.cu !== undefined && changes.length === 0) {
+        const { endpoint } = await api.request('PATCH /projects/:project/endpoints/:endpoint', {
+          ...params,
+          body: { endpoint: options.cu },
+        });
         return show(context, options, endpoint, () =>
           formatFields([['endpoint', endpoint.id], ...describeSize(endpoint)]),
         );
       }
       const read = async (): Promise<EndpointSettings> => {
-        const answer = await api.get<Partial<ProjectResponse & EndpointResponse>>(address);
-        return answer.project?.default_endpoint_settings ?? answer.endpoint?.settings ?? {};
+        if (params === undefined) {
+          const response = await api.request('GET /projects/:project', { project: project.id });
+          return response.project.default_endpoint_settings;
+        }
+        return (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint.settings;
       };
       let settings = await read();
       if (changes.length > 0) {
@@ -73,10 +73,16 @@ export function setCommand(context: CliContext): Command {
           else pgSettings.set(name, value);
         }
         const asked = { ...settings, pg_settings: Object.fromEntries(pgSettings) };
-        const body = options.all
-          ? { project: { default_endpoint_settings: asked } }
-          : { endpoint: { settings: asked, ...options.cu } };
-        const { operations } = await api.patch<ProjectChanged | EndpointChanged>(address, body);
+        const { operations } =
+          params === undefined
+            ? await api.request('PATCH /projects/:project', {
+                project: project.id,
+                body: { project: { default_endpoint_settings: asked } },
+              })
+            : await api.request('PATCH /projects/:project/endpoints/:endpoint', {
+                ...params,
+                body: { endpoint: { settings: asked, ...options.cu } },
+              });
         for (const operation of operations) await waitFor(scope, operation, context);
         settings = await read();
       }

@@ -1,7 +1,7 @@
 /** `strata endpoints create | list | get | start | suspend | delete`. */
 import { Command } from 'commander';
 import { REPLICAS } from '../../api/settings/read-only-settings.ts';
-import type { Endpoint, EndpointChanged, EndpointResponse, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
+import type { Endpoint, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { describeSize, formatComputeSize, sizeOption } from './compute-size.ts';
 import { connectionUri } from './connect.ts';
@@ -84,8 +84,11 @@ function createCommand(context: CliContext): Command {
       const scope = await openProject(context, options);
       const { api, project } = scope;
       const branch = findBranch(await listBranches(api, project), wanted);
-      const { endpoint } = await api.post<EndpointChanged>(`/projects/${project.id}/endpoints`, {
-        endpoint: { branch_id: branch.id, type: options.readOnly ? 'read_only' : 'read_write', ...options.cu },
+      const { endpoint } = await api.request('POST /projects/:project/endpoints', {
+        project: project.id,
+        body: {
+          endpoint: { branch_id: branch.id, type: options.readOnly ? 'read_only' : 'read_write', ...options.cu },
+        },
       });
       const uri = await connectionUri(scope, endpoint.id, {});
       show(context, options, { ...endpoint, connection_uri: uri }, () =>
@@ -106,8 +109,10 @@ function getCommand(context: CliContext): Command {
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const scope = await openProject(context, options);
       const { id } = await findEndpoint(scope, wanted);
-      const path = `/projects/${scope.project.id}/endpoints/${id}`;
-      const { endpoint } = await scope.api.get<EndpointResponse>(path);
+      const { endpoint } = await scope.api.request('GET /projects/:project/endpoints/:endpoint', {
+        project: scope.project.id,
+        endpoint: id,
+      });
       const names = new Map((await listBranches(scope.api, scope.project)).map((each) => [each.id, each.name]));
       const limits = endpoint.settings.pg_settings?.[REPLICAS];
       const replicas = limits === undefined ? [] : await listEndpoints(scope.api, scope.project);
@@ -136,8 +141,10 @@ function deleteCommand(context: CliContext, ask: () => Ask): Command {
       if (id !== wanted)
         throw new CliError(`specify the endpoint by its ID: the endpoint of branch ${wanted} is ${id}`);
       if (!options.yes) await confirm(`Delete endpoint ${id}? Its connection strings will stop working.`, [id], ask());
-      const path = `/projects/${scope.project.id}/endpoints/${id}`;
-      const { endpoint, operations } = await scope.api.delete<EndpointChanged>(path);
+      const { endpoint, operations } = await scope.api.request('DELETE /projects/:project/endpoints/:endpoint', {
+        project: scope.project.id,
+        endpoint: id,
+      });
       for (const operation of operations) await waitFor(scope, operation, context);
       show(context, options, endpoint, () => `deleted endpoint ${id}`);
     });
@@ -161,10 +168,10 @@ function changeCommand(context: CliContext, verb: 'start' | 'suspend', descripti
       const scope = await openProject(context, options);
       const { api, project } = scope;
       const endpoint = await findEndpoint(scope, wanted);
-      const path = `/projects/${project.id}/endpoints/${endpoint.id}`;
-      const { operations } = await api.post<EndpointChanged>(`${path}/${verb}`);
+      const params = { project: project.id, endpoint: endpoint.id };
+      const { operations } = await api.request(`POST /projects/:project/endpoints/:endpoint/${verb}`, params);
       for (const operation of operations) await waitFor(scope, operation, context);
-      const changed = (await api.get<EndpointResponse>(path)).endpoint;
+      const changed = (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint;
       show(context, options, changed, () => {
         return operations.length === 0
           ? `endpoint ${endpoint.id} is already ${state}`

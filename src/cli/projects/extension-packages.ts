@@ -22,7 +22,7 @@ import {
 import { listBranches, listEndpoints, listProjects } from '../client/entities.ts';
 import { helpText } from '../client/help.ts';
 import { majorVersion } from '../client/numbers.ts';
-import { type ApiClient, chooseDataDirectory, isLocal, type RunningPlatform } from '../client/platform.ts';
+import { type PlatformClient, chooseDataDirectory, isLocal, type RunningPlatform } from '../client/platform.ts';
 
 export type LoadInstaller = () => Promise<PackageInstaller>;
 
@@ -148,8 +148,8 @@ async function withRequest<T>(
 
 /** Skips a project that is deleted meanwhile. */
 async function inEachProject<T>(
-  api: ApiClient,
-  use: (api: ApiClient, project: Project) => Promise<readonly T[]>,
+  api: PlatformClient,
+  use: (api: PlatformClient, project: Project) => Promise<readonly T[]>,
 ): Promise<T[]> {
   const results: T[] = [];
   for (const project of await listProjects(api)) {
@@ -167,7 +167,11 @@ function isNotFound(error: unknown): boolean {
 }
 
 /** Returns the IDs of the restarted endpoints. */
-async function restartEndpoints(api: ApiClient, project: Project, pgVersions: readonly number[]): Promise<string[]> {
+async function restartEndpoints(
+  api: PlatformClient,
+  project: Project,
+  pgVersions: readonly number[],
+): Promise<string[]> {
   const branches = (await listBranches(api, project)).filter((branch) => pgVersions.includes(branch.pg_version));
   const active = (await listEndpoints(api, project)).filter(
     (endpoint) => endpoint.current_state === 'active' && branches.some(({ id }) => id === endpoint.branch_id),
@@ -175,7 +179,7 @@ async function restartEndpoints(api: ApiClient, project: Project, pgVersions: re
   const restarted: string[] = [];
   for (const { id } of active) {
     try {
-      await api.post(`/projects/${project.id}/endpoints/${id}/restart`);
+      await api.request('POST /projects/:project/endpoints/:endpoint/restart', { project: project.id, endpoint: id });
       restarted.push(id);
     } catch (error) {
       if (isNotFound(error)) continue;

@@ -1,7 +1,6 @@
 /** `strata extensions`. */
 import { Command } from 'commander';
 import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
-import type { ExtensionList } from '../../api/v2/projects.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { formatTable } from '../../base/format.ts';
 import { helpText } from '../client/help.ts';
@@ -27,14 +26,17 @@ function listCommand(context: CliContext, loadInstaller: LoadInstaller | undefin
     .action(async (options: ProjectOptions & { readonly pgVersion?: number }) => {
       const { api, project } = await openProject(context, options);
       const { pgVersion = project.pg_version } = options;
-      const query = pgVersion === project.pg_version ? '' : `?pg_version=${pgVersion}`;
-      const { extensions } = await api.get<ExtensionList>(`/projects/${project.id}/available_extensions${query}`);
+      const isDefault = pgVersion === project.pg_version;
+      const { extensions } = await api.request('GET /projects/:project/available_extensions', {
+        project: project.id,
+        query: isDefault ? {} : { pg_version: pgVersion },
+      });
       const builds = (await loadInstaller?.())?.extensionBuilds() ?? [];
       const notInstalled = [...new Set(builds.map(({ name }) => name))]
         .filter((name) => !extensions.some((each) => each.name === name))
         .map((name) => {
           const build = builds.find((each) => each.name === name && each.pgVersion === pgVersion);
-          const command = query === '' ? `strata extensions install ${name}` : installCommandOf(name, pgVersion);
+          const command = isDefault ? `strata extensions install ${name}` : installCommandOf(name, pgVersion);
           return build === undefined
             ? [name, '-', 'no', `Not available: ${describeMissingBuild(name, pgVersion, builds)}.`]
             : [name, build.version, 'no', `Not installed. Run: ${command}`];

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import { describeBranch } from '../../api/v2/client-helpers.ts';
-import type { Operation, OperationList, OperationResponse } from '../../api/v2/operations.ts';
+import type { Operation } from '../../api/v2/operations.ts';
 import {
   type CliContext,
   type ProjectOptions,
@@ -29,7 +29,7 @@ export function operationsCommand(context: CliContext): Command {
       }
       const { api, project } = await openProject(context, options);
       const [{ operations }, branches] = await Promise.all([
-        api.get<OperationList>(`/projects/${project.id}/operations?limit=${limit}`),
+        api.request('GET /projects/:project/operations', { project: project.id, query: { limit } }),
         listBranches(api, project),
       ]);
       const names = new Map(branches.map((branch) => [branch.id, branch.name]));
@@ -51,9 +51,11 @@ export function operationsCommand(context: CliContext): Command {
 
 /** Resolves when the operation has finished, and rejects when it failed. Its steps have their own time limits. */
 export async function waitFor(scope: ProjectScope, operation: Operation, context: CliContext): Promise<void> {
-  const path = `/projects/${scope.project.id}/operations/${operation.id}`;
   for (let noticeMs = context.now() + NOTICE_INTERVAL_MS; ; await sleep(POLL_INTERVAL_MS)) {
-    const now = (await scope.api.get<OperationResponse>(path)).operation;
+    const { operation: now } = await scope.api.request('GET /projects/:project/operations/:operation', {
+      project: scope.project.id,
+      operation: operation.id,
+    });
     if (now.status === 'finished') return;
     if (now.status === 'failed') throw new CliError(now.error ?? `operation ${operation.id} failed`);
     if (context.now() < noticeMs) continue;

@@ -1,15 +1,9 @@
 /** `strata projects create | list | update | delete | recover | move`. */
 import { Command, InvalidArgumentError } from 'commander';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
-import type { EndpointChanged, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
-import type { ProjectMoved } from '../../api/v2/nodes.ts';
-import type {
-  DeletedProject,
-  ProjectChanged,
-  ProjectCreated,
-  ProjectRecovered,
-  ProjectResponse,
-} from '../../api/v2/projects.ts';
+import type { RequestedSizeLimits } from '../../api/v2/endpoints.ts';
+import type { DeletedProject } from '../../api/v2/projects.ts';
+import type { BodyOf } from '../../api/v2/routes.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { sizeOption } from './compute-size.ts';
 import {
@@ -69,7 +63,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     .option('--preload <names>', PRELOAD, libraryNames)
     .action(async (_, options: CreateOptions) => {
       const { api } = openPlatform(context, options);
-      const created = await api.post<ProjectCreated>('/projects', { project: createRequest(options) });
+      const created = await api.request('POST /projects', { body: { project: createRequest(options) } });
       show(context, options, created, () =>
         formatFields([
           ['project', created.project.name],
@@ -130,7 +124,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
         default_endpoint_settings: cu,
         settings,
       };
-      const { project } = await api.patch<ProjectChanged>(`/projects/${id}`, { project: changes });
+      const { project } = await api.request('PATCH /projects/:project', { project: id, body: { project: changes } });
       if (options.preload !== undefined) await restartActive({ ...platform, project }, context);
       show(context, options, project, () =>
         formatFields([
@@ -159,8 +153,10 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
         const question = `${what}${now ? '' : ' It can be recovered for 7 days.'}`;
         await confirm(question, [project.name, project.id], ask());
       }
-      const path = `/projects/${project.id}${now ? '?hard_delete=true' : ''}`;
-      const deleted = await api.delete<ProjectResponse>(path);
+      const deleted = await api.request('DELETE /projects/:project', {
+        project: project.id,
+        query: { hard_delete: now },
+      });
       show(context, options, deleted.project, () =>
         'recoverable_until' in deleted.project
           ? `deleted ${name}; recoverable until ${deleted.project.recoverable_until} with: strata projects recover ${project.id}`
@@ -173,7 +169,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     .action(async (wanted: string, options: CommonOptions) => {
       const { api } = openPlatform(context, options);
       const { id } = chooseProject(await listDeletedProjects(api), wanted, 'deleted project');
-      const recovered = await api.post<ProjectRecovered>(`/projects/${id}/recover`, {});
+      const recovered = await api.request('POST /projects/:project/recover', { project: id });
       show(context, options, recovered.project, () => `recovered project ${recovered.project.name} (${id})`);
     });
 
@@ -199,7 +195,7 @@ function moveCommand(context: CliContext): Command {
     .action(async (wanted: string, { to, ...options }: CommonOptions & { readonly to: string }) => {
       const { api } = openPlatform(context, options);
       const { id, name } = await findProject(api, wanted);
-      const moved = await api.post<ProjectMoved>(`/projects/${id}/move`, { pageserver: to });
+      const moved = await api.request('POST /projects/:project/move', { project: id, body: { pageserver: to } });
       show(context, options, moved, () => `project ${name} is on ${moved.pageserver}`);
     });
 }
@@ -217,7 +213,7 @@ function formatHours(hours: number): string {
   return `${count} ${unit}${count === 1 ? '' : 's'}`;
 }
 
-function createRequest(options: CreateOptions): object {
+function createRequest(options: CreateOptions): BodyOf<'POST /projects'>['project'] {
   const pgVersion = Number(options.pgVersion);
   if (options.pgVersion !== undefined && !Number.isInteger(pgVersion)) {
     throw new CliError(`--pg-version must be a number such as 17, not ${JSON.stringify(options.pgVersion)}`, 2);
@@ -232,7 +228,7 @@ function createRequest(options: CreateOptions): object {
   };
 }
 
-function settingsOf({ enableLogicalReplication, preload }: CreateOptions): object | undefined {
+function settingsOf({ enableLogicalReplication, preload }: CreateOptions): Record<string, unknown> | undefined {
   if (enableLogicalReplication === undefined && preload === undefined) return undefined;
   return {
     enable_logical_replication: enableLogicalReplication,
@@ -244,8 +240,10 @@ async function restartActive(scope: ProjectScope, context: CliContext): Promise<
   const { api, project } = scope;
   for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
     if (state !== 'active' && pending !== 'active') continue; // One that is starting has the settings of before.
-    const restart = `/projects/${project.id}/endpoints/${id}/restart`;
-    const { operations } = await api.post<EndpointChanged>(restart);
+    const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', {
+      project: project.id,
+      endpoint: id,
+    });
     for (const operation of operations) await waitFor(scope, operation, context);
   }
 }

@@ -1,6 +1,6 @@
 /** `strata roles list | create | delete | reset-password`. */
 import { Command } from 'commander';
-import type { Role, RoleChanged, RoleList } from '../../api/v2/roles.ts';
+import type { Role } from '../../api/v2/roles.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, show } from '../client/context.ts';
@@ -19,8 +19,8 @@ PASSWORD …`,
 export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk): Command {
   const list = branchCommand('list', 'list the roles of a branch', 'roles list').action(
     async (options: BranchOptions) => {
-      const { api, path } = await openBranch(context, options);
-      const { roles } = await api.get<RoleList>(`${path}/roles`);
+      const { api, params } = await openBranch(context, options);
+      const { roles } = await api.request('GET /projects/:project/branches/:branch/roles', params);
       show(context, options, roles, () =>
         formatTable(
           ['NAME', 'LOGIN', 'FIRST SEEN'],
@@ -42,9 +42,12 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
     .option('--no-login', 'create a role that cannot log in, for use as a group role')
     .action(
       async (_, { name, login, ...options }: BranchOptions & { readonly name: string; readonly login: boolean }) => {
-        const { api, path } = await openBranch(context, options);
-        const { role } = await api.post<RoleChanged>(`${path}/roles`, {
-          role: { name, ...(login ? {} : { no_login: true }) },
+        const { api, params } = await openBranch(context, options);
+        const { role } = await api.request('POST /projects/:project/branches/:branch/roles', {
+          ...params,
+          body: {
+            role: { name, ...(login ? {} : { no_login: true }) },
+          },
         });
         show(context, options, role, () => describe(role));
       },
@@ -54,11 +57,14 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
     .argument('<role>', 'name of the role')
     .option('--yes', 'do not ask for confirmation')
     .action(async (name: string, { yes, ...options }: BranchOptions & { readonly yes?: true }) => {
-      const { api, path, branch } = await openBranch(context, options);
-      const one = `${path}/roles/${encodeURIComponent(name)}`;
-      await api.get(one); // Whoever misspelt it is told so first.
+      const { api, params, branch } = await openBranch(context, options);
+      // Report a misspelled name before asking for confirmation.
+      await api.request('GET /projects/:project/branches/:branch/roles/:role', { ...params, role: name });
       if (!yes) await confirm(`Delete role ${name} on branch ${branch.name}?`, [name], ask());
-      const { role } = await api.delete<RoleChanged>(one);
+      const { role } = await api.request('DELETE /projects/:project/branches/:branch/roles/:role', {
+        ...params,
+        role: name,
+      });
       show(context, options, role, () => `deleted role ${name} on branch ${branch.name}`);
     });
 
@@ -70,8 +76,10 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
     .argument('<role>', 'name of the role')
     .action(async (name: string, options: BranchOptions) => {
       const scope = await openBranch(context, options);
-      const path = `${scope.path}/roles/${encodeURIComponent(name)}/reset_password`;
-      const { role, operations } = await scope.api.post<RoleChanged>(path);
+      const { role, operations } = await scope.api.request(
+        'POST /projects/:project/branches/:branch/roles/:role/reset_password',
+        { ...scope.params, role: name },
+      );
       for (const operation of operations) await waitFor(scope, operation, context);
       show(context, options, role, () => describe(role));
     });

@@ -1,6 +1,5 @@
 /** `strata shards init`, `declare` and `remove`. */
 import type { Command } from 'commander';
-import type { ShardList } from '../../api/v2/shards.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatCount } from '../../base/format.ts';
 import { literal } from '../../postgres/sql-text.ts';
@@ -33,8 +32,8 @@ export function initCommand(context: CliContext): Command {
   type Options = ProjectOptions & DeclarationOptions & { readonly database?: string };
   return withDeclaration(command).action(async (wanted: string | undefined, options: Options) => {
     const body = { ...declarationOf(options), database: options.database };
-    const { api, branch, path } = await openBranch(context, { ...options, branch: wanted });
-    const list = await api.post<ShardList>(`${path}/shards`, body);
+    const { api, branch, params } = await openBranch(context, { ...options, branch: wanted });
+    const list = await api.request('POST /projects/:project/branches/:branch/shards', { ...params, body });
     const lines = [
       `database ${list.database} of branch ${branch.name} is sharded by ${options.key}, and has one shard`,
       'its connection string is now the pooled one: print it with "strata connection-string"',
@@ -82,11 +81,11 @@ export function removeCommand(context: CliContext): Command {
   return projectCommand('remove', 'make a branch unsharded again', help)
     .argument(...BRANCH_ARGUMENT)
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
-      const { api, branch, path } = await openBranch(context, { ...options, branch: wanted });
+      const { api, branch, params } = await openBranch(context, { ...options, branch: wanted });
       show(
         context,
         options,
-        await api.delete<ShardList>(`${path}/shards`),
+        await api.request('DELETE /projects/:project/branches/:branch/shards', params),
         () => `branch ${branch.name} is no longer sharded`,
       );
     });

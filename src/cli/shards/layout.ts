@@ -1,6 +1,6 @@
 /** `strata shards list`, `split`, `undo` and `cleanup`. */
 import { type Command, InvalidArgumentError } from 'commander';
-import type { ShardChange, ShardList, ShardSummary } from '../../api/v2/shards.ts';
+import type { ShardList, ShardSummary } from '../../api/v2/shards.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
 import { branchCommand, type BranchOptions, type BranchScope, openBranch } from '../client/branch-scope.ts';
@@ -16,8 +16,8 @@ export function listCommand(context: CliContext): Command {
   return projectCommand('list', 'list the shards of a branch', 'shards list')
     .argument(...BRANCH_ARGUMENT)
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
-      const { api, branch, path } = await openBranch(context, { ...options, branch: wanted });
-      const list = await api.get<ShardList>(`${path}/shards`);
+      const { api, branch, params } = await openBranch(context, { ...options, branch: wanted });
+      const list = await api.request('GET /projects/:project/branches/:branch/shards', params);
       show(context, options, list, () => (list.shards.length === 0 ? notSharded(branch.name) : shardTable(list)));
     });
 }
@@ -55,8 +55,8 @@ export function cleanupCommand(context: CliContext): Command {
   };
   return branchCommand('cleanup', 'delete the rows that a split has left on the other shard', help).action(
     async (options: BranchOptions) => {
-      const { api, path } = await openBranch(context, options);
-      const list = await api.post<ShardList>(`${path}/shards/cleanup`);
+      const { api, params } = await openBranch(context, options);
+      const list = await api.request('POST /projects/:project/branches/:branch/shards/cleanup', params);
       show(context, options, list, () => shardTable(list));
     },
   );
@@ -67,7 +67,7 @@ export async function openSharded(
   options: BranchOptions,
 ): Promise<{ readonly scope: BranchScope; readonly list: ShardList }> {
   const scope = await openBranch(context, options);
-  const list = await scope.api.get<ShardList>(`${scope.path}/shards`);
+  const list = await scope.api.request('GET /projects/:project/branches/:branch/shards', scope.params);
   if (list.shards.length === 0) throw new CliError(notSharded(scope.branch.name));
   return { scope, list };
 }
@@ -85,8 +85,11 @@ function withChange(
       const { scope, list } = await openSharded(context, options);
       const name = wanted ?? list.shards.toSorted((a, b) => rank(b) - rank(a))[0]!.name;
       const body = options.timeout === undefined ? {} : { timeout_ms: Math.round(options.timeout * 1000) };
-      const path = `${scope.path}/shards/${encodeURIComponent(name)}/${kind}`;
-      const change = await scope.api.post<ShardChange>(path, body);
+      const change = await scope.api.request(`POST /projects/:project/branches/:branch/shards/:shard/${kind}`, {
+        ...scope.params,
+        shard: name,
+        body,
+      });
       const times = `in ${(change.duration_ms / 1000).toFixed(1)} s; writes paused for ${change.pause_ms} ms`;
       const done = `${kind === 'split' ? 'split' : 'removed'} shard ${name} ${times}`;
       show(context, options, change, () => `${done}\n\n${shardTable(change)}`);

@@ -4,14 +4,7 @@ import { buffer } from 'node:stream/consumers';
 import { pipeline } from 'node:stream/promises';
 import { gunzipSync } from 'node:zlib';
 import type { BackupApi, BackupJob } from '../../api/cluster/backups.ts';
-import {
-  type BackupHead,
-  type BackupIndexes,
-  type BackupKeys,
-  type BackupMetadata,
-  type BackupShards,
-  OBJECT_PART_BYTES,
-} from '../../api/v2/backups.ts';
+import { OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { publicCode, StrataError } from '../../base/errors.ts';
@@ -25,7 +18,7 @@ import { parseLsn } from '../../postgres/lsn.ts';
 const TIMEOUT_MS = 10 * 60_000;
 
 export async function pullBackup(api: BackupApi, directory: string): Promise<BackupJob> {
-  const { platform, strata_version: strataVersion } = await api.post<BackupKeys>('/backup_source/keys');
+  const { platform, strata_version: strataVersion } = await api.request('POST /backup_source/keys');
   const backups = new Backups({ source: remoteSource(api), platform, strataVersion });
   const { id } = await backups.begin(directory);
   return { status: async () => backupResponse(backups.get(id)), cancel: () => backups.cancel(id) };
@@ -36,7 +29,7 @@ function remoteSource(api: BackupApi): BackupSource {
     store: remoteStore(api),
     copyState: async (path) => {
       const copy = await api
-        .post<BackupMetadata>('/backup_source/metadata?shards=true', undefined, TIMEOUT_MS)
+        .request('POST /backup_source/metadata', { query: { shards: 'true' }, timeoutMs: TIMEOUT_MS })
         .catch(rethrow);
       writeFileDurably(path, gunzipSync(Buffer.from(copy.sqlite_gzip_base64, 'base64')), 0o600);
       return copy.branches.map(({ layout, ...branch }) => ({
@@ -47,19 +40,23 @@ function remoteSource(api: BackupApi): BackupSource {
       }));
     },
     storeHead: async (timelineId) => {
-      const path = `/backup_source/head?timeline_id=${timelineId}`;
-      return parseLsn((await api.get<BackupHead>(path, TIMEOUT_MS).catch(rethrow)).lsn);
+      const { lsn } = await api
+        .request('GET /backup_source/head', { query: { timeline_id: timelineId }, timeoutMs: TIMEOUT_MS })
+        .catch(rethrow);
+      return parseLsn(lsn);
     },
     storeShards: async (homeTimelineId) => {
-      const path = `/backup_source/shards?timeline_id=${homeTimelineId}`;
-      return (await api.get<BackupShards>(path, TIMEOUT_MS).catch(rethrow)).ranges.map((range) => ({
+      const { ranges } = await api
+        .request('GET /backup_source/shards', { query: { timeline_id: homeTimelineId }, timeoutMs: TIMEOUT_MS })
+        .catch(rethrow);
+      return ranges.map((range) => ({
         timelineId: range.timeline_id,
         lsn: parseLsn(range.lsn),
         lastLsn: parseLsn(range.last_lsn),
       }));
     },
     readKeys: async () => {
-      const { files } = await api.post<BackupKeys>('/backup_source/keys').catch(rethrow);
+      const { files } = await api.request('POST /backup_source/keys').catch(rethrow);
       const unknown = files.find(({ name }) => !KEY_FILES.includes(name));
       if (unknown !== undefined) {
         const next = 'use the same release of Strata as the cluster';
@@ -79,8 +76,7 @@ function remoteStore(api: BackupApi): BackupSource['store'] {
       return { sizeBytes: counted.sizeBytes, crc32: counted.crc32 };
     },
     list: async (prefix, { after } = {}) => {
-      const path = `/backup_source/indexes?prefix=${prefix}${after === undefined ? '' : `&after=${after}`}`;
-      const page = await api.get<BackupIndexes>(path).catch(rethrow);
+      const page = await api.request('GET /backup_source/indexes', { query: { prefix, after } }).catch(rethrow);
       const objects = page.objects.map((object) => ({
         name: object.name,
         sizeBytes: object.size_bytes,
@@ -95,7 +91,9 @@ function remoteStore(api: BackupApi): BackupSource['store'] {
 async function* partsOf(api: BackupApi, name: string, signal: AbortSignal | undefined): AsyncGenerator<Buffer> {
   for (let offset = 0; ; offset += OBJECT_PART_BYTES) {
     signal?.throwIfAborted();
-    const part = await api.bytes(`/backup_source/object?name=${name}&offset=${offset}`, TIMEOUT_MS).catch(rethrow);
+    const part = await api
+      .bytes('GET /backup_source/object', { query: { name, offset }, timeoutMs: TIMEOUT_MS })
+      .catch(rethrow);
     yield part;
     if (part.length < OBJECT_PART_BYTES) return;
   }

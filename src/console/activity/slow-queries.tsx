@@ -2,10 +2,8 @@
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
-import type { EndpointChanged, EndpointList } from '../../api/v2/endpoints.ts';
-import type { OperationResponse } from '../../api/v2/operations.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { formatDuration } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
@@ -45,16 +43,17 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
     staleTime: 0,
   });
   const count = async () => {
-    const path = `/projects/${project.id}`;
     const others = (project.settings.preload_libraries?.enabled_libraries ?? []).filter((name) => name !== LIBRARY);
     const settings = { preload_libraries: { enabled_libraries: [...others, LIBRARY] } };
-    await callApi('PATCH', path, { project: { settings } });
-    const { endpoints } = await callApi<EndpointList>('GET', `${path}/endpoints`);
+    await api.request('PATCH /projects/:project', { project: project.id, body: { project: { settings } } });
+    const { endpoints } = await api.request('GET /projects/:project/endpoints', { project: project.id });
     const endpoint = endpoints.find(({ branch_id, type }) => branch_id === branch.id && type === 'read_write')!;
     if (endpoint.current_state !== 'idle') {
-      const restart = `${path}/endpoints/${endpoint.id}/restart`;
-      const { operations } = await callApi<EndpointChanged>('POST', restart);
-      for (const { id } of operations) await finished(`${path}/operations/${id}`);
+      const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', {
+        project: project.id,
+        endpoint: endpoint.id,
+      });
+      for (const { id } of operations) await finished(project.id, id);
     }
     await refetch();
   };
@@ -124,9 +123,10 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
 }
 
 /** Until then the Postgres of before may still answer. */
-async function finished(path: string): Promise<void> {
+async function finished(project: string, operation: string): Promise<void> {
   for (;;) {
-    const { status, error } = (await callApi<OperationResponse>('GET', path)).operation;
+    const response = await api.request('GET /projects/:project/operations/:operation', { project, operation });
+    const { status, error } = response.operation;
     if (status === 'finished') return;
     if (status === 'failed') throw new Error(error ?? 'Could not start the endpoint.');
     await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));

@@ -2,9 +2,10 @@
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
-import type { Branch, BranchCreated, BranchList } from '../../api/v2/branches.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { callApi, queries } from '../api.ts';
+import { api, queries } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
@@ -39,10 +40,6 @@ function pointOf({ momentMs, lsn }: ActionProps): string | undefined {
   return momentMs === undefined ? undefined : (lsn ?? new Date(momentMs).toISOString());
 }
 
-function pathOf(project: Project, branch: Branch): string {
-  return `/projects/${project.id}/branches/${branch.id}`;
-}
-
 function CreateBranch(props: ActionProps) {
   const { project, branch, momentMs, lsn, onClose } = props;
   const [, navigate] = useLocation();
@@ -54,15 +51,17 @@ function CreateBranch(props: ActionProps) {
   const isSharded = useShards(project.id, branch.id).data?.database !== undefined;
   const isApart = wantsApart && !isSharded;
   const create = async () => {
-    const path = `/projects/${project.id}/branches`;
-    const { branch: created } = await callApi<BranchCreated>('POST', path, {
-      branch: {
-        parent_id: branch.id,
-        ids_apart: isApart,
-        ...(name === '' ? {} : { name }),
-        ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
+    const { branch: created } = await api.request('POST /projects/:project/branches', {
+      project: project.id,
+      body: {
+        branch: {
+          parent_id: branch.id,
+          ids_apart: isApart,
+          ...(name === '' ? {} : { name }),
+          ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
+        },
+        endpoints: [{ type: 'read_write' }],
       },
-      endpoints: [{ type: 'read_write' }],
     });
     await queries.invalidateQueries({ queryKey: ['api'] });
     navigate(`/${project.id}/branches/${created.id}`);
@@ -93,7 +92,7 @@ function CreateBranch(props: ActionProps) {
 }
 
 function RestoreBranch(props: ActionProps) {
-  const { project, branch, branches, momentMs, lsn, sourceName: chosenName = '', onClose } = props;
+  const { branch, branches, momentMs, lsn, sourceName: chosenName = '', onClose } = props;
   const others = branches.filter(({ id }) => id !== branch.id);
   const [sourceName, setSourceName] = useState(chosenName);
   const source = others.find(({ name, id }) => name === sourceName || id === sourceName);
@@ -106,9 +105,12 @@ function RestoreBranch(props: ActionProps) {
           : `No other branch is named “${sourceName}”.`,
       );
     }
-    return callApi('POST', `${pathOf(project, branch)}/restore`, {
-      source_branch_id: (source ?? branch).id,
-      ...(at === undefined ? {} : { [lsn === undefined ? 'source_timestamp' : 'source_lsn']: at }),
+    return api.request('POST /projects/:project/branches/:branch/restore', {
+      ...branchParams(branch),
+      body: {
+        source_branch_id: (source ?? branch).id,
+        ...(at === undefined ? {} : { [lsn === undefined ? 'source_timestamp' : 'source_lsn']: at }),
+      },
     });
   };
   return (
@@ -138,9 +140,13 @@ function RestoreBranch(props: ActionProps) {
   );
 }
 
-function ResetBranch({ project, branch, branches, onClose }: ActionProps) {
+function ResetBranch({ branch, branches, onClose }: ActionProps) {
   const parent = branches.find(({ id }) => id === branch.parent_id);
-  const reset = () => callApi('POST', `${pathOf(project, branch)}/restore`, { source_branch_id: branch.parent_id });
+  const reset = () =>
+    api.request('POST /projects/:project/branches/:branch/restore', {
+      ...branchParams(branch),
+      body: { source_branch_id: branch.parent_id! },
+    });
   return (
     <Dialog
       title={`Reset ${branch.name}`}
@@ -158,14 +164,19 @@ function ResetBranch({ project, branch, branches, onClose }: ActionProps) {
   );
 }
 
-function RenameBranch({ project, branch, onClose }: ActionProps) {
+function RenameBranch({ branch, onClose }: ActionProps) {
   const [name, setName] = useState(branch.name);
   return (
     <Dialog
       title={`Rename ${branch.name}`}
       verb="Rename"
       command={['branches', 'rename', branch.name, name]}
-      onConfirm={() => callApi('PATCH', pathOf(project, branch), { branch: { name } })}
+      onConfirm={() =>
+        api.request('PATCH /projects/:project/branches/:branch', {
+          ...branchParams(branch),
+          body: { branch: { name } },
+        })
+      }
       onClose={onClose}
     >
       <TextField label="Name" value={name} onChange={setName} isRequired />
@@ -186,7 +197,10 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
   const remove = async () => {
     const doomed = new Set([branch, ...below].map(({ id }) => id));
     // Not as the page has them: the first would be gone when a later one is refused.
-    const found = await callApi<BranchList>('GET', `/projects/${project.id}/branches?limit=10000`);
+    const found = await api.request('GET /projects/:project/branches', {
+      project: project.id,
+      query: { limit: 10000 },
+    });
     const kept = found.branches.filter((each) => doomed.has(each.id) && (each.default || each.protected));
     if (kept.length > 0) {
       const why = kept.map((each) => `${each.name} is ${each.default ? 'the default branch' : 'protected'}`);
@@ -194,7 +208,9 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
     }
     if (!isAgreed) throw new Error('Select the checkbox to delete the child branches too, or delete them first.');
     for (const level of [[branch], ...levels].toReversed()) {
-      await Promise.all(level.map((each) => callApi('DELETE', pathOf(project, each))));
+      await Promise.all(
+        level.map((each) => api.request('DELETE /projects/:project/branches/:branch', branchParams(each))),
+      );
     }
   };
   const names = below.slice(0, NAMED).map(({ name }) => name);

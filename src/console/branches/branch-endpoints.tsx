@@ -4,7 +4,7 @@ import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { formatAgo } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
@@ -22,11 +22,12 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
   const [chosen, setChosen] = useState<{ readonly action: 'settings' | 'delete'; readonly endpoint: Endpoint }>();
   const [isAdding, setIsAdding] = useState(false);
   const [error, setError] = useState<unknown>();
-  const path = `/projects/${project.id}/endpoints`;
   const hasWriter = endpoints.some(({ type, shard }) => type === 'read_write' && shard === undefined);
   const tell = ({ id }: Endpoint, what: 'start' | 'suspend' | 'restart') => {
     setError(undefined);
-    callApi('POST', `${path}/${id}/${what}`).catch(setError);
+    api
+      .request(`POST /projects/:project/endpoints/:endpoint/${what}`, { project: project.id, endpoint: id })
+      .catch(setError);
   };
   return (
     <section aria-label="Endpoints">
@@ -78,7 +79,10 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
           command={['endpoints', 'create', branch.name, ...(hasWriter ? ['--read-only'] : [])]}
           onConfirm={() => {
             const type = hasWriter ? 'read_only' : 'read_write';
-            return callApi('POST', path, { endpoint: { branch_id: branch.id, type } });
+            return api.request('POST /projects/:project/endpoints', {
+              project: project.id,
+              body: { endpoint: { branch_id: branch.id, type } },
+            });
           }}
           onClose={() => setIsAdding(false)}
         >
@@ -90,7 +94,7 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
         </Dialog>
       )}
       {chosen?.action === 'settings' && (
-        <EndpointSettings path={path} endpoint={chosen.endpoint} onClose={() => setChosen(undefined)} />
+        <EndpointSettings endpoint={chosen.endpoint} onClose={() => setChosen(undefined)} />
       )}
       {chosen?.action === 'delete' && (
         <Dialog
@@ -98,7 +102,12 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
           verb="Delete endpoint"
           isDangerous
           command={['endpoints', 'delete', chosen.endpoint.id]}
-          onConfirm={() => callApi('DELETE', `${path}/${chosen.endpoint.id}`)}
+          onConfirm={() =>
+            api.request('DELETE /projects/:project/endpoints/:endpoint', {
+              project: project.id,
+              endpoint: chosen.endpoint.id,
+            })
+          }
           onClose={() => setChosen(undefined)}
         >
           <p>Open connections are closed, and the connection string stops working. The branch is not deleted.</p>
@@ -118,7 +127,6 @@ function textOf({ current_state: state, last_active: active, ...endpoint }: Endp
 }
 
 interface EndpointSettingsProps {
-  readonly path: string;
   readonly endpoint: Endpoint;
   readonly onClose: () => void;
 }
@@ -127,7 +135,7 @@ interface EndpointSettingsProps {
 const PLATFORMS_OWN = 0;
 const NEVER = -1;
 
-function EndpointSettings({ path, endpoint, onClose }: EndpointSettingsProps) {
+function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const { id, settings, suspend_timeout_seconds: before } = endpoint;
   const [minutes, setMinutes] = useState(before > 0 ? String(before / 60) : '');
   const [isNever, setIsNever] = useState(before === NEVER);
@@ -144,11 +152,15 @@ function EndpointSettings({ path, endpoint, onClose }: EndpointSettingsProps) {
   // No command says when an endpoint sleeps.
   const hasCommand = seconds === before && changes.length + sizeChange.length > 0;
   const save = () =>
-    callApi('PATCH', `${path}/${id}`, {
-      endpoint: {
-        suspend_timeout_seconds: seconds,
-        ...(size === sizeBefore ? {} : readSize(size)),
-        ...(changes.length === 0 ? {} : { settings: { ...settings, pg_settings: Object.fromEntries(wanted) } }),
+    api.request('PATCH /projects/:project/endpoints/:endpoint', {
+      project: endpoint.project_id,
+      endpoint: id,
+      body: {
+        endpoint: {
+          suspend_timeout_seconds: seconds,
+          ...(size === sizeBefore ? {} : readSize(size)),
+          ...(changes.length === 0 ? {} : { settings: { ...settings, pg_settings: Object.fromEntries(wanted) } }),
+        },
       },
     });
   return (

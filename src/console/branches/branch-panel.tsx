@@ -2,10 +2,11 @@
 import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { ConnectPanel } from '../connect/connect-panel.tsx';
 import { formatMoment } from '../format.ts';
 import { MomentField } from '../parts/field.tsx';
@@ -39,7 +40,6 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
   const isSharded = shardCount > 0;
   const ownEndpoints = endpoints?.filter(({ shard }) => shard === undefined) ?? [];
   const parent = branches.find(({ id }) => id === branch.parent_id);
-  const path = `/projects/${project.id}`;
   const tryTo = (work: Promise<unknown>) => {
     setError(undefined);
     work.catch(setError);
@@ -96,7 +96,6 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
       {!isSharded && (
         <LsnField
           {...{ branch, momentMs, lsn }}
-          path={`${path}/branches/${branch.id}`}
           onChange={(chosenMs, chosenLsn) => {
             setError(undefined);
             setExact({ momentMs: chosenMs, lsn: chosenLsn });
@@ -143,14 +142,24 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           Rename…
         </button>
         {!branch.default && (
-          <button type="button" onClick={() => tryTo(callApi('POST', `${path}/branches/${branch.id}/set_as_default`))}>
+          <button
+            type="button"
+            onClick={() =>
+              tryTo(api.request('POST /projects/:project/branches/:branch/set_as_default', branchParams(branch)))
+            }
+          >
             Set as default
           </button>
         )}
         <button
           type="button"
           onClick={() =>
-            tryTo(callApi('PATCH', `${path}/branches/${branch.id}`, { branch: { protected: !branch.protected } }))
+            tryTo(
+              api.request('PATCH /projects/:project/branches/:branch', {
+                ...branchParams(branch),
+                body: { branch: { protected: !branch.protected } },
+              }),
+            )
           }
         >
           {branch.protected ? 'Unprotect' : 'Protect'}

@@ -1,8 +1,5 @@
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
-import type { BranchList } from '../../api/v2/branches.ts';
-import type { EndpointList } from '../../api/v2/endpoints.ts';
-import type { MergeList } from '../../api/v2/merges.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { Failure, Loading } from '../parts/notice.tsx';
@@ -21,9 +18,9 @@ interface BranchesPageProps {
 export function BranchesPage({ project, branchId }: BranchesPageProps) {
   const [, navigate] = useLocation();
   const [momentMs, setMomentMs] = useState<number>();
-  const branches = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
-  const endpoints = useApi<EndpointList>(`/projects/${project.id}/endpoints`);
-  const merges = useApi<MergeList>(`/projects/${project.id}/merges`);
+  const branches = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
+  const endpoints = useApi('GET /projects/:project/endpoints', { project: project.id });
+  const merges = useApi('GET /projects/:project/merges', { project: project.id });
   const all = branches.data?.branches ?? [];
   const selected = all.find(({ id }) => id === branchId) ?? all.find((branch) => branch.default) ?? all[0];
   const importing = useImporting(selected && { project, branch: selected });

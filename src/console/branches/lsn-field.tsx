@@ -1,13 +1,12 @@
 /** The chosen moment as an LSN, which says it exactly; or the moment of an LSN that is written here. */
 import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useState } from 'preact/hooks';
-import type { Branch, HistoryPoint } from '../../api/v2/branches.ts';
-import { callApi } from '../api.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
+import { api } from '../api.ts';
 
 interface LsnFieldProps {
   readonly branch: Branch;
-  /** Of the branch in the API. */
-  readonly path: string;
   readonly momentMs: number | undefined;
   /** One that was written here. */
   readonly lsn: string | undefined;
@@ -15,13 +14,13 @@ interface LsnFieldProps {
   readonly onError: (error: unknown) => void;
 }
 
-export function LsnField({ branch, path, momentMs, lsn, onChange, onError }: LsnFieldProps) {
+export function LsnField({ branch, momentMs, lsn, onChange, onError }: LsnFieldProps) {
   const [written, setWritten] = useState('');
   const { data } = useQuery({
-    queryKey: ['point', path, momentMs],
+    queryKey: ['point', branch.id, momentMs],
     queryFn: ({ signal }) => {
-      const query = new URLSearchParams({ timestamp: new Date(momentMs!).toISOString() });
-      return callApi<HistoryPoint>('GET', `${path}/point?${query.toString()}`, undefined, signal);
+      const query = { timestamp: new Date(momentMs!).toISOString() };
+      return api.request('GET /projects/:project/branches/:branch/point', { ...branchParams(branch), query, signal });
     },
     enabled: momentMs !== undefined && lsn === undefined,
   });
@@ -29,8 +28,10 @@ export function LsnField({ branch, path, momentMs, lsn, onChange, onError }: Lsn
   useEffect(() => setWritten(known), [known]);
   const choose = async (): Promise<void> => {
     if (written === '') return onChange(undefined, undefined);
-    const query = new URLSearchParams({ lsn: written });
-    const point = await callApi<HistoryPoint>('GET', `${path}/point?${query.toString()}`);
+    const point = await api.request('GET /projects/:project/branches/:branch/point', {
+      ...branchParams(branch),
+      query: { lsn: written },
+    });
     const commitMs = Date.parse(point.last_commit_at ?? branch.parent_timestamp ?? branch.created_at);
     // A moment later that commit is in.
     return onChange(commitMs + 1, point.lsn);

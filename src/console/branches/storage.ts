@@ -1,7 +1,7 @@
 /** What a branch takes, and how far back it can be read. */
 import { useQuery } from '@tanstack/preact-query';
-import type { BranchStorage, ProjectStorage } from '../../api/v2/storage.ts';
-import { callApi } from '../api.ts';
+import type { BranchStorage } from '../../api/v2/storage.ts';
+import { api } from '../api.ts';
 
 /** It takes a look at every branch, so it is not asked at each change. */
 const STALE_MS = 30_000;
@@ -9,7 +9,7 @@ const STALE_MS = 30_000;
 export function useBranchStorage(projectId: string, branchId: string): BranchStorage | undefined {
   const { data } = useQuery({
     queryKey: ['storage', projectId],
-    queryFn: () => callApi<ProjectStorage>('GET', `/projects/${projectId}/storage`),
+    queryFn: () => api.request('GET /projects/:project/storage', { project: projectId }),
     staleTime: STALE_MS,
   });
   return data?.branches.find(({ branch_id }) => branch_id === branchId);

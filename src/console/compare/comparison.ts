@@ -9,11 +9,10 @@ import {
   withOldNames,
 } from '../../api/changed-tables.ts';
 import type { Branch } from '../../api/v2/branches.ts';
-import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { SchemaTextDiff } from '../../api/v2/diffs.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { BranchChangesOptions } from '../../api/v2/diffs.ts';
 import { type CatalogNames, readCatalogNames } from '../../postgres/relation-names.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { runSql } from '../sql/run-sql.ts';
 
 /** With what a branch is compared. */
@@ -41,13 +40,18 @@ export async function compareSchemas(
   database: string,
   signal: AbortSignal,
 ): Promise<string> {
-  const query = new URLSearchParams({
+  const query = {
     db_name: database,
     base_branch_id: base.kind === 'branch' ? base.branch.id : branch.id,
     ...(base.kind === 'moment' ? { base_timestamp: new Date(base.momentMs).toISOString() } : {}),
+  };
+  const { diff } = await api.request('GET /projects/:project/branches/:branch/compare_schema', {
+    project: projectId,
+    branch: branch.id,
+    query,
+    signal,
   });
-  const path = `/projects/${projectId}/branches/${branch.id}/compare_schema?${query.toString()}`;
-  return (await callApi<SchemaTextDiff>('GET', path, undefined, signal)).diff;
+  return diff;
 }
 
 /** In the branch since the moment, or in both branches since they were one. */
@@ -57,9 +61,17 @@ export async function compareTables(
   base: Base,
   signal: AbortSignal,
 ): Promise<readonly ChangedSide[]> {
-  const changesOf = async (each: Branch, query: Readonly<Record<string, string>>): Promise<ChangedSide> => {
-    const path = `/projects/${projectId}/branches/${each.id}`;
-    const { files, fromLsn } = await readChangedFiles((asked) => callApi('GET', asked, undefined, signal), path, query);
+  const changesOf = async (
+    each: Branch,
+    query: Pick<BranchChangesOptions, 'from_timestamp' | 'compare_to'>,
+  ): Promise<ChangedSide> => {
+    const { files, fromLsn } = await readChangedFiles((cursor) =>
+      api.request('GET /projects/:project/branches/:branch/changes', {
+        ...branchParams(each),
+        query: { ...query, cursor },
+        signal,
+      }),
+    );
     if (files.length === 0) return { branch: each, tables: [] };
     try {
       const names = await namesOf(projectId, each, files, signal);
@@ -87,17 +99,19 @@ async function namesOf(
   signal: AbortSignal,
   lsn?: string,
 ): Promise<CatalogNames<FileChange>> {
-  const get = <T>(path: string) => callApi<T>('GET', `/projects/${projectId}/${path}`, undefined, signal);
-  const { databases } = await get<DatabaseList>(`branches/${branch.id}/databases`);
+  const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', {
+    ...branchParams(branch),
+    signal,
+  });
   const [first] = databases;
   if (first === undefined) throw new Error(`${branch.name} has no database that accepts connections.`);
   return readCatalogNames(async (database = first.name, statements) => {
-    const query = new URLSearchParams({
+    const query = {
       branch_id: branch.id,
       database_name: database,
       role_name: first.login_role ?? first.owner_name,
-    });
-    const { uri } = await get<ConnectionUri>(`connection_uri?${query.toString()}`);
+    };
+    const { uri } = await api.request('GET /projects/:project/connection_uri', { project: projectId, query, signal });
     return (await runSql(uriAtLsn(uri, lsn), statements, { signal, isReadOnly: true })).map(({ rows }) => rows);
   }, files);
 }

@@ -1,7 +1,7 @@
 /** Which rows of two branches differ, and how those of one get what the other has. */
 import type { Branch } from '../../api/v2/branches.ts';
-import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
-import { callApi, openApi } from '../api.ts';
+import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
+import { api } from '../api.ts';
 import { runSql, type SqlResult } from '../sql/run-sql.ts';
 import type { Base } from './comparison.ts';
 import { chooseStatements, type Wanted } from './patch-statements.ts';
@@ -16,14 +16,18 @@ export async function compareRows(
   database: string,
   signal: AbortSignal,
 ): Promise<readonly TableDifference[]> {
-  const query = new URLSearchParams({
+  const query = {
     db_name: database,
-    rows: String(SHOWN_ROWS),
+    rows: SHOWN_ROWS,
     base_branch_id: base.kind === 'branch' ? base.branch.id : branch.id,
     ...(base.kind === 'moment' ? { base_timestamp: new Date(base.momentMs).toISOString() } : {}),
+  };
+  const { databases } = await api.request('GET /projects/:project/branches/:branch/compare_rows', {
+    project: projectId,
+    branch: branch.id,
+    query,
+    signal,
   });
-  const path = `/projects/${projectId}/branches/${branch.id}/compare_rows?${query.toString()}`;
-  const { databases } = await callApi<RowDifference>('GET', path, undefined, signal);
   return databases.flatMap(({ tables }) => tables);
 }
 
@@ -51,15 +55,19 @@ export async function bringBack(
   wanted: Wanted,
   connectionString: string,
 ): Promise<void> {
-  const query = new URLSearchParams({
+  const query = {
     db_name: database,
     table: `${schema}.${name}`,
-    format: 'sql',
+    format: 'sql' as const,
     base_branch_id: branch.id,
     ...(base.kind === 'moment' ? { timestamp: new Date(base.momentMs).toISOString() } : {}),
-  });
+  };
   const source = base.kind === 'branch' ? base.branch : branch;
-  const answer = await openApi(`/projects/${projectId}/branches/${source.id}/compare_rows?${query.toString()}`);
+  const answer = await api.open('GET /projects/:project/branches/:branch/compare_rows', {
+    project: projectId,
+    branch: source.id,
+    query,
+  });
   const statements = chooseStatements(await answer.text(), wanted);
   await runSql(
     connectionString,

@@ -2,17 +2,16 @@
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Database } from '../../api/v2/databases.ts';
-import type { Project } from '../../api/v2/projects.ts';
 import type { Role } from '../../api/v2/roles.ts';
 import { formatBytes } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import type { DatabaseUse } from './database-use.ts';
 
 interface ActionProps {
-  readonly project: Project;
   readonly branch: Branch;
   readonly roles: readonly Role[];
   readonly defaultOwner: string;
@@ -31,12 +30,7 @@ export const DATABASE_ACTIONS = {
 
 export type DatabaseAction = keyof typeof DATABASE_ACTIONS;
 
-function pathOf(project: Project, branch: Branch, name?: string): string {
-  const all = `/projects/${project.id}/branches/${branch.id}/databases`;
-  return name === undefined ? all : `${all}/${encodeURIComponent(name)}`;
-}
-
-function CreateDatabase({ project, branch, roles, defaultOwner, onClose }: ActionProps) {
+function CreateDatabase({ branch, roles, defaultOwner, onClose }: ActionProps) {
   const [name, setName] = useState('');
   const [owner, setOwner] = useState(defaultOwner);
   return (
@@ -44,7 +38,12 @@ function CreateDatabase({ project, branch, roles, defaultOwner, onClose }: Actio
       title={`New database in ${branch.name}`}
       verb="Create database"
       command={['databases', 'create', name || 'NAME', '--owner', owner, '--branch', branch.name]}
-      onConfirm={() => callApi('POST', pathOf(project, branch), { database: { name, owner_name: owner } })}
+      onConfirm={() =>
+        api.request('POST /projects/:project/branches/:branch/databases', {
+          ...branchParams(branch),
+          body: { database: { name, owner_name: owner } },
+        })
+      }
       onClose={onClose}
     >
       <TextField label="Name" value={name} onChange={setName} isRequired />
@@ -53,7 +52,7 @@ function CreateDatabase({ project, branch, roles, defaultOwner, onClose }: Actio
   );
 }
 
-function RenameDatabase({ project, branch, database, onClose }: ActionProps) {
+function RenameDatabase({ branch, database, onClose }: ActionProps) {
   const before = database!.name;
   const [name, setName] = useState(before);
   return (
@@ -61,7 +60,13 @@ function RenameDatabase({ project, branch, database, onClose }: ActionProps) {
       title={`Rename ${before}`}
       verb="Rename"
       command={['databases', 'rename', before, name, '--branch', branch.name]}
-      onConfirm={() => callApi('PATCH', pathOf(project, branch, before), { database: { name } })}
+      onConfirm={() =>
+        api.request('PATCH /projects/:project/branches/:branch/databases/:database', {
+          ...branchParams(branch),
+          database: before,
+          body: { database: { name } },
+        })
+      }
       onClose={onClose}
     >
       <TextField
@@ -75,7 +80,7 @@ function RenameDatabase({ project, branch, database, onClose }: ActionProps) {
   );
 }
 
-function ChangeOwner({ project, branch, roles, database, onClose }: ActionProps) {
+function ChangeOwner({ branch, roles, database, onClose }: ActionProps) {
   const { name, owner_name: before } = database!;
   const [owner, setOwner] = useState(before);
   return (
@@ -83,7 +88,13 @@ function ChangeOwner({ project, branch, roles, database, onClose }: ActionProps)
       title={`Change owner of ${name}`}
       verb="Change owner"
       command={['databases', 'change-owner', name, owner, '--branch', branch.name]}
-      onConfirm={() => callApi('PATCH', pathOf(project, branch, name), { database: { owner_name: owner } })}
+      onConfirm={() =>
+        api.request('PATCH /projects/:project/branches/:branch/databases/:database', {
+          ...branchParams(branch),
+          database: name,
+          body: { database: { owner_name: owner } },
+        })
+      }
       onClose={onClose}
     >
       <p>Tables in the database keep their current owners.</p>
@@ -92,7 +103,7 @@ function ChangeOwner({ project, branch, roles, database, onClose }: ActionProps)
   );
 }
 
-function DeleteDatabase({ project, branch, database, use, onClose }: ActionProps) {
+function DeleteDatabase({ branch, database, use, onClose }: ActionProps) {
   const { name } = database!;
   const size = use?.sizeBytes === undefined ? '' : ` (${formatBytes(use.sizeBytes)})`;
   return (
@@ -101,7 +112,12 @@ function DeleteDatabase({ project, branch, database, use, onClose }: ActionProps
       verb="Delete database"
       isDangerous
       command={['databases', 'delete', name, '--branch', branch.name]}
-      onConfirm={() => callApi('DELETE', pathOf(project, branch, name))}
+      onConfirm={() =>
+        api.request('DELETE /projects/:project/branches/:branch/databases/:database', {
+          ...branchParams(branch),
+          database: name,
+        })
+      }
       onClose={onClose}
     >
       <p>

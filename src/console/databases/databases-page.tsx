@@ -2,9 +2,10 @@
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Database } from '../../api/v2/databases.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import type { Role, RoleList } from '../../api/v2/roles.ts';
+import type { Role } from '../../api/v2/roles.ts';
 import { formatBytes } from '../../base/format.ts';
 import { useApi } from '../api.ts';
 import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
@@ -25,9 +26,7 @@ interface DatabasesPageProps {
 export function DatabasesPage({ project, branchId }: DatabasesPageProps) {
   const target = useBranchDatabase(project, branchId);
   const { branch, databases } = target;
-  const listed = useApi<RoleList>(`/projects/${project.id}/branches/${branch?.id}/roles`, {
-    enabled: branch !== undefined,
-  });
+  const listed = useApi('GET /projects/:project/branches/:branch/roles', branch && branchParams(branch));
   const roles = listed.data?.roles;
   const error = target.error ?? listed.error;
   return (
@@ -40,11 +39,7 @@ export function DatabasesPage({ project, branchId }: DatabasesPageProps) {
       {(branch === undefined || roles === undefined) && error === null && <Loading />}
       {branch !== undefined && roles !== undefined && (
         <div key={branch.id}>
-          <Databases
-            {...{ project, branch, databases, roles }}
-            uri={target.uri}
-            shardedDatabase={target.shardedDatabase}
-          />
+          <Databases {...{ branch, databases, roles }} uri={target.uri} shardedDatabase={target.shardedDatabase} />
           <Roles {...{ project, branch, databases, roles }} />
         </div>
       )}
@@ -59,12 +54,12 @@ interface PartProps {
   readonly roles: readonly Role[];
 }
 
-interface DatabasesProps extends PartProps {
+interface DatabasesProps extends Omit<PartProps, 'project'> {
   readonly uri: string | undefined;
   readonly shardedDatabase: string | undefined;
 }
 
-function Databases({ project, branch, databases, roles, uri, shardedDatabase }: DatabasesProps) {
+function Databases({ branch, databases, roles, uri, shardedDatabase }: DatabasesProps) {
   const [chosen, setChosen] = useState<{ readonly action: DatabaseAction; readonly database?: Database }>();
   const names = databases.map(({ name }) => name);
   const { data: uses } = useQuery({
@@ -121,7 +116,7 @@ function Databases({ project, branch, databases, roles, uri, shardedDatabase }: 
       </ul>
       {Action !== undefined && (
         <Action
-          {...{ project, branch, roles, database: chosen?.database }}
+          {...{ branch, roles, database: chosen?.database }}
           use={uses?.get(chosen?.database?.name ?? '')}
           defaultOwner={databases[0]?.login_role ?? roles[0]?.name ?? ''}
           onClose={() => setChosen(undefined)}

@@ -2,11 +2,12 @@
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Database } from '../../api/v2/databases.ts';
-import type { Operation, OperationResponse } from '../../api/v2/operations.ts';
+import type { Operation } from '../../api/v2/operations.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import type { Role, RoleChanged } from '../../api/v2/roles.ts';
-import { callApi } from '../api.ts';
+import type { Role } from '../../api/v2/roles.ts';
+import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
 
@@ -30,27 +31,28 @@ export const ROLE_ACTIONS = {
 
 export type RoleAction = keyof typeof ROLE_ACTIONS;
 
-function pathOf(project: Project, branch: Branch, name?: string): string {
-  const all = `/projects/${project.id}/branches/${branch.id}/roles`;
-  return name === undefined ? all : `${all}/${encodeURIComponent(name)}`;
-}
-
 async function waitForOperations(project: Project, operations: readonly Operation[]): Promise<void> {
   for (let operation of operations) {
     while (operation.status !== 'finished') {
       if (operation.status === 'failed') throw new Error(operation.error ?? `operation ${operation.id} failed`);
       await new Promise((resolve) => setTimeout(resolve, OPERATION_POLL_MS));
-      ({ operation } = await callApi<OperationResponse>('GET', `/projects/${project.id}/operations/${operation.id}`));
+      ({ operation } = await api.request('GET /projects/:project/operations/:operation', {
+        project: project.id,
+        operation: operation.id,
+      }));
     }
   }
 }
 
-function CreateRole({ project, branch, onPassword, onClose }: ActionProps) {
+function CreateRole({ branch, onPassword, onClose }: ActionProps) {
   const [name, setName] = useState('');
   const [canLogIn, setCanLogIn] = useState(true);
   const create = async () => {
-    const { role } = await callApi<RoleChanged>('POST', pathOf(project, branch), {
-      role: { name, ...(canLogIn ? {} : { no_login: true }) },
+    const { role } = await api.request('POST /projects/:project/branches/:branch/roles', {
+      ...branchParams(branch),
+      body: {
+        role: { name, ...(canLogIn ? {} : { no_login: true }) },
+      },
     });
     if (role.password !== undefined) onPassword(role.name, role.password);
   };
@@ -75,7 +77,10 @@ function CreateRole({ project, branch, onPassword, onClose }: ActionProps) {
 function ResetPassword({ project, branch, role, onPassword, onClose }: ActionProps) {
   const { name } = role!;
   const reset = async () => {
-    const changed = await callApi<RoleChanged>('POST', `${pathOf(project, branch, name)}/reset_password`);
+    const changed = await api.request('POST /projects/:project/branches/:branch/roles/:role/reset_password', {
+      ...branchParams(branch),
+      role: name,
+    });
     // The password works only when the operation has finished. It is shown even after a failure, as it is shown once.
     await waitForOperations(project, changed.operations).finally(() => onPassword(name, changed.role.password!));
   };
@@ -96,7 +101,7 @@ function ResetPassword({ project, branch, role, onPassword, onClose }: ActionPro
   );
 }
 
-function DeleteRole({ project, branch, databases, role, onClose }: ActionProps) {
+function DeleteRole({ branch, databases, role, onClose }: ActionProps) {
   const { name } = role!;
   const owned = databases.filter(({ owner_name: owner }) => owner === name).map((database) => database.name);
   return (
@@ -105,7 +110,9 @@ function DeleteRole({ project, branch, databases, role, onClose }: ActionProps) 
       verb="Delete role"
       isDangerous
       command={['roles', 'delete', name, '--branch', branch.name]}
-      onConfirm={() => callApi('DELETE', pathOf(project, branch, name))}
+      onConfirm={() =>
+        api.request('DELETE /projects/:project/branches/:branch/roles/:role', { ...branchParams(branch), role: name })
+      }
       onClose={onClose}
     >
       <p>

@@ -1,6 +1,6 @@
 /** The page that reviews a merge or its undo. Its address names the two branches. */
 import { Link, useLocation } from 'wouter-preact';
-import type { Branch, BranchList } from '../../api/v2/branches.ts';
+import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
@@ -17,7 +17,7 @@ interface MergePageProps {
 
 export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProps) {
   const [, navigate] = useLocation();
-  const { data, error } = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
+  const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const { branches } = data;
   const source = branches.find(({ id }) => id === sourceId);

@@ -2,7 +2,7 @@
 import type { MergeRule, MergeSide } from '../../api/row-comparison.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { MergeAnswer, MergeOptions } from '../../api/v2/merges.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 
 /** Per table. */
 const LISTED_ROWS = 50;
@@ -38,7 +38,11 @@ export function requestMerge(
 ): Promise<MergeAnswer> {
   const chosen = isFastForward ? { fast_forward: true } : { db_name: database, prefer, rules };
   const merge = { source_branch_id: source.id, undo: isUndo, rows: LISTED_ROWS, ...chosen, ...options };
-  return callApi<MergeAnswer>('POST', `/projects/${projectId}/branches/${target.id}/merge`, { merge });
+  return api.request('POST /projects/:project/branches/:branch/merge', {
+    project: projectId,
+    branch: target.id,
+    body: { merge },
+  });
 }
 
 /** The platform stores resolutions for all reviewers, so a merge restates the ones that its preview showed. */

@@ -1,7 +1,6 @@
 /** Shows the preview of a merge, and merges exactly the source state of that preview. */
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
-import type { DatabaseList } from '../../api/v2/databases.ts';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { formatCount } from '../../base/format.ts';
 import { ApiError, useApi } from '../api.ts';
@@ -94,7 +93,10 @@ function hasDetails(answer: MergeAnswer): boolean {
 }
 
 function DatabaseChoice({ review, preview }: ReviewProps & { readonly preview: Preview }) {
-  const { data } = useApi<DatabaseList>(`/projects/${review.projectId}/branches/${review.target.id}/databases`);
+  const { data } = useApi('GET /projects/:project/branches/:branch/databases', {
+    project: review.projectId,
+    branch: review.target.id,
+  });
   if (data === undefined || data.databases.length < 2) return null;
   return (
     <Choice

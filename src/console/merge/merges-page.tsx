@@ -1,8 +1,6 @@
 /** The past merges of a project or of one branch, newest first. */
 import { useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
-import type { BranchList } from '../../api/v2/branches.ts';
-import type { MergeList } from '../../api/v2/merges.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { describeMerge } from '../branches/merge-layout.ts';
@@ -22,8 +20,8 @@ interface MergesPageProps {
 export function MergesPage({ project, branchId }: MergesPageProps) {
   const [, navigate] = useLocation();
   const [shown, setShown] = useState(SHOWN_AT_ONCE);
-  const list = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
-  const past = useApi<MergeList>(`/projects/${project.id}/merges`);
+  const list = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
+  const past = useApi('GET /projects/:project/merges', { project: project.id });
   const error = list.error ?? past.error;
   if (error !== null) return <Failure error={error} />;
   if (list.data === undefined || past.data === undefined) return <Loading />;

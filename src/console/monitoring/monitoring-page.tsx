@@ -2,11 +2,12 @@
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
-import type { Branch, BranchList } from '../../api/v2/branches.ts';
-import type { Endpoint, EndpointList } from '../../api/v2/endpoints.ts';
+import { encodeRequest } from '../../api/client/api-client.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { StorageHistory } from '../../api/v2/storage.ts';
-import { callApi, useApi } from '../api.ts';
+import { api, useApi } from '../api.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { ApiCommand } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
@@ -51,9 +52,8 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
   const [, navigate] = useLocation();
   const [period, setPeriod] = useState<Period>('hour');
   const [momentMs, choose] = useState<number>();
-  const path = `/projects/${project.id}`;
-  const { data, error } = useApi<BranchList>(`${path}/branches?limit=10000`);
-  const endpoints = useApi<EndpointList>(`${path}/endpoints`);
+  const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
+  const endpoints = useApi('GET /projects/:project/endpoints', { project: project.id });
   const branches = data?.branches ?? [];
   const branch = branches.find(({ id }) => id === branchId) ?? branches.find((each) => each.default);
   const [wanted, setWanted] = useState('');
@@ -62,7 +62,7 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
   const labelOf = (each: Endpoint) =>
     `${hasShards ? `Shard ${shardNameOf(each)}: ` : ''}${each.id}${each.type === 'read_write' ? '' : ' (read replica)'}`;
   const endpoint = all.find(({ id }) => id === wanted) ?? all.find(({ type }) => type === 'read_write') ?? all[0];
-  const samples = useSamples(endpoint && `${path}/endpoints/${endpoint.id}/metrics`, period);
+  const samples = useSamples(endpoint, period);
   const problem = error ?? endpoints.error ?? samples.error;
   const moment = { momentMs, choose };
   return (
@@ -111,7 +111,15 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
         )}
         <StorageChart {...{ project, branches, period, moment }} />
       </div>
-      {endpoint !== undefined && <ApiCommand path={`${path}/endpoints/${endpoint.id}/metrics?period=${period}`} />}
+      {endpoint !== undefined && (
+        <ApiCommand
+          request={encodeRequest('GET /projects/:project/endpoints/:endpoint/metrics', {
+            project: project.id,
+            endpoint: endpoint.id,
+            query: { period },
+          })}
+        />
+      )}
       <p class="quiet">
         For running queries and slow queries, see{' '}
         <Link href={`/${project.id}/activity/${branch?.id ?? ''}`}>Activity</Link>.
@@ -151,8 +159,7 @@ function StorageChart({ project, branches, period, moment }: StorageChartProps) 
   const { data, error } = useQuery({
     queryKey: ['samples', 'storage', project.id],
     queryFn: async ({ signal }) => {
-      const path = `/projects/${project.id}/storage/history`;
-      const answer = await callApi<StorageHistory>('GET', path, undefined, signal);
+      const answer = await api.request('GET /projects/:project/storage/history', { project: project.id, signal });
       return { ...answer, stepMs: HOUR_MS, atMs: Date.now() };
     },
   });

@@ -1,7 +1,8 @@
 /** What the platform has noted of an endpoint or of its processes (`…/metrics`). It is asked when there is a new sample, and only for what is not here yet. */
 import { useQuery } from '@tanstack/preact-query';
-import type { EndpointMetrics, EndpointSample, ProcessSample, ServiceMetrics } from '../../api/v2/monitoring.ts';
-import { callApi, queries } from '../api.ts';
+import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { EndpointSample, ProcessSample } from '../../api/v2/monitoring.ts';
+import { api, queries } from '../api.ts';
 import type { Line, TimeSpan } from './plot.ts';
 
 export const PERIODS = { hour: 'Last hour', day: 'Last day', week: 'Last week' } as const;
@@ -28,8 +29,8 @@ export interface Samples {
   readonly series: ReadonlyMap<string, readonly Sample[]>;
 }
 
-export function useSamples(path: string | undefined, period: Period) {
-  const queryKey = ['samples', path, period];
+export function useSamples(source: Endpoint | 'services' | undefined, period: Period) {
+  const queryKey = ['samples', 'metrics', typeof source === 'object' ? source.id : source, period];
   return useQuery({
     queryKey,
     queryFn: async ({ signal }): Promise<Samples> => {
@@ -39,13 +40,16 @@ export function useSamples(path: string | undefined, period: Period) {
           .map((samples) => samples.at(-1)?.at ?? '')
           .sort()
           .at(-1) ?? '';
-      const from = newest === '' ? '' : `&from=${newest}`;
-      const answer = await callApi<EndpointMetrics | ServiceMetrics>(
-        'GET',
-        `${path}?period=${period}${from}`,
-        undefined,
-        signal,
-      );
+      const query = { period, from: newest || undefined };
+      const answer =
+        typeof source === 'object'
+          ? await api.request('GET /projects/:project/endpoints/:endpoint/metrics', {
+              project: source.project_id,
+              endpoint: source.id,
+              query,
+              signal,
+            })
+          : await api.request('GET /services/metrics', { query, signal });
       const toMs = Date.parse(answer.to);
       const oldest = new Date(toMs - PERIOD_MS[period]).toISOString();
       const series = 'services' in answer ? answer.services : [{ name: '', samples: answer.samples }];
@@ -62,7 +66,7 @@ export function useSamples(path: string | undefined, period: Period) {
         series: new Map(joined.filter(([, samples]) => samples.length > 0)),
       };
     },
-    enabled: path !== undefined,
+    enabled: source !== undefined,
   });
 }
 

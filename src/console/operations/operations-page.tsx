@@ -1,7 +1,5 @@
 /** What the platform has done and does for a project, as it comes. */
-import type { BranchList } from '../../api/v2/branches.ts';
 import { describeBranch } from '../../api/v2/client-helpers.ts';
-import type { OperationList } from '../../api/v2/operations.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { formatAgo, formatDuration, formatMoment } from '../format.ts';
@@ -11,9 +9,9 @@ import { Empty, Failure, Loading } from '../parts/notice.tsx';
 const SHOWN = 100;
 
 export function OperationsPage({ project }: { readonly project: Project }) {
-  const path = `/projects/${project.id}`;
-  const { data, error } = useApi<OperationList>(`${path}/operations?limit=${SHOWN}`);
-  const branches = useApi<BranchList>(`${path}/branches?limit=10000`).data?.branches ?? [];
+  const { data, error } = useApi('GET /projects/:project/operations', { project: project.id, query: { limit: SHOWN } });
+  const branches =
+    useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } }).data?.branches ?? [];
   if (error !== null) return <Failure error={error} />;
   if (data === undefined) return <Loading />;
   const names = new Map(branches.map(({ id, name }) => [id, name]));

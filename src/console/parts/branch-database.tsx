@@ -1,9 +1,9 @@
 /** Which branch and database a page works on, and how it connects. */
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
-import type { Branch, BranchList } from '../../api/v2/branches.ts';
-import type { Database, DatabaseList } from '../../api/v2/databases.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { Database } from '../../api/v2/databases.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { Choice } from './field.tsx';
@@ -32,29 +32,29 @@ export function useBranchDatabase(
   { isPooled = false, endpointId }: { readonly isPooled?: boolean; readonly endpointId?: string | undefined } = {},
 ): BranchDatabase {
   const [wanted, chooseDatabase] = useState<string>();
-  const path = `/projects/${project.id}`;
-  const list = useApi<BranchList>(`${path}/branches?limit=10000`);
+  const list = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
   const branches = list.data?.branches ?? [];
   const branch = branches.find(({ id }) => id === branchId) ?? branches.find((each) => each.default);
-  const catalog = useApi<DatabaseList>(`${path}/branches/${branch?.id}/databases`, {
-    enabled: branch !== undefined,
-  });
+  const catalog = useApi('GET /projects/:project/branches/:branch/databases', branch && branchParams(branch));
   const databases = catalog.data?.databases ?? [];
   const database = databases.find(({ name }) => name === wanted) ?? databases[0];
   const shards = useShards(project.id, branch?.id);
   const shardedDatabase = shards.data?.database;
   const isSharded = database !== undefined && database.name === shardedDatabase;
   const role = database?.login_role ?? database?.owner_name ?? '';
-  const query = new URLSearchParams({
-    branch_id: branch?.id ?? '',
-    database_name: database?.name ?? '',
-    role_name: role,
-    ...(isPooled ? { pooled: 'true' } : {}),
-    ...(endpointId === undefined ? {} : { endpoint_id: endpointId }),
-  });
-  const connection = useApi<ConnectionUri>(`${path}/connection_uri?${query.toString()}`, {
-    enabled: database !== undefined,
-  });
+  const connection = useApi(
+    'GET /projects/:project/connection_uri',
+    database && {
+      project: project.id,
+      query: {
+        branch_id: branch?.id,
+        database_name: database.name,
+        role_name: role,
+        pooled: isPooled,
+        endpoint_id: endpointId,
+      },
+    },
+  );
   const error = list.error ?? catalog.error ?? shards.error ?? connection.error;
   // Without this, a page could briefly present the figures of one shard as the whole.
   const uri = shards.data === undefined ? undefined : connection.data?.uri;

@@ -1,6 +1,7 @@
 /** The command that does the same, and text to take along. */
 import { createContext } from 'preact';
 import { useContext, useState } from 'preact/hooks';
+import type { EncodedRequest } from '../../api/client/api-client.ts';
 import { quoteForShell } from '../format.ts';
 
 const SHOWN_MS = 1_500;
@@ -50,8 +51,8 @@ export function Command({ words }: { readonly words: readonly string[] }) {
 }
 
 /** For what has no command of its own. */
-export function ApiCommand({ path }: { readonly path: string }) {
-  return <ShellCommand text={`curl -H "Authorization: Bearer $KEY" '${location.origin}/api/v2${path}'`} />;
+export function ApiCommand({ request }: { readonly request: EncodedRequest }) {
+  return <ShellCommand text={`curl -H "Authorization: Bearer $KEY" '${location.origin}${request.path}'`} />;
 }
 
 function ShellCommand({ text }: { readonly text: string }) {

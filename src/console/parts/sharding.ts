@@ -1,14 +1,10 @@
 /** Whether a branch is sharded, for the pages that depend on it. */
 import type { Endpoint } from '../../api/v2/endpoints.ts';
-import type { ShardList } from '../../api/v2/shards.ts';
 import { useApi } from '../api.ts';
 
-export function shardsPath(projectId: string, branchId: string | undefined): string {
-  return `/projects/${projectId}/branches/${branchId}/shards`;
-}
-
 export function useShards(projectId: string, branchId: string | undefined) {
-  return useApi<ShardList>(shardsPath(projectId, branchId), { enabled: branchId !== undefined });
+  const params = branchId === undefined ? undefined : { project: projectId, branch: branchId };
+  return useApi('GET /projects/:project/branches/:branch/shards', params);
 }
 
 /** The branch's own endpoints, and then those of its other shards. */

@@ -1,14 +1,13 @@
 /** The nodes of a cluster. A platform on one machine has none, and shows nothing here. */
 import { useQuery } from '@tanstack/preact-query';
-import type { NodeList } from '../../api/v2/nodes.ts';
 import { formatBytes } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { Command } from '../parts/command.tsx';
 
 export function ClusterNodes() {
   const { data } = useQuery({
     queryKey: ['samples', 'nodes'],
-    queryFn: ({ signal }) => callApi<NodeList>('GET', '/nodes', undefined, signal),
+    queryFn: ({ signal }) => api.request('GET /nodes', { signal }),
   });
   if (data === undefined || data.nodes.length === 0) return null;
   return (

@@ -2,13 +2,13 @@
 import { useQuery } from '@tanstack/preact-query';
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { Failure } from '../parts/notice.tsx';
 
 export function ResourceUse() {
   const { data, error } = useQuery({
     queryKey: ['samples', 'compute_resources'],
-    queryFn: ({ signal }) => callApi<ComputeResources>('GET', '/compute_resources', undefined, signal),
+    queryFn: ({ signal }) => api.request('GET /compute_resources', { signal }),
   });
   return (
     <section class="part">

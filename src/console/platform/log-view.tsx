@@ -1,8 +1,7 @@
 /** A log's last lines, and those that come. */
 import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { LogList } from '../../api/v2/monitoring.ts';
-import { callApi, openApi } from '../api.ts';
+import { api } from '../api.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
@@ -15,7 +14,7 @@ export function LogView() {
   const [wanted, choose] = useState('platform');
   const { data, error } = useQuery({
     queryKey: ['logs'],
-    queryFn: ({ signal }) => callApi<LogList>('GET', '/logs', undefined, signal),
+    queryFn: ({ signal }) => api.request('GET /logs', { signal }),
     staleTime: 0,
   });
   if (error !== null) return <Failure error={error} />;
@@ -44,7 +43,11 @@ function Lines({ log }: { readonly log: string }) {
   useEffect(() => {
     const leave = new AbortController();
     const follow = async () => {
-      const response = await openApi(`/logs/${log}?lines=200&follow=true`, leave.signal);
+      const response = await api.open('GET /logs/:log', {
+        log,
+        query: { lines: 200, follow: true },
+        signal: leave.signal,
+      });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       let rest = '';
       for (;;) {

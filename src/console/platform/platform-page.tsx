@@ -1,10 +1,9 @@
 /** How the platform itself is: who does not answer and what to do, how its processes did, and what they log. */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
-import type { DoctorReport, Service, ServiceList } from '../../api/v2/monitoring.ts';
-import type { ObjectStoreResponse } from '../../api/v2/storage.ts';
+import type { Service } from '../../api/v2/monitoring.ts';
 import { formatBytes } from '../../base/format.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 import { formatAgo, formatMoment } from '../format.ts';
 import { Chart } from '../monitoring/chart.tsx';
 import type { Unit } from '../monitoring/plot.ts';
@@ -24,7 +23,7 @@ const CHARTS: readonly { title: string; unit: Unit; figure: SampleField }[] = [
 export function PlatformPage() {
   const services = useQuery({
     queryKey: ['samples', 'services'],
-    queryFn: ({ signal }) => callApi<ServiceList>('GET', '/services', undefined, signal),
+    queryFn: ({ signal }) => api.request('GET /services', { signal }),
   });
   return (
     <div class="page wide">
@@ -89,9 +88,9 @@ function Findings() {
     queryKey: ['doctor'],
     queryFn: async ({ signal }) => {
       const [{ findings }, { object_store: store }] = await Promise.all([
-        callApi<DoctorReport>('GET', '/doctor', undefined, signal),
+        api.request('GET /doctor', { signal }),
         // When the pageserver does not answer, the findings say so.
-        callApi<ObjectStoreResponse>('GET', '/object_store', undefined, signal).catch(() => ({
+        api.request('GET /object_store', { signal }).catch(() => ({
           object_store: null,
         })),
       ]);
@@ -131,7 +130,7 @@ function Findings() {
 function ProcessCharts() {
   const [period, setPeriod] = useState<Period>('hour');
   const [momentMs, choose] = useState<number>();
-  const { data, error } = useSamples('/services/metrics', period);
+  const { data, error } = useSamples('services', period);
   const { charts, span } = useMemo(() => {
     const series = [...(data?.series ?? [])];
     const lines = (figure: SampleField) => series.map(([name, samples]) => lineOf(name, samples, figure));

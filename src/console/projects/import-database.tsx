@@ -3,10 +3,9 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
-import type { DatabaseImportList, DatabaseImportResponse } from '../../api/v2/imports.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes } from '../../base/format.ts';
-import { ApiError, callApi, useApi } from '../api.ts';
+import { api, ApiError, useApi } from '../api.ts';
 import { useBranchDatabase } from '../parts/branch-database.tsx';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
@@ -19,12 +18,15 @@ const CONFLICT = 409;
 async function sendDump(id: string, file: File): Promise<void> {
   try {
     for (let offset = 0; offset < file.size; offset += PART_BYTES) {
-      const path = `/database_imports/${id}/dump?offset=${offset}&size=${file.size}`;
-      await callApi('PUT', path, file.slice(offset, offset + PART_BYTES));
+      await api.request('PUT /database_imports/:import/dump', {
+        import: id,
+        query: { offset, size: file.size },
+        body: file.slice(offset, offset + PART_BYTES),
+      });
     }
   } catch (error) {
     if (error instanceof ApiError && error.status === CONFLICT) return; // Somebody has ended the import.
-    await callApi('DELETE', `/database_imports/${id}`).catch(() => {});
+    await api.request('DELETE /database_imports/:import', { import: id }).catch(() => {});
     throw new Error(`Could not upload ${file.name}: ${String(error)}`, { cause: error });
   }
 }
@@ -93,18 +95,20 @@ function ImportDialog({ target, dropped, onSending, onClose }: ImportDialogProps
     if (file === undefined && connectionString === '')
       throw new Error('Enter a connection string or select a dump file.');
     if (file?.size === 0) throw new Error(`${file.name} is empty. Select a file created by pg_dump.`);
-    const { import: begun } = await callApi<DatabaseImportResponse>('POST', '/database_imports', {
-      import: {
-        ...(file === undefined ? { connection_string: connectionString } : {}),
-        ...(target === undefined
-          ? { name }
-          : {
-              name: file?.name ?? databaseIn(connectionString),
-              project_id: target.project.id,
-              branch_id: target.branch.id,
-              database_name: database,
-              into_nonempty: isIntoNonempty,
-            }),
+    const { import: begun } = await api.request('POST /database_imports', {
+      body: {
+        import: {
+          ...(file === undefined ? { connection_string: connectionString } : {}),
+          ...(target === undefined
+            ? { name }
+            : {
+                name: file?.name ?? databaseIn(connectionString),
+                project_id: target.project.id,
+                branch_id: target.branch.id,
+                database_name: database,
+                into_nonempty: isIntoNonempty,
+              }),
+        },
       },
     });
     if (file !== undefined) onSending(sendDump(begun.id, file));
@@ -194,10 +198,10 @@ function DatabaseChoice({ target: { project, branch }, value, onChange }: Databa
 
 /** All, or those that go into a branch. */
 function DatabaseImports({ branchId }: { readonly branchId: string | undefined }) {
-  const { data } = useApi<DatabaseImportList>('/database_imports');
+  const { data } = useApi('GET /database_imports', {});
   const imports = data?.imports.filter((each) => branchId === undefined || each.branch_id === branchId) ?? [];
   const [error, setError] = useState<unknown>();
-  const end = (id: string) => callApi('DELETE', `/database_imports/${id}`).catch(setError);
+  const end = (id: string) => api.request('DELETE /database_imports/:import', { import: id }).catch(setError);
   if (imports.length === 0) return null;
   return (
     <section aria-label="Imports">

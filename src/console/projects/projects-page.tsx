@@ -1,7 +1,6 @@
 import { useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
-import type { ProjectCreated, ProjectList } from '../../api/v2/projects.ts';
-import { callApi, useApi } from '../api.ts';
+import { api, useApi } from '../api.ts';
 import { formatAgo } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
@@ -10,7 +9,7 @@ import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { useImporting } from './import-database.tsx';
 
 export function ProjectsPage() {
-  const { data, error } = useApi<ProjectList>('/projects?limit=400');
+  const { data, error } = useApi('GET /projects', { query: { limit: 400 } });
   const [isCreating, setIsCreating] = useState(false);
   const importing = useImporting();
   if (error !== null) return <Failure error={error} />;
@@ -51,8 +50,10 @@ function CreateProject({ onClose }: { readonly onClose: () => void }) {
   const [name, setName] = useState('');
   const [, navigate] = useLocation();
   const create = async () => {
-    const { project } = await callApi<ProjectCreated>('POST', '/projects', {
-      project: name === '' ? {} : { name },
+    const { project } = await api.request('POST /projects', {
+      body: {
+        project: name === '' ? {} : { name },
+      },
     });
     navigate(`/${project.id}/branches`);
   };

@@ -1,9 +1,9 @@
 /** What holds for a whole project, and who may come in. */
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
-import type { ApiKey, ApiKeyCreated } from '../../api/v2/accounts.ts';
+import type { ApiKey } from '../../api/v2/accounts.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { callApi, useApi } from '../api.ts';
+import { api, useApi } from '../api.ts';
 import { formatAgo, formatMoment } from '../format.ts';
 import { Command, CopyButton } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
@@ -28,11 +28,14 @@ function ProjectSettings({ project }: { readonly project: Project }) {
   const [addresses, setAddresses] = useState((project.settings.allowed_ips?.ips ?? []).join(', '));
   const save = async () => {
     const ips = addresses.split(/[\s,]+/).filter((each) => each !== '');
-    await callApi('PATCH', `/projects/${project.id}`, {
-      project: {
-        name,
-        history_retention_seconds: Math.round(Number(hours) * HOUR_SECONDS),
-        settings: { allowed_ips: { ...project.settings.allowed_ips, ips } },
+    await api.request('PATCH /projects/:project', {
+      project: project.id,
+      body: {
+        project: {
+          name,
+          history_retention_seconds: Math.round(Number(hours) * HOUR_SECONDS),
+          settings: { allowed_ips: { ...project.settings.allowed_ips, ips } },
+        },
       },
     });
   };
@@ -91,7 +94,7 @@ function Form({ title, onSave, children }: FormProps) {
 
 /** Those that open this project. */
 function ApiKeys({ project }: { readonly project: Project }) {
-  const { data, error } = useApi<readonly ApiKey[]>('/api_keys');
+  const { data, error } = useApi('GET /api_keys', {});
   const [isCreating, setIsCreating] = useState(false);
   const [revoked, setRevoked] = useState<ApiKey>();
   const [created, setCreated] = useState<string>();
@@ -135,7 +138,7 @@ function ApiKeys({ project }: { readonly project: Project }) {
           verb="Revoke"
           isDangerous
           command={['api-keys', 'revoke', String(revoked.id)]}
-          onConfirm={() => callApi('DELETE', `/api_keys/${revoked.id}`)}
+          onConfirm={() => api.request('DELETE /api_keys/:key', { key: String(revoked.id) })}
           onClose={() => setRevoked(undefined)}
         >
           <p>The key stops working immediately. Any browser that signed in with it is signed out.</p>
@@ -155,10 +158,12 @@ function CreateKey({ project, onCreated, onClose }: CreateKeyProps) {
   const [name, setName] = useState('');
   const [isReadOnly, setIsReadOnly] = useState(false);
   const create = async () => {
-    const { key } = await callApi<ApiKeyCreated>('POST', '/api_keys', {
-      key_name: name,
-      project_id: project.id,
-      ...(isReadOnly ? { scope: 'read' } : {}),
+    const { key } = await api.request('POST /api_keys', {
+      body: {
+        key_name: name,
+        project_id: project.id,
+        ...(isReadOnly ? { scope: 'read' } : {}),
+      },
     });
     onCreated(key);
   };

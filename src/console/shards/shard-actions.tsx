@@ -1,7 +1,8 @@
 /** Split, undo and cleanup. They can take long, so the page shows their progress instead of the dialog. */
 import { useEffect, useState } from 'preact/hooks';
-import type { ShardChange, ShardSummary } from '../../api/v2/shards.ts';
-import { callApi, queries } from '../api.ts';
+import type { BranchParams } from '../../api/v2/client-helpers.ts';
+import type { ShardSummary } from '../../api/v2/shards.ts';
+import { api, queries } from '../api.ts';
 import { formatDuration } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Failure } from '../parts/notice.tsx';
@@ -11,19 +12,18 @@ export type ShardAction =
   | { readonly kind: 'undo'; readonly shard: ShardSummary; readonly into: ShardSummary }
   | { readonly kind: 'cleanup' };
 
-/** `path` is that of the branch's shards in the API. */
-export function useShardActions(path: string, branchName: string) {
+export function useShardActions(params: BranchParams, branchName: string) {
   const [asked, ask] = useState<ShardAction>();
   const [running, setRunning] = useState<ShardAction>();
   const [outcome, setOutcome] = useState<{ readonly report?: string; readonly error?: unknown }>({});
   const run = async (action: ShardAction) => {
     setOutcome({});
     setRunning(action);
-    const next = await perform(path, action).then(
+    const next = await perform(params, action).then(
       (report) => ({ report }),
       (error: unknown) => ({ error }),
     );
-    await queries.invalidateQueries({ queryKey: ['api', path] });
+    await queries.invalidateQueries({ queryKey: ['api', 'GET /projects/:project/branches/:branch/shards', params] });
     setOutcome(next);
     setRunning(undefined);
   };
@@ -47,13 +47,16 @@ export function useShardActions(path: string, branchName: string) {
   return { ask, isBusy: running !== undefined, view };
 }
 
-async function perform(path: string, action: ShardAction): Promise<string> {
+async function perform(params: BranchParams, action: ShardAction): Promise<string> {
   if (action.kind === 'cleanup') {
-    await callApi('POST', `${path}/cleanup`);
+    await api.request('POST /projects/:project/branches/:branch/shards/cleanup', params);
     return 'All shards are cleaned up.';
   }
   const { name } = action.shard;
-  const change = await callApi<ShardChange>('POST', `${path}/${name}/${action.kind}`, {});
+  const change = await api.request(`POST /projects/:project/branches/:branch/shards/:shard/${action.kind}`, {
+    ...params,
+    shard: name,
+  });
   const done = action.kind === 'split' ? 'Split' : 'Removed';
   return `${done} shard ${name} in ${formatDuration(change.duration_ms)}. Writes to the moving keys paused for ${formatDuration(change.pause_ms)}.`;
 }

@@ -1,13 +1,12 @@
 /** The shards of a branch, with their load, and the actions that change them. */
 import { useQuery } from '@tanstack/preact-query';
 import { Link } from 'wouter-preact';
-import type { Branch, BranchList } from '../../api/v2/branches.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import type { ShardList } from '../../api/v2/shards.ts';
-import { callApi, queries, useApi } from '../api.ts';
+import { api, queries, useApi } from '../api.ts';
 import { Command } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
-import { shardsPath } from '../parts/sharding.ts';
 import { type Loads, nextLoads } from './load.ts';
 import { useShardActions } from './shard-actions.tsx';
 import { ShardTable } from './shard-table.tsx';
@@ -20,10 +19,10 @@ interface ShardsPageProps {
 }
 
 export function ShardsPage({ project, branchId }: ShardsPageProps) {
-  const { data, error } = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
+  const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const branch = data.branches.find((each) => (branchId === undefined ? each.default : each.id === branchId));
-  if (branch !== undefined) return <BranchShards key={branch.id} project={project} branch={branch} />;
+  if (branch !== undefined) return <BranchShards key={branch.id} branch={branch} />;
   return (
     <Empty>
       Branch not found. <Link href={`/${project.id}/branches`}>All branches</Link>
@@ -31,10 +30,10 @@ export function ShardsPage({ project, branchId }: ShardsPageProps) {
   );
 }
 
-function BranchShards({ project, branch }: { readonly project: Project; readonly branch: Branch }) {
-  const path = shardsPath(project.id, branch.id);
-  const { data, error } = useShardLoads(path);
-  const actions = useShardActions(path, branch.name);
+function BranchShards({ branch }: { readonly branch: Branch }) {
+  const params = branchParams(branch);
+  const { data, error } = useShardLoads(params);
+  const actions = useShardActions(params, branch.name);
   const isSharded = data !== undefined && data.shards.length > 0;
   return (
     <div class="page">
@@ -72,12 +71,12 @@ function BranchShards({ project, branch }: { readonly project: Project; readonly
   );
 }
 
-function useShardLoads(path: string) {
-  const queryKey = ['api', path, 'loads'];
+function useShardLoads(params: BranchParams) {
+  const queryKey = ['api', 'GET /projects/:project/branches/:branch/shards', params, 'loads'];
   return useQuery({
     queryKey,
     queryFn: async ({ signal }) => {
-      const list = await callApi<ShardList>('GET', path, undefined, signal);
+      const list = await api.request('GET /projects/:project/branches/:branch/shards', { ...params, signal });
       const previous = queries.getQueryData<{ readonly loads: Loads }>(queryKey)?.loads ?? {};
       return { ...list, loads: nextLoads(previous, list.shards, performance.now()) };
     },

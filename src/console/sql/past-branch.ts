@@ -1,7 +1,6 @@
 /** A branch as it was at a moment: a branch of its own, made when it is first asked for, and deleted when another moment or page comes. */
 import type { Branch } from '../../api/v2/branches.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
-import { callApi } from '../api.ts';
+import { api } from '../api.ts';
 
 /** For when the browser ends before it could delete it. */
 const LIFETIME_MS = 60 * 60 * 1000;
@@ -14,29 +13,36 @@ export class PastBranch {
   constructor(projectId: string, branch: Branch, momentMs: number) {
     this.#projectId = projectId;
     this.momentMs = momentMs;
-    this.#created = callApi('POST', `/projects/${projectId}/branches`, {
-      branch: {
-        name: `${branch.name} at ${new Date(momentMs).toISOString()} (console)`,
-        parent_id: branch.id,
-        parent_timestamp: new Date(momentMs).toISOString(),
-        // One that expires itself has no children that live longer.
-        expires_at: new Date(
-          Math.min(Date.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity),
-        ).toISOString(),
+    this.#created = api.request('POST /projects/:project/branches', {
+      project: projectId,
+      body: {
+        branch: {
+          name: `${branch.name} at ${new Date(momentMs).toISOString()} (console)`,
+          parent_id: branch.id,
+          parent_timestamp: new Date(momentMs).toISOString(),
+          // One that expires itself has no children that live longer.
+          expires_at: new Date(
+            Math.min(Date.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity),
+          ).toISOString(),
+        },
+        endpoints: [{ type: 'read_write' }],
       },
-      endpoints: [{ type: 'read_write' }],
     });
     this.#created.catch(() => {}); // Told to who asks for it.
   }
 
   async connectionString(database: string, role: string): Promise<string> {
     const { branch } = await this.#created;
-    const query = new URLSearchParams({ branch_id: branch.id, database_name: database, role_name: role });
-    return (await callApi<ConnectionUri>('GET', `/projects/${this.#projectId}/connection_uri?${query.toString()}`)).uri;
+    const query = { branch_id: branch.id, database_name: database, role_name: role };
+    return (await api.request('GET /projects/:project/connection_uri', { project: this.#projectId, query })).uri;
   }
 
   async remove(): Promise<void> {
     const { branch } = await this.#created;
-    await callApi('DELETE', `/projects/${this.#projectId}/branches/${branch.id}?hard_delete=true`);
+    await api.request('DELETE /projects/:project/branches/:branch', {
+      project: this.#projectId,
+      branch: branch.id,
+      query: { hard_delete: true },
+    });
   }
 }

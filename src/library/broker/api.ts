@@ -2,16 +2,13 @@
 import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
+import { ApiClient, type EncodedRequest } from '../../api/client/api-client.ts';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { PlatformClock } from './clock.ts';
 
-/** Paths are below /api/v2. The command line's client has the request methods too. */
-export interface Api {
-  get<T>(path: string): Promise<T>;
-  post<T>(path: string, body?: unknown): Promise<T>;
-  patch<T>(path: string, body: unknown): Promise<T>;
-  delete<T>(path: string): Promise<T>;
+/** The command line passes its own client, which has no clock. */
+export interface Api extends ApiClient {
   /** The platform's time. */
   nowMs?(): number;
 }
@@ -19,35 +16,40 @@ export interface Api {
 /** A request may have to download a Postgres version, so it waits for as long as the platform answers at all. */
 const SILENCE_MS = 60_000;
 
-export function httpApi(origin: string, key: string): Api {
-  const clock = new PlatformClock();
-  const call =
-    (method: string) =>
-    async <T>(path: string, body?: unknown): Promise<T> => {
-      const limit = {
-        step: `the request ${method} ${path} to ${origin}`,
-        limitMs: SILENCE_MS,
-        outcome: 'the platform does not respond, and the operation may still complete',
-        isProgressing: () =>
-          send(`${origin}/health`, 'GET', key, undefined, AbortSignal.timeout(SILENCE_MS))
-            .then(text)
-            .then(() => true),
-      };
-      const response = await withTimeLimit(limit, (signal) =>
-        send(`${origin}/api/v2${path}`, method, key, body, signal).catch((error: Error) => {
-          throw unreachable(origin, error);
-        }),
-      );
-      clock.observe(response.headers.date);
-      return resultOf(origin, response.statusCode!, await text(response)) as T;
+export class HttpClient extends ApiClient {
+  readonly #origin: string;
+  readonly #key: string;
+  readonly #clock = new PlatformClock();
+
+  constructor(origin: string, key: string) {
+    super();
+    this.#origin = origin;
+    this.#key = key;
+  }
+
+  nowMs(): number {
+    return this.#clock.nowMs();
+  }
+
+  protected async fetchJson({ method, path, body }: EncodedRequest): Promise<unknown> {
+    const origin = this.#origin;
+    const limit = {
+      step: `the request ${method} ${path} to ${origin}`,
+      limitMs: SILENCE_MS,
+      outcome: 'the platform does not respond, and the operation may still complete',
+      isProgressing: () =>
+        send(`${origin}/health`, 'GET', this.#key, undefined, AbortSignal.timeout(SILENCE_MS))
+          .then(text)
+          .then(() => true),
     };
-  return {
-    get: call('GET'),
-    post: call('POST'),
-    patch: call('PATCH'),
-    delete: call('DELETE'),
-    nowMs: () => clock.nowMs(),
-  };
+    const response = await withTimeLimit(limit, (signal) =>
+      send(`${origin}${path}`, method, this.#key, body, signal).catch((error: Error) => {
+        throw unreachable(origin, error);
+      }),
+    );
+    this.#clock.observe(response.headers.date);
+    return resultOf(origin, response.statusCode!, await text(response));
+  }
 }
 
 /** For `catch`: turns errors with these codes into undefined. */

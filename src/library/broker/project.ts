@@ -1,5 +1,4 @@
 /** Chooses the project that holds the templates and leases. */
-import type { ProjectCreated, ProjectList } from '../../api/v2/projects.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type Api, ignoring } from './api.ts';
 
@@ -20,20 +19,20 @@ export async function provideProject(api: Api, project: { name: string; pg_versi
   const oldest = async (): Promise<string | undefined> => (await matchingIds(api, project.name)).at(-1);
   const existing = await oldest();
   if (existing !== undefined) return existing;
-  const created = await api.post<ProjectCreated>('/projects', { project }).catch(ignoring('forbidden'));
+  const created = await api.request('POST /projects', { body: { project } }).catch(ignoring('forbidden'));
   if (created === undefined) {
     const next = 'pass an existing project as "project", and a key with the scope "all"';
     throw new StrataError('forbidden', `the API key may not create the project "${project.name}": ${next}`);
   }
   const ownId = created.project.id;
   const id = (await oldest()) ?? ownId;
-  if (id !== ownId) await api.delete(`/projects/${ownId}?hard_delete=true`);
+  if (id !== ownId) await api.request('DELETE /projects/:project', { project: ownId, query: { hard_delete: true } });
   return id;
 }
 
 /** Newest first. */
 async function matchingIds(api: Api, wanted: string): Promise<string[]> {
-  const { projects } = await api.get<ProjectList>(`/projects?limit=400&search=${encodeURIComponent(wanted)}`);
+  const { projects } = await api.request('GET /projects', { query: { limit: 400, search: wanted } });
   // This is the first request of a connection.
   if (!Array.isArray(projects)) throw new StrataError('unavailable', 'the server is not a Strata API: check the URL');
   return projects.filter(({ id, name }) => id === wanted || name === wanted).map(({ id }) => id);

@@ -2,10 +2,9 @@
  * The branches that a broker creates in one project. Every one expires, so a process that dies leaves nothing behind
  * permanently. A *held* branch has its expiry renewed until it is deleted or retained.
  */
-import type { Branch, BranchCreated, BranchList, BranchResponse } from '../../api/v2/branches.ts';
+import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
-import type { ConnectionUri } from '../../api/v2/endpoints.ts';
-import type { Operation, OperationResponse } from '../../api/v2/operations.ts';
+import type { Operation } from '../../api/v2/operations.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Api } from './api.ts';
 import { sleep } from './clock.ts';
@@ -33,7 +32,7 @@ interface Change {
 
 export class TestBranches {
   readonly #api: Api;
-  readonly #path: string;
+  readonly #projectId: string;
   readonly #host: BrokerHost;
   /** The parent of each held branch. */
   readonly #held = new Map<string, string>();
@@ -44,14 +43,16 @@ export class TestBranches {
 
   constructor(api: Api, projectId: string, host: BrokerHost) {
     this.#api = api;
-    this.#path = `/projects/${projectId}`;
+    this.#projectId = projectId;
     this.#host = host;
   }
 
   /** Includes deleted branches that are still recoverable. */
-  async list(search = ''): Promise<TestBranch[]> {
-    const path = `${this.#path}/branches?include_deleted=true${search && `&search=${search}`}`;
-    const { branches, annotations } = await this.#api.get<BranchList>(path);
+  async list(search?: string): Promise<TestBranch[]> {
+    const { branches, annotations } = await this.#api.request('GET /projects/:project/branches', {
+      project: this.#projectId,
+      query: { include_deleted: true, search },
+    });
     return branches.map((branch) => ({
       ...branch,
       note: OWN_NAME.test(branch.name) ? annotations[branch.id]?.value[MARK] : undefined,
@@ -62,10 +63,13 @@ export class TestBranches {
   async hold(parentId: string, name: string): Promise<Database> {
     await this.#keepPaceWithDeletions();
     const created = await this.#expiring(parentId, HOLD_MS, (expiry) =>
-      this.#api.post<BranchCreated>(`${this.#path}/branches`, {
-        branch: { parent_id: parentId, name, expires_at: expiry },
-        endpoints: [{ type: 'read_write' }],
-        annotation_value: { [MARK]: '' },
+      this.#api.request('POST /projects/:project/branches', {
+        project: this.#projectId,
+        body: {
+          branch: { parent_id: parentId, name, expires_at: expiry },
+          endpoints: [{ type: 'read_write' }],
+          annotation_value: { [MARK]: '' },
+        },
       }),
     );
     const { id } = created.branch;
@@ -81,7 +85,10 @@ export class TestBranches {
   /** Leaves a text for other processes, as a branch without an endpoint. */
   async leaveNote(name: string, note: string, lifetimeMs: number): Promise<void> {
     const branch = { name, expires_at: this.#after(lifetimeMs) };
-    await this.#api.post(`${this.#path}/branches`, { branch, annotation_value: { [MARK]: note } });
+    await this.#api.request('POST /projects/:project/branches', {
+      project: this.#projectId,
+      body: { branch, annotation_value: { [MARK]: note } },
+    });
   }
 
   /** Never rejects: the next renewal tries again. */
@@ -107,7 +114,12 @@ export class TestBranches {
   /** Permanently. The platform stops the compute and frees the space afterwards. */
   async delete(id: string): Promise<void> {
     this.#held.delete(id);
-    const deletion = await this.#api.delete<Change | undefined>(`${this.#path}/branches/${id}?hard_delete=true`);
+    // A branch that is already deleted has no response body.
+    const deletion: Change | undefined = await this.#api.request('DELETE /projects/:project/branches/:branch', {
+      project: this.#projectId,
+      branch: id,
+      query: { hard_delete: true },
+    });
     if (deletion !== undefined) this.#deletions.push(deletion);
   }
 
@@ -118,21 +130,44 @@ export class TestBranches {
   }
 
   async wake({ endpointId }: Database): Promise<void> {
-    await this.#finished(await this.#api.post(`${this.#path}/endpoints/${endpointId}/start`));
+    await this.#finished(
+      await this.#api.request('POST /projects/:project/endpoints/:endpoint/start', {
+        project: this.#projectId,
+        endpoint: endpointId,
+      }),
+    );
   }
 
   async suspendWhenIdle({ endpointId }: Database, seconds: number): Promise<void> {
-    await this.#api.patch(`${this.#path}/endpoints/${endpointId}`, { endpoint: { suspend_timeout_seconds: seconds } });
+    await this.#api.request('PATCH /projects/:project/endpoints/:endpoint', {
+      project: this.#projectId,
+      endpoint: endpointId,
+      body: { endpoint: { suspend_timeout_seconds: seconds } },
+    });
   }
 
   /** A clean shutdown stores exact sequence values and statistics. Without an endpoint, no client can write any more. */
   async freeze({ endpointId }: Database): Promise<void> {
-    await this.#finished(await this.#api.post(`${this.#path}/endpoints/${endpointId}/suspend`));
-    await this.#finished(await this.#api.delete(`${this.#path}/endpoints/${endpointId}`));
+    await this.#finished(
+      await this.#api.request('POST /projects/:project/endpoints/:endpoint/suspend', {
+        project: this.#projectId,
+        endpoint: endpointId,
+      }),
+    );
+    await this.#finished(
+      await this.#api.request('DELETE /projects/:project/endpoints/:endpoint', {
+        project: this.#projectId,
+        endpoint: endpointId,
+      }),
+    );
   }
 
   diff(id: string): Promise<RowDifference> {
-    return this.#api.get(`${this.#path}/branches/${id}/compare_rows?rows=${DIFF_ROWS}`);
+    return this.#api.request('GET /projects/:project/branches/:branch/compare_rows', {
+      project: this.#projectId,
+      branch: id,
+      query: { rows: DIFF_ROWS },
+    });
   }
 
   nowMs(): number {
@@ -152,7 +187,11 @@ export class TestBranches {
   }
 
   async #update(id: string, branch: { name?: string; expires_at?: string }): Promise<void> {
-    await this.#api.patch(`${this.#path}/branches/${id}`, { branch });
+    await this.#api.request('PATCH /projects/:project/branches/:branch', {
+      project: this.#projectId,
+      branch: id,
+      body: { branch },
+    });
   }
 
   /** A branch cannot outlive its parent. That rarely matters, so the parent is read only after a rejection. */
@@ -166,7 +205,10 @@ export class TestBranches {
       return await request(expiry);
     } catch (error) {
       if (parentId === undefined) throw error;
-      const { branch } = await this.#api.get<BranchResponse>(`${this.#path}/branches/${parentId}`);
+      const { branch } = await this.#api.request('GET /projects/:project/branches/:branch', {
+        project: this.#projectId,
+        branch: parentId,
+      });
       if (branch.expires_at === undefined || branch.expires_at >= expiry) throw error;
       return request(branch.expires_at);
     }
@@ -181,8 +223,8 @@ export class TestBranches {
     const host = this.#host.clientHost?.(first.connection_uri);
     if (host === undefined) return first.connection_uri;
     const { database, role } = first.connection_parameters;
-    const query = new URLSearchParams({ branch_id: branch.id, database_name: database, role_name: role, host });
-    return (await this.#api.get<ConnectionUri>(`${this.#path}/connection_uri?${query.toString()}`)).uri;
+    const query = { branch_id: branch.id, database_name: database, role_name: role, host };
+    return (await this.#api.request('GET /projects/:project/connection_uri', { project: this.#projectId, query })).uri;
   }
 
   /** The platform limits the duration of each operation. */
@@ -192,7 +234,10 @@ export class TestBranches {
         if (operation.status === 'failed')
           throw new StrataError('unavailable', `${operation.action} failed: ${operation.error}`);
         await sleep(OPERATION_POLL_MS);
-        ({ operation } = await this.#api.get<OperationResponse>(`${this.#path}/operations/${operation.id}`));
+        ({ operation } = await this.#api.request('GET /projects/:project/operations/:operation', {
+          project: this.#projectId,
+          operation: operation.id,
+        }));
       }
     }
   }

@@ -3,13 +3,12 @@ import { readFileSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
 import { join } from 'node:path';
 import { API_KEY_FILE_NAME, DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
-import type { ProjectList } from '../../api/v2/projects.ts';
 import { StrataError } from '../../base/errors.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { packageVersion } from '../../base/process/package-version.ts';
 import { restWhenIdle } from '../../base/process/resting.ts';
 import { FIRST_PROJECT_NAME } from '../../control/main.ts';
-import { type Api, httpApi } from '../../library/broker/api.ts';
+import { type Api, HttpClient } from '../../library/broker/api.ts';
 import { Broker } from '../../library/broker/broker.ts';
 import { provideProject } from '../../library/broker/project.ts';
 import type { Session } from '../../library/broker/session.ts';
@@ -39,7 +38,10 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
     () => {},
   );
   restWhenIdle();
-  const api = httpApi(new URL(platform.apiUrl).origin, readFileSync(join(dataDir, API_KEY_FILE_NAME), 'utf8').trim());
+  const api = new HttpClient(
+    new URL(platform.apiUrl).origin,
+    readFileSync(join(dataDir, API_KEY_FILE_NAME), 'utf8').trim(),
+  );
   const brokers = new Map<number, Promise<Broker>>();
   const openBroker = async (pgVersion: number): Promise<Broker> => {
     try {
@@ -75,9 +77,12 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
 
 /** Uses the project that every platform starts with, so that commands need no --project. */
 async function renameFirstProject(api: Api): Promise<void> {
-  const [only, other] = (await api.get<ProjectList>('/projects')).projects;
+  const [only, other] = (await api.request('GET /projects')).projects;
   if (only?.name !== FIRST_PROJECT_NAME || other !== undefined) return;
-  await api.patch(`/projects/${only.id}`, { project: { name: projectName(only.pg_version) } });
+  await api.request('PATCH /projects/:project', {
+    project: only.id,
+    body: { project: { name: projectName(only.pg_version) } },
+  });
 }
 
 function projectName(pgVersion: number): string {

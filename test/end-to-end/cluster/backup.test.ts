@@ -4,8 +4,9 @@ import { cpSync, mkdtempSync, readdirSync, rmSync, statSync, truncateSync } from
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
+import type { RequestInput } from '../../../src/api/client/api-client.ts';
 import { type Backup, OBJECT_PART_BYTES } from '../../../src/api/v2/backups.ts';
-import { ApiClient } from '../../../src/cli/client/platform.ts';
+import { PlatformClient } from '../../../src/cli/client/platform.ts';
 import { pullBackup } from '../../../src/cluster/backups/backup-pull.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { testsAll } from '../../extent.ts';
@@ -119,9 +120,13 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
   test('a layer that is gone causes a retry, and an error if it stays so', { skip: needsHttp }, async () => {
     const origin = /control at (\S+):/.exec((await cluster.cli(['cluster', 'status'])).stdout)![1]!;
     const pull = async (missCount: number): Promise<Backup> => {
-      const api = new ApiClient(origin, cluster.apiKey, undefined);
+      const api = new PlatformClient(origin, cluster.apiKey, undefined);
+      const route = 'GET /backup_source/object';
       const read = api.bytes.bind(api);
-      api.bytes = (path) => read(path.includes('=layers/') && missCount-- > 0 ? path.replace('&', '-gone&') : path);
+      api.bytes = ((_route: typeof route, { query }: RequestInput<typeof route>) => {
+        const isGone = String(query.name).startsWith('layers/') && missCount-- > 0;
+        return read(route, { query: { ...query, name: `${query.name}${isGone ? '-gone' : ''}` } });
+      }) as unknown as typeof read;
       const job = await pullBackup(api, join(folder, 'retried'));
       await waitUntil(async () => (await job.status()).backup.state !== 'running', 'the backup has ended', 240_000);
       return (await job.status()).backup;

@@ -7,8 +7,6 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { Client } from 'pg';
-import type { BranchList } from '../../../src/api/v2/branches.ts';
-import type { ProjectList } from '../../../src/api/v2/projects.ts';
 import { findPlatform } from '../../../src/cli/client/platform.ts';
 import { failureReport } from '../../../src/library/fixtures.ts';
 import { leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
@@ -37,8 +35,11 @@ async function setup(url: string): Promise<void> {
 
 async function branchNames(): Promise<string[]> {
   const { api } = findPlatform(dataDir);
-  const { projects } = await api.get<ProjectList>('/projects?search=tests-');
-  const { branches } = await api.get<BranchList>(`/projects/${projects[0]!.id}/branches?include_deleted=true`);
+  const { projects } = await api.request('GET /projects', { query: { search: 'tests-' } });
+  const { branches } = await api.request('GET /projects/:project/branches', {
+    project: projects[0]!.id,
+    query: { include_deleted: true },
+  });
   return branches.map(({ name }) => name);
 }
 

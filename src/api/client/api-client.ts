@@ -1,0 +1,83 @@
+/**
+ * The client of the API under /api/v2, for the CLI, the console and the library. The name of a route determines the
+ * types of its path parameters, query, body and response. Only types are imported, so no client loads the schemas.
+ *
+ *     await api.request('PATCH /projects/:project', { project: id, body: { project: { name } } });
+ */
+import { StrataError } from '../../base/errors.ts';
+import type { BodyOf, ParamsOf, QueryOf, ResponseOf, RouteName, RoutesWith } from '../v2/routes.ts';
+
+/** A subclass supplies the transport, its errors, and the `Options` that it accepts with each request. */
+export abstract class ApiClient<Options = unknown> {
+  async request<Name extends JsonRouteName>(
+    name: Name,
+    ...[input]: RequestArguments<Name, Options>
+  ): Promise<ResponseOf<Name>> {
+    return (await this.fetchJson(encodeRequest(name, input), input as Options | undefined)) as ResponseOf<Name>;
+  }
+
+  /** Rejects unless the response is successful. */
+  protected abstract fetchJson(request: EncodedRequest, options?: Options): Promise<unknown>;
+}
+
+export interface RequestTimeout {
+  readonly timeoutMs?: number;
+}
+
+export type JsonRouteName = Exclude<RouteName, RoutesWith<'contentType'>>;
+
+/** The path parameters under their own names, and `query` and `body` if the route has them. */
+export type RequestInput<Name extends RouteName> = ParamsOf<Name> & QueryInput<Name> & BodyInput<Name>;
+
+/** The input can be omitted if nothing in it is required. */
+export type RequestArguments<Name extends RouteName, Options = unknown> = NoInfer<
+  Empty extends RequestInput<Name> ? [input?: RequestInput<Name> & Options] : [input: RequestInput<Name> & Options]
+>;
+
+/** The schemas describe query values as text. Callers pass flags as booleans, and may pass numbers. */
+export type Query<Name extends RouteName> = TypedValues<QueryOf<Name>>;
+
+export interface EncodedRequest {
+  readonly method: string;
+  /** Starts with /api/v2, and includes the query. */
+  readonly path: string;
+  readonly body?: unknown;
+}
+
+/** Omits query values that are undefined. */
+export function encodeRequest<Name extends RouteName>(
+  name: Name,
+  input: NoInfer<RequestInput<Name>> | undefined,
+): EncodedRequest {
+  const { query = {}, body, ...params } = (input ?? {}) as { readonly query?: object; readonly body?: unknown };
+  const [method, pattern] = name.split(' ') as [string, string];
+  const path = pattern.replace(/:(\w+)/g, (_, key: string) => encodeSegment(key, Reflect.get(params, key)));
+  const search = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== undefined)).toString();
+  return { method, path: `/api/v2${path}${search && `?${search}`}`, body };
+}
+
+/** URL parsers remove these segments even if they are percent-encoded, which would address another resource. */
+function encodeSegment(key: string, value: string): string {
+  if (!['', '.', '..'].includes(value)) return encodeURIComponent(value);
+  throw new StrataError('bad-request', `invalid ${key} "${value}": a name in a URL cannot be empty, "." or ".."`);
+}
+
+type Empty = Record<never, never>;
+
+type QueryInput<Name extends RouteName> =
+  unknown extends QueryOf<Name>
+    ? { readonly query?: never }
+    : Empty extends QueryOf<Name>
+      ? { readonly query?: Query<Name> }
+      : { readonly query: Query<Name> };
+
+type BodyInput<Name extends RouteName> = [Name] extends [RoutesWith<'hasBinaryBody'>]
+  ? { readonly body: Blob }
+  : unknown extends BodyOf<Name>
+    ? { readonly body?: never }
+    : null extends BodyOf<Name>
+      ? { readonly body?: BodyOf<Name> }
+      : { readonly body: BodyOf<Name> };
+
+type TypedValues<Texts> = { readonly [Key in keyof Texts]: TypedValue<Texts[Key]> };
+type TypedValue<Text> = Text extends 'true' | 'false' ? boolean : string extends Text ? string | number : Text;
