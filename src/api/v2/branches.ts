@@ -3,7 +3,7 @@ import type { Static } from 'typebox';
 import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
 import { connectionDetails, endpoint, endpointRequestFields } from './endpoints.ts';
-import { described, enumOf, list, map, nullable, object, record } from './json-schema.ts';
+import { described, enumOf, formerNameOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -120,7 +120,8 @@ const createRequest = object({
   init_source: shortText,
   expires_at: expiry,
   /** Gives the branch sequence ranges that are disjoint from those of all other branches. Not in Neon's API. */
-  ids_apart: flag,
+  disjoint_sequences: flag,
+  ids_apart: formerNameOf('disjoint_sequences', flag),
   /** A later major than the parent's upgrades the new branch. Not in Neon's API. */
   pg_version: integer,
   upgrade_method: upgradeMethod,

@@ -98,6 +98,11 @@ export function described<Schema extends TSchema>(schema: Schema, description: s
   return { ...schema, description };
 }
 
+/** The schema of a field under its former name, which requests may still use. */
+export function formerNameOf<Schema extends TSchema>(currentName: string, schema: Schema): Schema {
+  return { ...schema, deprecated: true, description: `The former name of ${currentName}` };
+}
+
 /** Gives a schema a more precise TypeScript type than its keywords state. */
 export function typed<Type>(schema: TSchema): TUnsafe<Type> {
   return declared(schema);

@@ -9,7 +9,19 @@ import {
   type Settlement,
 } from '../row-comparison.ts';
 import { changedRow, namedCells, rowCountFields } from './diffs.ts';
-import { described, enumOf, exactObject, list, map, nullable, object, orNull, record, typed } from './json-schema.ts';
+import {
+  described,
+  enumOf,
+  exactObject,
+  formerNameOf,
+  list,
+  map,
+  nullable,
+  object,
+  orNull,
+  record,
+  typed,
+} from './json-schema.ts';
 import { operation } from './operations.ts';
 import { displayName, id, shortText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
@@ -146,6 +158,9 @@ const pickedRows = exactObject(
   ['table'],
 );
 
+const cherryPick = list(pickedRows, { minItems: 1 });
+const resolutions = map(settlement);
+
 const mergeRequest = exactObject(
   {
     source_branch_id: id,
@@ -165,9 +180,11 @@ const mergeRequest = exactObject(
       'Like rules, which override them. A default rule that matches nothing is reported in notes instead of rejected.',
     ),
     /** Keyed by conflict ID. Resolutions, including those of a preview, are stored until the merge completes. */
-    settle: map(settlement),
+    resolve: resolutions,
+    settle: formerNameOf('resolve', resolutions),
     /** Merge only these rows, and no schema changes. */
-    pick: list(pickedRows, { minItems: 1 }),
+    cherry_pick: cherryPick,
+    pick: formerNameOf('cherry_pick', cherryPick),
     /** Revert the last merge of the source into this branch, and keep later writes. */
     undo: flag,
     fast_forward: described(

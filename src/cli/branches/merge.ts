@@ -139,7 +139,7 @@ export function pickCommand(context: CliContext): Command {
         ...(options.key.length === 0 ? {} : { keys: options.key.map(parseKey) }),
         ...(options.where === undefined ? {} : { where: options.where }),
       };
-      await merge(context, wanted, options, { pick: options.table.map((table) => ({ table, ...keys })) });
+      await merge(context, wanted, options, { cherry_pick: options.table.map((table) => ({ table, ...keys })) });
     });
 }
 
@@ -199,7 +199,7 @@ async function merge(
   more: Partial<MergeRequest>,
 ): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
-  const settle = Object.fromEntries(options.resolve.map(parseSettlement));
+  const resolve = Object.fromEntries(options.resolve.map(parseSettlement));
   // In an undo, a rule such as `theirs` would discard later writes, so the file must be named.
   const { rulesFile: named = 'undo' in more ? false : undefined } = options;
   const file =
@@ -217,10 +217,10 @@ async function merge(
     ...{ source_lsn: options.sourceLsn, lsn: options.targetLsn },
     ...{ max_wait_ms: options.maxWait, preserve_under_name: options.preserveUnderName },
     ...(file && { default_rules: file.rules }),
-    ...(options.resolve.length === 0 ? {} : { settle }),
+    ...(options.resolve.length === 0 ? {} : { resolve }),
     ...(options.ours ? { prefer: 'ours' } : options.theirs ? { prefer: 'theirs' } : {}),
   };
-  const verb = 'undo' in more ? 'undo' : 'pick' in more ? 'pick' : 'merge';
+  const verb = 'undo' in more ? 'undo' : 'cherry_pick' in more ? 'pick' : 'merge';
   const told = { from: branch.name, into: target.name, verb, ...options } as const;
   const fileNotes =
     file === undefined ? [] : [`read ${formatCount(Object.keys(file.rules).length, 'rule')} from ${file.path}`];

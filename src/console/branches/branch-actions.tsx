@@ -56,7 +56,7 @@ function CreateBranch(props: ActionProps) {
       body: {
         branch: {
           parent_id: branch.id,
-          ids_apart: isApart,
+          disjoint_sequences: isApart,
           ...(name === '' ? {} : { name }),
           ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
         },

@@ -34,7 +34,7 @@ export interface SourceChange {
 export function requestMerge(
   { projectId, source, target, isUndo }: Review,
   { database, prefer, rules, isFastForward }: Choices,
-  options: Pick<MergeOptions, 'preview' | 'settle' | 'source_lsn'>,
+  options: Pick<MergeOptions, 'preview' | 'resolve' | 'source_lsn'>,
 ): Promise<MergeAnswer> {
   const chosen = isFastForward ? { fast_forward: true } : { db_name: database, prefer, rules };
   const merge = { source_branch_id: source.id, undo: isUndo, rows: LISTED_ROWS, ...chosen, ...options };
@@ -48,8 +48,8 @@ export function requestMerge(
 /** The platform stores resolutions for all reviewers, so a merge restates the ones that its preview showed. */
 export function mergeAsShown(review: Review, choices: Choices, shown: MergeAnswer): Promise<MergeAnswer> {
   const { resolved_conflicts: resolved = [], source_lsn: sourceLsn } = shown;
-  const settle = Object.fromEntries(resolved.map((each) => [each.id, each.by_prefer ? null : each.resolution]));
-  return requestMerge(review, choices, { source_lsn: sourceLsn, settle });
+  const resolve = Object.fromEntries(resolved.map((each) => [each.id, each.by_prefer ? null : each.resolution]));
+  return requestMerge(review, choices, { source_lsn: sourceLsn, resolve });
 }
 
 /** An LSN also moves without a change, so the platform decides. Whatever keeps it from deciding counts as a change. */

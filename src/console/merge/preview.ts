@@ -61,7 +61,7 @@ export function usePreview(review: Review): Preview {
   const load = async () => {
     isRunning.current = true;
     try {
-      const answer = await requestMerge(review, choices, { preview: true, settle: pending });
+      const answer = await requestMerge(review, choices, { preview: true, resolve: pending });
       const isMoved = previous !== undefined && previous.source_lsn !== answer.source_lsn;
       const change = isMoved ? await findSourceChange(review, choices, previous.source_lsn) : undefined;
       if (change !== undefined) setSourceChange(change);

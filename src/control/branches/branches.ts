@@ -207,7 +207,7 @@ export class Branches {
     // An internal copy, such as that of a schema diff, has only the home shard.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
-      rejectSharded(state, point.keeper, 'use ids_apart with', 'it only serves merges, so omit it');
+      rejectSharded(state, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
     }
     const parent = this.#parentFor(asked, point.branch);
 
@@ -606,7 +606,7 @@ export function refuseUnsupported(options: BranchCreateOptions, endpoints: reado
   if (options.ids_apart === true && options.init_source === 'schema-only') {
     throw new StrataError(
       'bad-request',
-      'cannot use ids_apart with a schema-only branch: it copies no rows, and its sequences restart',
+      'cannot use disjoint_sequences with a schema-only branch: it copies no rows, and its sequences restart',
     );
   }
 }

@@ -24,6 +24,7 @@ export function registerOpenApi(api: FastifyInstance): void {
       ...(body === undefined
         ? {}
         : { requestBody: { required: true, content: { 'application/json': { schema: body } } } }),
+      ...(route.hasBinaryBody && { requestBody: { required: true, content: { 'application/octet-stream': {} } } }),
       responses: {
         [route.status ?? 200]: {
           description: 'Success',

@@ -67,7 +67,7 @@ export async function mergeBranch(
     throw new StrataError('bad-request', `branch ${pair.branch.name} cannot be merged into itself`);
   }
   if (options.undo === true && options.pick !== undefined) {
-    throw new StrataError('bad-request', 'cannot undo part of a merge: omit pick');
+    throw new StrataError('bad-request', 'cannot undo part of a merge: omit cherry_pick');
   }
   if (options.settle !== undefined) settleConflicts(parts.context.state, pair, options.settle);
   if (options.preview === true) return mergeAsAsked(parts, pair, options);

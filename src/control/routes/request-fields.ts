@@ -6,6 +6,7 @@
  *
  * docs/reference/api.md has the same information for users.
  */
+import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 
 export interface Fields {
@@ -106,6 +107,7 @@ export const branchCreateFields: Fields = {
     archived: 'served',
     init_source: 'served',
     expires_at: 'served',
+    disjoint_sequences: 'served',
     ids_apart: 'served',
     pg_version: 'served',
     upgrade_method: 'served',
@@ -150,6 +152,27 @@ export function refuseUnserved(body: unknown, fields: Fields, current?: unknown)
     }
     refuseMisspelt(name, at, (paths ??= pathsOf(fields, '')));
   });
+}
+
+/**
+ * Copies each renamed field to its former name, which released clients send and the control plane reads. `formerNames`
+ * maps current names to former ones, and `path` is the object's place in the body. Throws if the two values differ.
+ */
+export function withFormerNames<Fields extends object>(
+  fields: Fields,
+  path: string,
+  formerNames: NoInfer<Partial<Record<keyof Fields, keyof Fields & string>>>,
+): Fields {
+  const copy = { ...fields };
+  for (const [current, former] of Object.entries(formerNames) as [keyof Fields & string, keyof Fields & string][]) {
+    if (fields[current] === undefined) continue;
+    if (fields[former] !== undefined && !isDeepStrictEqual(fields[current], fields[former])) {
+      const names = `${path}.${current} and its former name ${path}.${former}`;
+      throw new StrataError('bad-request', `${names} have different values: omit ${former}`);
+    }
+    copy[former] = fields[current];
+  }
+  return copy;
 }
 
 function refuseIn(

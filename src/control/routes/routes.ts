@@ -17,7 +17,7 @@ import { withDefaultPgSettings, withPgSettings } from '../endpoints/pg-settings.
 import { checkPreloadLibraries } from './preload-routes.ts';
 import { updateProject } from '../projects/project-update.ts';
 import * as fields from './request-fields.ts';
-import { refuseUnserved } from './request-fields.ts';
+import { refuseUnserved, withFormerNames } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 import { registerSnapshots } from './snapshot-routes.ts';
@@ -182,7 +182,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const parent = branches.get(project.id, branch?.parent_id ?? branches.defaultBranch(project.id).id);
     const pgVersion = branch?.pg_version ?? parent.pg_version;
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, pgVersion, each)));
-    const options = { ...branch, annotation };
+    const options = { ...withFormerNames(branch ?? {}, 'branch', { disjoint_sequences: 'ids_apart' }), annotation };
     const upgraded = await control.upgrades.createBranch(project, options, checked);
     const created = upgraded ?? (await creator.create(project, options, checked));
     const endpoint = created.endpoints[0];

@@ -13,6 +13,7 @@ import { pointsOf, withComparedBranches } from '../diff/branch-rows.ts';
 import type { Control } from '../control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../diff/row-difference.ts';
 import { writePatch } from '../diff/row-patch.ts';
+import { withFormerNames } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 
@@ -64,7 +65,8 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
 /** Registers the merge route. It responds with 409 and the conflicts if they prevented the merge. */
 function registerMerge(api: FastifyInstance, control: Control): void {
   serve(api, 'POST /projects/:project/branches/:branch/merge', async ({ params, body, id }, reply) => {
-    const merge = await mergeBranch(control, params.project, params.branch, body.merge).catch((error: unknown) => {
+    const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
+    const merge = await mergeBranch(control, params.project, params.branch, options).catch((error: unknown) => {
       if (error instanceof FastForwardPossible) return error;
       throw error;
     });
@@ -92,7 +94,7 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       .slice(0, LISTED_CONFLICTS_MAX);
     const count = countConflicts(merge);
     const unlisted = `${conflicts.length} of ${count} conflicts are listed: resolve them to see the others`;
-    const isRefused = count > 0 && body.merge.preview !== true;
+    const isRefused = count > 0 && options.preview !== true;
     const answer: Omit<MergeAnswer, 'operations'> = {
       ...(isOne ? { db_name: first!.database } : {}),
       ...{ base_lsn: formatLsn(first!.baseLsn), source_lsn: formatLsn(merge.sourceLsn), lsn: formatLsn(merge.lsn) },
@@ -120,9 +122,9 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       ),
       notes: [
         ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
-        ...notesOnDefaultRules(body.merge, first!.unusedRules),
+        ...notesOnDefaultRules(options, first!.unusedRules),
         ...(count > conflicts.length ? [unlisted] : []),
-        ...(fastForward?.notes ?? notesOnUnknown(merge, body.merge.settle)),
+        ...(fastForward?.notes ?? notesOnUnknown(merge, options.settle)),
       ],
     };
     const ids = merge.operationId === undefined ? [] : [merge.operationId];
