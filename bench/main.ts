@@ -47,7 +47,7 @@ import { BenchedPlatform } from './harness/strata.ts';
 import { type Vanilla, withVanilla } from './harness/vanilla.ts';
 import { wake } from './compute/wake.ts';
 import { warmReads } from './compute/warm-reads.ts';
-import { wayIn } from './proxy/way-in.ts';
+import { proxyOverhead } from './proxy/proxy-overhead.ts';
 
 const QUESTIONS: Readonly<Record<string, (contenders: Contenders) => Promise<Row[]>>> = {
   'warm-reads': warmReads,
@@ -83,7 +83,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   scale: sizes,
   growth,
   space,
-  'way-in': wayIn,
+  'proxy-overhead': proxyOverhead,
   'forwarded-writes': forwardedWrites,
   'scale-up': scaleUp,
   pool,
@@ -98,6 +98,8 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
+/** Earlier names that `--only` still accepts. */
+const FORMER_NAMES = new Map([['way-in', 'proxy-overhead']]);
 
 interface Options {
   readonly quick: boolean;
@@ -130,7 +132,7 @@ const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
   names.some((name) => name.startsWith('shard-')) ||
-  ['space', 'way-in', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
+  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);
@@ -167,7 +169,7 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
 
 /** Returns the names in their declared order, because some benchmarks suspend the compute that others need. */
 function parseNames(text: string): string[] {
-  const given = text.split(',');
+  const given = text.split(',').map((name) => FORMER_NAMES.get(name) ?? name);
   const unknown = given.find((name) => !KNOWN.includes(name));
   if (unknown !== undefined) throw new InvalidArgumentError(`There is no question "${unknown}".`);
   return KNOWN.filter((name) => given.includes(name));

@@ -14,7 +14,7 @@ import { withVanilla } from '../harness/vanilla.ts';
 /** A per-endpoint loopback address (control/endpoints/endpoint-addresses.ts). */
 const ENDPOINT_ADDRESS = '127.16.0.1';
 
-export async function wayIn({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+export async function proxyOverhead({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const [rounds, seconds, scale] = quick ? [1, 3, 5] : [3, 10, 20];
   const directory = mkdtempSync(join(tmpdir(), 'strata-bench-'));
   chmodSync(directory, 0o755); // Postgres, which runs as another user, loads the shim
