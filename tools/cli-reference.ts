@@ -48,7 +48,10 @@ export async function cliReference(): Promise<string> {
   const blocks = [
     INTRODUCTION,
     '## Commands',
-    commandList(commands),
+    ...[...Map.groupBy(commands, (each) => each.helpGroup())].flatMap(([heading, group]) => [
+      heading,
+      commandList(group),
+    ]),
     '## Common options',
     'Each command below lists which of these options it accepts.',
     optionList(program, COMMON_OPTIONS),

@@ -53,55 +53,75 @@ interface Given {
   readonly exit: (code: number) => void;
 }
 
+type Loaders = Readonly<Record<string, (given: Given) => Promise<Command | undefined>>>;
+
 /**
- * Command loaders, in the order shown in help. Commands are imported on demand, because loading all of them takes
- * longer than most take to run.
+ * Command loaders, under the headings and in the order shown in help. Commands are imported on demand, because loading
+ * all of them takes longer than most take to run.
  */
-const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | undefined>>> = {
-  start: async ({ context, options }) =>
-    (await import('./admin/start.ts')).startCommand(context.environment, options.start),
-  stop: async ({ context }) => (await import('./admin/stop.ts')).stopCommand(context),
-  status: async ({ context, options }) => (await import('./admin/status.ts')).statusCommand(context, options.walLags),
-  projects: async ({ context }) => (await import('./projects/projects.ts')).projectsCommand(context),
-  use: async ({ context }) => (await import('./projects/use.ts')).useCommand(context),
-  branches: async ({ context }) => (await import('./branches/branches.ts')).branchesCommand(context),
-  snapshots: async ({ context }) => (await import('./branches/snapshots.ts')).snapshotsCommand(context),
-  shards: async ({ context }) => (await import('./shards/shards.ts')).shardsCommand(context),
-  databases: async ({ context }) => (await import('./projects/databases.ts')).databasesCommand(context),
-  roles: async ({ context }) => (await import('./projects/roles.ts')).rolesCommand(context),
-  extensions: async ({ context, options }) =>
-    (await import('./projects/extensions.ts')).extensionsCommand(context, options.packages),
-  endpoints: async ({ context }) => (await import('./projects/endpoints.ts')).endpointsCommand(context),
-  safekeepers: async ({ context }) => (await import('./admin/safekeepers.ts')).safekeepersCommand(context),
-  storage: async ({ context }) => (await import('./admin/storage.ts')).storageCommand(context),
-  import: async ({ context }) => (await import('./data/import.ts')).importCommand(context),
-  dump: async ({ context, passedOn }) => (await import('./data/dump.ts')).dumpCommand(context, passedOn),
-  'connection-string': async ({ context }) => (await import('./projects/connect.ts')).connectionStringCommand(context),
-  psql: async ({ context, passedOn, exit }) =>
-    (await import('./projects/connect.ts')).psqlCommand(context, passedOn, exit),
-  exec: async ({ context, passedOn, exit }) => (await import('./leases/exec.ts')).execCommand(context, passedOn, exit),
-  'test-platform': async ({ context }) => (await import('./leases/test-platform.ts')).testPlatformCommand(context),
-  'reset-password': async ({ context }) => (await import('./projects/connect.ts')).resetPasswordCommand(context),
-  'api-keys': async ({ context }) => (await import('./admin/api-keys.ts')).apiKeysCommand(context),
-  console: async ({ context }) => (await import('./admin/console.ts')).consoleCommand(context),
-  backup: async ({ context, options }) =>
-    (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
-  doctor: async ({ context, exit }) => (await import('./admin/doctor.ts')).doctorCommand(context, exit),
-  operations: async ({ context }) => (await import('./projects/operations.ts')).operationsCommand(context),
-  audit: async ({ context }) => (await import('./admin/audit.ts')).auditCommand(context),
-  logs: async ({ context }) => (await import('./admin/logs.ts')).logsCommand(context),
-  completion: async ({ context }) => (await import('./completion.ts')).completionCommand(context),
-  wal: async ({ context, options: { wal }, exit }) =>
-    wal && (await import('./admin/wal.ts')).walCommand(context, wal, exit),
-  export: async ({ context, options: { export: tool } }) =>
-    tool && (await import('./data/export.ts')).exportCommand(context, tool),
-  scrub: async ({ context, options: { scrub }, exit }) =>
-    scrub && (await import('./admin/scrub.ts')).scrubCommand(context, scrub, exit),
-  cluster: async ({ context, options: { cluster } }) =>
-    cluster && (await import('./admin/cluster.ts')).clusterCommand(context, cluster),
-  run: async ({ context, options: { cluster } }) =>
-    cluster && (await import('./admin/run.ts')).runCommand(context.environment, cluster.run),
+const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
+  Platform: {
+    start: async ({ context, options }) =>
+      (await import('./admin/start.ts')).startCommand(context.environment, options.start),
+    stop: async ({ context }) => (await import('./admin/stop.ts')).stopCommand(context),
+    status: async ({ context, options }) => (await import('./admin/status.ts')).statusCommand(context, options.walLags),
+    console: async ({ context }) => (await import('./admin/console.ts')).consoleCommand(context),
+    'api-keys': async ({ context }) => (await import('./admin/api-keys.ts')).apiKeysCommand(context),
+    safekeepers: async ({ context }) => (await import('./admin/safekeepers.ts')).safekeepersCommand(context),
+    cluster: async ({ context, options: { cluster } }) =>
+      cluster && (await import('./admin/cluster.ts')).clusterCommand(context, cluster),
+    run: async ({ context, options: { cluster } }) =>
+      cluster && (await import('./admin/run.ts')).runCommand(context.environment, cluster.run),
+  },
+  'Projects and branches': {
+    projects: async ({ context }) => (await import('./projects/projects.ts')).projectsCommand(context),
+    use: async ({ context }) => (await import('./projects/use.ts')).useCommand(context),
+    branches: async ({ context }) => (await import('./branches/branches.ts')).branchesCommand(context),
+    snapshots: async ({ context }) => (await import('./branches/snapshots.ts')).snapshotsCommand(context),
+    shards: async ({ context }) => (await import('./shards/shards.ts')).shardsCommand(context),
+    endpoints: async ({ context }) => (await import('./projects/endpoints.ts')).endpointsCommand(context),
+    databases: async ({ context }) => (await import('./projects/databases.ts')).databasesCommand(context),
+    roles: async ({ context }) => (await import('./projects/roles.ts')).rolesCommand(context),
+    extensions: async ({ context, options }) =>
+      (await import('./projects/extensions.ts')).extensionsCommand(context, options.packages),
+  },
+  'Connections and tests': {
+    'connection-string': async ({ context }) =>
+      (await import('./projects/connect.ts')).connectionStringCommand(context),
+    psql: async ({ context, passedOn, exit }) =>
+      (await import('./projects/connect.ts')).psqlCommand(context, passedOn, exit),
+    'reset-password': async ({ context }) => (await import('./projects/connect.ts')).resetPasswordCommand(context),
+    exec: async ({ context, passedOn, exit }) =>
+      (await import('./leases/exec.ts')).execCommand(context, passedOn, exit),
+    'test-platform': async ({ context }) => (await import('./leases/test-platform.ts')).testPlatformCommand(context),
+  },
+  'Import, export and backup': {
+    import: async ({ context }) => (await import('./data/import.ts')).importCommand(context),
+    dump: async ({ context, passedOn }) => (await import('./data/dump.ts')).dumpCommand(context, passedOn),
+    export: async ({ context, options: { export: tool } }) =>
+      tool && (await import('./data/export.ts')).exportCommand(context, tool),
+    backup: async ({ context, options }) =>
+      (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
+  },
+  'Monitoring and troubleshooting': {
+    logs: async ({ context }) => (await import('./admin/logs.ts')).logsCommand(context),
+    operations: async ({ context }) => (await import('./projects/operations.ts')).operationsCommand(context),
+    audit: async ({ context }) => (await import('./admin/audit.ts')).auditCommand(context),
+    storage: async ({ context }) => (await import('./admin/storage.ts')).storageCommand(context),
+    doctor: async ({ context, exit }) => (await import('./admin/doctor.ts')).doctorCommand(context, exit),
+    scrub: async ({ context, options: { scrub }, exit }) =>
+      scrub && (await import('./admin/scrub.ts')).scrubCommand(context, scrub, exit),
+    wal: async ({ context, options: { wal }, exit }) =>
+      wal && (await import('./admin/wal.ts')).walCommand(context, wal, exit),
+  },
+  Help: {
+    completion: async ({ context }) => (await import('./completion.ts')).completionCommand(context),
+  },
 };
+
+const COMMANDS = Object.entries(COMMAND_GROUPS).flatMap(([heading, loaders]) =>
+  Object.entries(loaders).map(([name, load]) => ({ name, heading, load })),
+);
 
 /** Runs one command and resolves to the exit code. `commandLine` excludes the executable's name. */
 export async function runCli(commandLine: readonly string[], options: CliOptions): Promise<number> {
@@ -113,18 +133,18 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
   const isJson = /(^|\n)(-o|--output)[\n=]?json(\n|$)/.test(ours.join('\n'));
   let exitCode = 0;
   const given: Given = { context, options, passedOn, exit: (code) => (exitCode = code) };
-  const build = async (names: readonly string[]): Promise<Command> => {
-    const program = await buildProgram(names, given);
+  const build = async (entries: typeof COMMANDS): Promise<Command> => {
+    const program = await buildProgram(entries, given);
     prepare(program, isJson ? { ...context, printError: () => {} } : context);
     return program;
   };
   // Load every command whose name appears on the command line. A match may be only an option's value.
-  const named = Object.keys(COMMANDS).filter((name) => ours.includes(name) || ours.includes(SHORT_NAMES[name] ?? name));
+  const named = COMMANDS.filter(({ name }) => ours.includes(name) || ours.includes(SHORT_NAMES[name] ?? name));
   try {
     let program = await build(named);
     let ordered = moveOptions(program, ours);
-    if (!named.includes(ordered[0] ?? '')) {
-      program = await build(Object.keys(COMMANDS));
+    if (!named.some(({ name }) => name === ordered[0])) {
+      program = await build(COMMANDS);
       ordered = moveOptions(program, ours);
     }
     if (passedOn.length > 0 && !['psql', 'dump', 'exec', 'complete'].includes(ordered[0] ?? '')) {
@@ -143,21 +163,26 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
 /** Builds all commands with their help and aliases, for tools that inspect the command tree. */
 export async function commandTree(options: CliOptions & { readonly context: CliContext }): Promise<Command> {
   const { context } = options;
-  const program = await buildProgram(Object.keys(COMMANDS), { context, options, passedOn: [], exit: () => {} });
+  const program = await buildProgram(COMMANDS, { context, options, passedOn: [], exit: () => {} });
   prepare(program, context);
   return program;
 }
 
-async function buildProgram(names: readonly string[], given: Given): Promise<Command> {
+async function buildProgram(entries: typeof COMMANDS, given: Given): Promise<Command> {
   const { context, options, passedOn } = given;
   const program = new Command('strata')
     .description('self-hosted serverless Postgres with branching')
     .version(options.version)
+    .commandsGroup('Help:')
+    .helpCommand(true)
     .addHelpText('after', '\nExample:\n  $ strata branches create dev\n  $ strata psql dev');
-  for (const command of await Promise.all(names.map((name) => COMMANDS[name]!(given)))) {
+  const commands = await Promise.all(
+    entries.map(async ({ heading, load }) => (await load(given))?.helpGroup(`${heading}:`)),
+  );
+  for (const command of commands) {
     if (command !== undefined) program.addCommand(command);
   }
-  if (names.length === Object.keys(COMMANDS).length) {
+  if (entries.length === COMMANDS.length) {
     const { completeCommand } = await import('./completion.ts');
     program.addCommand(completeCommand(context, passedOn), { hidden: true });
   }
