@@ -19,7 +19,9 @@ complete -o default -F _strata strata`,
   zsh: `#compdef strata
 _strata() { compadd -- \${(f)"$("\${words[1]}" complete -- "\${(@)words[2,CURRENT]}" 2>/dev/null)"} || _files; }
 compdef _strata strata`,
-  fish: `complete -c strata -f -a '(set -l words (commandline -opc) (commandline -ct); $words[1] complete -- $words[2..] 2>/dev/null)'`,
+  fish:
+    `complete -c strata -f -a '(set -l words (commandline -opc) (commandline -ct); ` +
+    `$words[1] complete -- $words[2..] 2>/dev/null)'`,
 } as const;
 
 type Shell = keyof typeof SCRIPTS;

@@ -146,13 +146,15 @@ export const diffRoutes = {
   },
   'GET /projects/:project/branches/:branch/compare_objects': {
     summary:
-      'List the tables, columns, grants and other schema objects that were added, removed, changed or renamed, compared with another branch or point in time',
+      'List the tables, columns, grants and other schema objects that were added, removed, changed or renamed, ' +
+      'compared with another branch or point in time',
     query: comparisonQuery,
     response: schemaDifference,
   },
   'GET /projects/:project/branches/:branch/compare_rows': {
     summary:
-      'List the rows that differ from another branch or point in time. With format=sql, return the SQL that turns the base rows into this branch’s rows.',
+      'List the rows that differ from another branch or point in time. ' +
+      'With format=sql, return the SQL that turns the base rows into this branch’s rows.',
     // A read-only key grants access to metadata, not to user data.
     access: { scope: 'all' },
     /** `rows` is the number of rows to return per table. */

@@ -95,7 +95,8 @@ export const importRoutes = {
   },
   'POST /database_imports': {
     summary:
-      'Import a database into a new project or an existing branch. The import runs in the background. Without a connection string, the import waits for a dump upload.',
+      'Import a database into a new project or an existing branch. The import runs in the background. ' +
+      'Without a connection string, the import waits for a dump upload.',
     body: object({ import: databaseImportRequest }, ['import']),
     status: 201,
     response: databaseImportResponse,

@@ -114,7 +114,8 @@ const mergeResponse = record(
           key: described(list(text), 'The columns that identify a row. Present with rows.'),
           rows: described(
             list(changedRow),
-            'The first rows that the merge writes, if the request has rows. An update has only the key and the written columns, and lacks new values that a rule computes. Values are cut off after 1000 characters.',
+            'The first rows that the merge writes, if the request has rows. An update has only the key and the ' +
+              'written columns, and lacks new values that a rule computes. Values are cut off after 1000 characters.',
           ),
         },
       ),
@@ -130,7 +131,8 @@ const mergeResponse = record(
     db_name: described(text, 'Absent if several databases were merged'),
     remaining: described(
       count,
-      'The number of rows that the verification pass found to differ from what the merge wrote. Absent if there are conflicts.',
+      'The number of rows that the verification pass found to differ from what the merge wrote. ' +
+        'Absent if there are conflicts.',
     ),
     resolved_conflicts: described(
       list(resolvedConflict),
@@ -189,11 +191,13 @@ const mergeRequest = exactObject(
     undo: flag,
     fast_forward: described(
       flag,
-      'Replace the contents of this branch with those of the source, which restarts its computes. Fails with 409 if this branch has changes of its own.',
+      'Replace the contents of this branch with those of the source, which restarts its computes. ' +
+        'Fails with 409 if this branch has changes of its own.',
     ),
     source_lsn: described(
       shortText,
-      'The source_lsn of a preview. The merge fails with 409 if rows or schemas of the source branch have changed since.',
+      'The source_lsn of a preview. ' +
+        'The merge fails with 409 if rows or schemas of the source branch have changed since.',
     ),
     lsn: described(
       shortText,
@@ -236,7 +240,8 @@ export const mergeRoutes = {
   },
   'POST /projects/:project/branches/:branch/merge': {
     summary:
-      'Merge the changes of another branch into this branch, or preview the merge. If there are conflicts, the merge fails with 409 and changes nothing.',
+      'Merge the changes of another branch into this branch, or preview the merge. ' +
+      'If there are conflicts, the merge fails with 409 and changes nothing.',
     body: exactObject({ merge: mergeRequest }, ['merge']),
     response: mergeResponse,
   },

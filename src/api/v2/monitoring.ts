@@ -90,7 +90,8 @@ export type ComputeResources = Static<typeof computeResources>;
 export const monitoringRoutes = {
   'GET /events': {
     summary:
-      'Stream server-sent events until the client disconnects: "change" after any change, and "sample" when new metrics are available',
+      'Stream server-sent events until the client disconnects: ' +
+      '"change" after any change, and "sample" when new metrics are available',
     access: { reach: 'own' },
     contentType: 'text/event-stream',
     response: text,

@@ -18,7 +18,10 @@ export async function readComputeResources(api: PlatformClient): Promise<Compute
 
 export function describeCaches(caches: ComputeResources['caches']): string {
   const { limit_size: limit, shared_size: shared, private_size: own } = caches;
-  return `${formatBytes(shared + own)} of ${formatBytes(limit)} (${formatBytes(shared)} shared, ${formatBytes(own)} private)`;
+  return (
+    `${formatBytes(shared + own)} of ${formatBytes(limit)} (${formatBytes(shared)} shared, ` +
+    `${formatBytes(own)} private)`
+  );
 }
 
 export function describeMemory(memory: ComputeResources['memory']): string {

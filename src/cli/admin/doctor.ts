@@ -68,7 +68,9 @@ async function silentServices({ api, file }: SelectedPlatform): Promise<Finding[
     .map(({ name, address }) => ({
       about: name,
       problem: `not responding at ${address}`,
-      next_step: `the platform restarts it automatically; run "strata logs ${name.replace(' ', '-')}" to see why it stopped`,
+      next_step:
+        'the platform restarts it automatically; ' +
+        `run "strata logs ${name.replace(' ', '-')}" to see why it stopped`,
       is_mended: false,
     }));
 }

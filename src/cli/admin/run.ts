@@ -229,7 +229,8 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
     .addOption(
       new Option(
         '--join-token-file <file>',
-        'file with the token from "strata cluster token", for the first start; STRATA_JOIN_TOKEN can hold the token instead',
+        'file with the token from "strata cluster token", for the first start; ' +
+          'STRATA_JOIN_TOKEN can hold the token instead',
       ).env('STRATA_JOIN_TOKEN_FILE'),
     )
     .addOption(

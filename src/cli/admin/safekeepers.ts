@@ -56,7 +56,8 @@ export function safekeepersCommand(context: CliContext): Command {
   );
   const rebuild = platformCommand(
     'rebuild',
-    'recover from the permanent loss of a majority: abandon the lost safekeepers and rebuild the WAL from the remaining copies',
+    'recover from the permanent loss of a majority: ' +
+      'abandon the lost safekeepers and rebuild the WAL from the remaining copies',
     { examples: ['strata safekeepers rebuild 2 3', 'strata safekeepers rebuild 2 3 --accept-loss'] },
   )
     .argument(
@@ -123,7 +124,8 @@ async function rebuildWithout(
       ...(logs.length === 0 ? ['no WAL needs to be rebuilt'] : [table]),
       ...damaged,
       ...refused,
-      `commits after these LSNs are lost if they were stored only on ${ids.length === 0 ? 'the lost copies' : 'the abandoned safekeepers'}`,
+      'commits after these LSNs are lost if they were stored only on ' +
+        (ids.length === 0 ? 'the lost copies' : 'the abandoned safekeepers'),
       ...(found.done && aside.length > 0 ? [`the old files were moved to ${aside.join(', ')}`] : []),
     ].join('\n');
   });

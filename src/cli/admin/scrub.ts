@@ -129,20 +129,24 @@ function adviceFor(
   if (left.some(({ where }) => where === 'local')) {
     advice.push(
       options.repair
-        ? 'strata: could not repair the remaining layers; see logs/pageserver.log for the reason. Branch or export the data that is still readable'
-        : 'strata: corrupt local layers are repaired from the object store or WAL when they are next read; run "strata scrub --repair" to repair them now',
+        ? 'strata: could not repair the remaining layers; see logs/pageserver.log for the reason. ' +
+            'Branch or export the data that is still readable'
+        : 'strata: corrupt local layers are repaired from the object store or WAL when they are next read; ' +
+            'run "strata scrub --repair" to repair them now',
     );
   }
   if (left.some(({ where }) => where === 'object store')) {
     advice.push(
       options.repair
-        ? 'strata: no other copy of the remaining objects exists; see logs/pageserver.log for details. If a backup of the object store has them, restore them under the same names and scrub again'
+        ? 'strata: no other copy of the remaining objects exists; see logs/pageserver.log for details. ' +
+            'If a backup of the object store has them, restore them under the same names and scrub again'
         : 'strata: run "strata scrub --repair" to upload the objects again from local layers or WAL',
     );
   }
   if (differences.length + fileDifferences.length > 0) {
     advice.push(
-      'strata: pages and files that differ from the WAL were stored incorrectly: keep the data directory and the WAL, and report the problem with the seed; a branch created before the reported LSN may be intact',
+      'strata: pages and files that differ from the WAL were stored incorrectly: keep the data directory and the ' +
+        'WAL, and report the problem with the seed; a branch created before the reported LSN may be intact',
     );
   }
   if (orphans.length > orphansDeleted) advice.push('strata: run "strata scrub --delete-orphans" to delete the orphans');
@@ -181,7 +185,8 @@ function toText(report: ScrubReport): string {
         'object store',
         report.objectStore === undefined
           ? 'none'
-          : `${formatCount(remote.layers, 'layer')}, ${formatBytes(remote.bytes)}; ${report.evictedLayers} not cached locally; ${report.objectStore}`,
+          : `${formatCount(remote.layers, 'layer')}, ${formatBytes(remote.bytes)}; ` +
+            `${report.evictedLayers} not cached locally; ${report.objectStore}`,
       ],
       ['WAL', `${formatCount(report.wal.objects, 'object')}, ${formatBytes(report.wal.bytes)}`],
       ['orphans', `${orphans.length}, ${formatBytes(orphanBytes)}${deleted}`],
@@ -211,7 +216,9 @@ function replayFields(replay: ScrubReport['replays'][number]): [string, string][
   const { fromLsn, toLsn, walBytes, compared, fromWalAlone, refused, files, skipped } = replay;
   if (skipped !== undefined || fromLsn === undefined || toLsn === undefined)
     return [[name, `none compared: ${skipped ?? 'no WAL'}`]];
-  const part = `${formatBytes(toLsn - fromLsn)} of ${formatBytes(walBytes)} of its WAL, ${formatLsn(fromLsn)} to ${formatLsn(toLsn)}`;
+  const part =
+    `${formatBytes(toLsn - fromLsn)} of ${formatBytes(walBytes)} of its WAL, ` +
+    `${formatLsn(fromLsn)} to ${formatLsn(toLsn)}`;
   const notMade = refused === 0 ? '' : `; ${refused} more could not be rebuilt`;
   return [
     [name, `${formatCount(compared, 'page version')} compared with ${part}`],

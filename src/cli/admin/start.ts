@@ -52,7 +52,8 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     .option('--http-port <port>', 'port for the HTTP API and the console', wholeNumber(1, 65_535), DEFAULT_HTTP_PORT)
     .option(
       '--host <address>',
-      'allow remote access on this address, or on all addresses with 0.0.0.0; remote clients must use TLS (default: local access only)',
+      'allow remote access on this address, or on all addresses with 0.0.0.0; ' +
+        'remote clients must use TLS (default: local access only)',
       notEmpty,
     )
     .option(
@@ -63,18 +64,21 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     .option('--tls-key <file>', 'private key of the TLS certificate', notEmpty)
     .option(
       '--safekeepers <count>',
-      'number of safekeepers, the processes that store WAL; a commit needs a majority of them (default: the current number, 1 at the first start)',
+      'number of safekeepers, the processes that store WAL; a commit needs a majority of them ' +
+        '(default: the current number, 1 at the first start)',
       oneOf(SAFEKEEPER_COUNTS),
     )
     .option(
       '--pg-version <major>',
-      `Postgres major version for new projects: ${PG_VERSIONS.join(', ')} (default: 17, or the version in --pg-bin-dir)`,
+      `Postgres major version for new projects: ${PG_VERSIONS.join(', ')} ` +
+        '(default: 17, or the version in --pg-bin-dir)',
       oneOf(PG_VERSIONS),
     )
     .option('--pg-bin-dir <directory>', 'use the Postgres binaries in this directory instead of those from npm')
     .option(
       '--allow-extensions <names>',
-      'comma-separated extensions and output plugins that project owners may use, in addition to those that "strata extensions" lists as allowed',
+      'comma-separated extensions and output plugins that project owners may use, ' +
+        'in addition to those that "strata extensions" lists as allowed',
       notEmpty,
     )
     .option(
@@ -85,17 +89,20 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     )
     .option(
       '--object-store <url>',
-      'durable storage for history: a directory, or s3://bucket/prefix?endpoint=… (default: the object store used last, else one in the data directory)',
+      'durable storage for history: a directory, or s3://bucket/prefix?endpoint=… ' +
+        '(default: the object store used last, else one in the data directory)',
       notEmpty,
     )
     .option(
       '--refill-object-store',
-      'accept an empty object store after its contents were lost, and refill it with the data that remains on the local disk',
+      'accept an empty object store after its contents were lost, ' +
+        'and refill it with the data that remains on the local disk',
       false,
     )
     .option(
       '--state <url>',
-      'Postgres server for the metadata database, as postgres://user@host/database; "file" moves the metadata back to the data directory (default: STRATA_STATE, else the location used last)',
+      'Postgres server for the metadata database, as postgres://user@host/database; ' +
+        '"file" moves the metadata back to the data directory (default: STRATA_STATE, else the location used last)',
       notEmpty,
     )
     .option(
@@ -105,22 +112,26 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     )
     .option(
       '--compute-cache-size <size>',
-      'size limit of the page cache that each compute keeps on the local disk, such as 10GB (default: only the limit of --compute-disk)',
+      'size limit of the page cache that each compute keeps on the local disk, such as 10GB ' +
+        '(default: only the limit of --compute-disk)',
       computeCacheSize,
     )
     .option(
       '--compute-disk <size>',
-      'disk space for the caches of all computes together, such as 100GB; the least recently used are removed first (default: half of the file system)',
+      'disk space for the caches of all computes together, such as 100GB; ' +
+        'the least recently used are removed first (default: half of the file system)',
       totalForComputes,
     )
     .option(
       '--compute-memory <size>',
-      'memory for all computes together, such as 8GB; at the limit, idle endpoints are suspended early and wakes wait (default: 85% of the memory of the machine or container, less 512MB)',
+      'memory for all computes together, such as 8GB; at the limit, idle endpoints are suspended early and wakes ' +
+        'wait (default: 85% of the memory of the machine or container, less 512MB)',
       totalForComputes,
     )
     .option(
       '--wal-limit <size>',
-      'maximum WAL per branch that safekeepers hold until its pages are in the object store, such as 4GB; commits are throttled above a quarter of the limit and blocked at the limit (default: 16GB)',
+      'maximum WAL per branch that safekeepers hold until its pages are in the object store, such as 4GB; ' +
+        'commits are throttled above a quarter of the limit and blocked at the limit (default: 16GB)',
       walLimit,
     )
     .addOption(outputOption())
@@ -181,7 +192,8 @@ export function oneOf(values: readonly number[]): (text: string) => number {
 export function refusePassword(state: string): void {
   if (state === 'file' || readConnectionString(state)['password'] === undefined) return;
   throw new CliError(
-    '--state must not contain a password, because other users of this machine could read it: put the URL in STRATA_STATE, or the password in PGPASSWORD or ~/.pgpass',
+    '--state must not contain a password, because other users of this machine could read it: ' +
+      'put the URL in STRATA_STATE, or the password in PGPASSWORD or ~/.pgpass',
     2,
   );
 }

@@ -212,7 +212,9 @@ function walState(lag: WalLag, { ingest, keep }: BackpressureLimits): WalState {
 function describeWal(lags: readonly WalLag[]): string {
   const sum = (of: (lag: WalLag) => number): string => formatBytes(lags.reduce((total, lag) => total + of(lag), 0));
   const kept = `up to ${sum((lag) => lag.keptBytes)} on each safekeeper`;
-  const waiting = `${sum((lag) => lag.notInPagesBytes ?? 0)} not yet ingested, ${sum((lag) => lag.notOffloadedBytes)} not yet in the object store`;
+  const waiting =
+    `${sum((lag) => lag.notInPagesBytes ?? 0)} not yet ingested, ` +
+    `${sum((lag) => lag.notOffloadedBytes)} not yet in the object store`;
   return `${formatCount(lags.length, 'branch', 'branches')}: ${kept}, ${waiting}`;
 }
 

@@ -49,7 +49,8 @@ async function stopPlatform(directory: string, timeoutSeconds: number): Promise<
   const pause = async (): Promise<void> => {
     if (performance.now() < deadlineMs) return sleep(POLL_MS);
     throw new CliError(
-      `the platform in ${directory} is still running after ${timeoutSeconds} s: run "strata logs platform" to see what it is waiting for`,
+      `the platform in ${directory} is still running after ${timeoutSeconds} s: ` +
+        'run "strata logs platform" to see what it is waiting for',
       1,
       { code: 'TIMEOUT' },
     );

@@ -103,7 +103,10 @@ async function storageOfDeleted(api: PlatformClient): Promise<string[]> {
       const size = formatBytes(
         branches.reduce((sum, branch) => sum + branch.history_size + branch.compute_cache_size, 0),
       );
-      return `deleted project ${name} uses ${size} until ${until}; to free the space now: strata projects delete --now ${id}`;
+      return (
+        `deleted project ${name} uses ${size} until ${until}; to free the space now: ` +
+        `strata projects delete --now ${id}`
+      );
     }),
   );
 }

@@ -306,7 +306,8 @@ function progressPrinter(context: CliContext): (progress: WalProgress) => void {
     const percent = Math.floor((100 * (at - startLsn)) / Math.max(endLsn - startLsn, 1));
     const speed = (at - startLsn) / ((nowMs - startedMs) / 1000);
     context.printError(
-      `${percent} %, ${formatLsn(at)} of ${formatLsn(endLsn)}, ${records} records, ${mismatches} mismatches, ${formatBytes(speed)}/s`,
+      `${percent} %, ${formatLsn(at)} of ${formatLsn(endLsn)}, ${records} records, ${mismatches} mismatches, ` +
+        `${formatBytes(speed)}/s`,
     );
   };
 }
@@ -386,7 +387,8 @@ function recordLine(record: DumpedRecord): string {
   const { rmgr, type, description, recordBytes, totalBytes, xid, blocks } = record;
   const length = `len (rec/tot): ${String(recordBytes).padStart(6)}/${String(totalBytes).padStart(6)}`;
   const place = `lsn: ${paddedLsn(record.lsn)}, prev ${paddedLsn(record.prevLsn)}`;
-  let line = `rmgr: ${rmgr.padEnd(11)} ${length}, tx: ${String(xid).padStart(10)}, ${place}, desc: ${type} ${description}`;
+  const tx = String(xid).padStart(10);
+  let line = `rmgr: ${rmgr.padEnd(11)} ${length}, tx: ${tx}, ${place}, desc: ${type} ${description}`;
   for (const { id, spc, db, rel, fork, blk, image } of blocks) {
     const forkName = fork === 0 ? '' : ` fork ${FORK_NAMES[fork] ?? fork}`;
     line += `, blkref #${id}: rel ${spc}/${db}/${rel}${forkName} blk ${blk}`;

@@ -47,7 +47,8 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .option('--schema-only', 'copy the schema and roles of the parent, but no rows')
     .option(
       '--disjoint-sequences',
-      'give the branch sequence ranges that are disjoint from those of its parent, so that rows inserted in both can be merged',
+      'give the branch sequence ranges that are disjoint from those of its parent, ' +
+        'so that rows inserted in both can be merged',
     )
     .option('--no-endpoint', 'do not create an endpoint; clients cannot connect to a branch without one')
     .action(async (_, options: CreateOptions) => {

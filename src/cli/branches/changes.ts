@@ -249,7 +249,9 @@ function sideText(changes: BranchChanges, tables: readonly TableChange[], withCa
   const { branch, fromLsn, toLsn, statusPages } = changes;
   const pages = tables.reduce((sum, table) => sum + table.pages, 0);
   const status = statusPages === 0 ? '' : `, plus ${formatCount(statusPages, 'transaction status page')}`;
-  const head = `${branch.name}, from ${fromLsn} to ${toLsn}: ${formatCount(pages, 'page')}, ${formatBytes(pages * BLOCK_SIZE)}${status}`;
+  const head =
+    `${branch.name}, from ${fromLsn} to ${toLsn}: ` +
+    `${formatCount(pages, 'page')}, ${formatBytes(pages * BLOCK_SIZE)}${status}`;
   const shown = tables.filter((table) => withCatalogs || !table.isCatalog);
   const catalogs = tables.filter((table) => !withCatalogs && table.isCatalog);
   const rows = shown.map((table) =>

@@ -39,7 +39,8 @@ export function deleteCommand(context: CliContext, ask: () => Ask): Command {
       show(context, options, deleted.branch, () =>
         recovery === undefined
           ? `deleted ${name} permanently`
-          : `deleted ${name}; recoverable until ${recovery.recoverable_until} with: strata branches recover ${branch.id}`,
+          : `deleted ${name}; recoverable until ${recovery.recoverable_until} with: ` +
+            `strata branches recover ${branch.id}`,
       );
     });
 }

@@ -79,7 +79,8 @@ export function textOf(answer: MergeAnswer, told: Told): string {
     ...(remaining === 0 ? [] : [`rows that differ from what the merge wrote: ${remaining}`]),
     ...(preview && (isChange || conflicts.length > 0)
       ? [
-          `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; to fail if ${into} has changed: --target-lsn ${answer.lsn}`,
+          `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; to fail if ${into} has changed: ` +
+            `--target-lsn ${answer.lsn}`,
         ]
       : []),
     ...(conflicts.length === 0

@@ -121,7 +121,8 @@ async function restore(
         : [
             [
               'Postgres',
-              `${restored.branch.pg_version}; what was written under ${backup.pg_version} stays in branch ${backup.name}`,
+              `${restored.branch.pg_version}; ` +
+                `what was written under ${backup.pg_version} stays in branch ${backup.name}`,
             ] as const,
           ]),
       ['previous state', `kept as branch ${backup.name}`],

@@ -47,7 +47,8 @@ export function rowDiffCommand(context: CliContext): Command {
     .option('--table <name>', 'compare only this table, given as name or schema.name')
     .option(
       '--rows [count]',
-      `show up to this many rows per table, with old and new values (${SHOWN_ROWS} if the count is omitted, at most 1000)`,
+      `show up to this many rows per table, with old and new values (${SHOWN_ROWS} if the count is omitted, ` +
+        'at most 1000)',
       parseRows,
     )
     .option('--sql', 'print SQL that changes the rows of the base to match the branch', false)

@@ -41,7 +41,8 @@ export function platformCommand(name: string, description: string, help: string 
     .description(description)
     .option(
       '--data-dir <directory>',
-      'data directory of the platform (default: STRATA_DATA_DIR, else .strata in the current directory or a parent, else the directory of the only running platform)',
+      'data directory of the platform (default: STRATA_DATA_DIR, ' +
+        'else .strata in the current directory or a parent, else the directory of the only running platform)',
     )
     .addOption(outputOption())
     .addHelpText('after', helpText(help));
@@ -56,7 +57,8 @@ export function projectCommand(name: string, description: string, help: string |
   const option = '--project <project>';
   return platformCommand(name, description, help).option(
     option,
-    'name or ID of the project (default: STRATA_PROJECT, else the project selected with "strata use", else the only project)',
+    'name or ID of the project ' +
+      '(default: STRATA_PROJECT, else the project selected with "strata use", else the only project)',
   );
 }
 

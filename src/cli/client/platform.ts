@@ -108,7 +108,8 @@ export function findPlatform(directory: string): RunningPlatform {
   const dataDirectory = resolve(directory);
   if (!existsSync(dataDirectory)) {
     throw new CliError(
-      `there is no data directory ${dataDirectory}: start the platform with "strata start", or specify another directory with --data-dir or STRATA_DATA_DIR`,
+      `there is no data directory ${dataDirectory}: ` +
+        'start the platform with "strata start", or specify another directory with --data-dir or STRATA_DATA_DIR',
       1,
       { code: 'NOT_RUNNING' },
     );
@@ -117,7 +118,8 @@ export function findPlatform(directory: string): RunningPlatform {
   const key = readText(join(dataDirectory, API_KEY_FILE_NAME))?.trim();
   if (key === undefined || key === '') {
     throw new CliError(
-      `${dataDirectory} is not the data directory of a platform (it has no ${API_KEY_FILE_NAME}): specify the correct directory with --data-dir or STRATA_DATA_DIR`,
+      `${dataDirectory} is not the data directory of a platform (it has no ${API_KEY_FILE_NAME}): ` +
+        'specify the correct directory with --data-dir or STRATA_DATA_DIR',
       1,
       { code: 'NOT_RUNNING' },
     );
@@ -231,7 +233,8 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') next = 'set STRATA_API_URL to a name that the certificate covers';
     else if (/CERT|SIGNATURE/.test(code)) {
       next =
-        "set NODE_EXTRA_CA_CERTS to a copy of tls/cert.pem from the control plane's data directory, or to the authority of your own certificate";
+        "set NODE_EXTRA_CA_CERTS to a copy of tls/cert.pem from the control plane's data directory, " +
+        'or to the authority of your own certificate';
     }
     return new CliError(`could not reach ${this.origin} (${message || code}): ${next}`, 1, {
       cause,

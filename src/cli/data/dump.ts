@@ -44,7 +44,8 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
     .option('--file <file>', 'output file (default: standard output)')
     .option(
       '--pg-dump <path>',
-      'path of the pg_dump to use (default: an installed pg_dump that matches the version of the branch, or the bundled one)',
+      'path of the pg_dump to use ' +
+        '(default: an installed pg_dump that matches the version of the branch, or the bundled one)',
     )
     .action(async (wanted: string | undefined, options: DumpOptions) => {
       const scope = await openProject(context, options);

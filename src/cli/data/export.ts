@@ -68,7 +68,8 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       });
       if (point.is_sharded === true) {
         throw new CliError(
-          `cannot export branch ${branch.name} as a data directory because it is or was sharded: use "strata dump" instead`,
+          `cannot export branch ${branch.name} as a data directory because it is or was sharded: ` +
+            'use "strata dump" instead',
         );
       }
       const startedMs = context.now();
@@ -135,6 +136,7 @@ function askedPoint(context: CliContext, { lsn, at }: ExportOptions): AskedPoint
 function assertRoleName(name: string): void {
   if (name !== '' && Buffer.byteLength(name) <= 63 && !/["\u0000-\u001f]/.test(name) && !name.startsWith('pg_')) return;
   const rule =
-    'the name must be 1 to 63 bytes long, must not contain double quotes or control characters, and must not begin with pg_';
+    'the name must be 1 to 63 bytes long, must not contain double quotes or control characters, ' +
+    'and must not begin with pg_';
   throw new CliError(`--superuser ${JSON.stringify(name)} cannot be the name of a superuser: ${rule}`, 2);
 }

@@ -102,7 +102,8 @@ async function copy(
 function progressLine(source: ImportSource, { bytes, table, tableCount }: Progress, elapsedMs: number): string {
   const size = `${formatBytes(bytes)} of about ${formatBytes(source.bytes)}`;
   const speed = `${formatBytes((bytes / Math.max(elapsedMs, 1)) * 1000)}/s`;
-  return `${tableCount} of ${formatCount(source.tables, 'table')}, ${size}, ${speed}${table === '' ? '' : `, ${table}`}`;
+  const current = table === '' ? '' : `, ${table}`;
+  return `${tableCount} of ${formatCount(source.tables, 'table')}, ${size}, ${speed}${current}`;
 }
 
 /** What to tell of a failure, after what was made for it is removed. The source was only read. */
@@ -119,7 +120,8 @@ async function undone(
     return failure(
       isUntouched
         ? ''
-        : '; the data restored so far remains in the branch: to get the previous state, create a branch from a point before the import',
+        : '; the data restored so far remains in the branch: ' +
+            'to get the previous state, create a branch from a point before the import',
     );
   }
   if (options.keep) return failure(`; project ${project.id} was kept`);

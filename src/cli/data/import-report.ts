@@ -51,7 +51,8 @@ export function report(context: CliContext, options: ImportOptions, outcome: Out
       ['database', target.database],
       [
         'restored',
-        `${formatCount(tableCount, 'table')}, ${formatCount(rowCount, 'row')}, ${formatBytes(bytes)} in ${formatDuration(durationMs)}`,
+        `${formatCount(tableCount, 'table')}, ${formatCount(rowCount, 'row')}, ` +
+          `${formatBytes(bytes)} in ${formatDuration(durationMs)}`,
       ],
       ['connection', target.uri],
     ]);

@@ -124,7 +124,8 @@ export async function assertEmpty(target: Target, options: ImportOptions): Promi
   if (content.length === 0) return;
   const names = content.map(({ name }) => name).join(', ');
   throw new CliError(
-    `database ${quote(target.database)} is not empty (${names}): choose another branch or database, or use --into-nonempty`,
+    `database ${quote(target.database)} is not empty (${names}): ` +
+      'choose another branch or database, or use --into-nonempty',
   );
 }
 

@@ -60,12 +60,14 @@ export function importCommand(context: CliContext): Command {
     .option('--branch <branch>', 'with --from: restore into this existing branch')
     .option(
       '--database <name>',
-      'with --from: database to restore into (default: the name of the source database in a new project, else the first database)',
+      'with --from: database to restore into ' +
+        '(default: the name of the source database in a new project, else the first database)',
     )
     .option('--into-nonempty', 'with --from: allow restoring into a database that is not empty', false)
     .option(
       '--pg-dump <path>',
-      'with --from: path of the pg_dump to use (default: an installed pg_dump that matches the server version, or the bundled one)',
+      'with --from: path of the pg_dump to use ' +
+        '(default: an installed pg_dump that matches the server version, or the bundled one)',
     )
     .option('--keep', 'keep the partly imported project if the import fails', false)
     .action(async (source: string | undefined, options: ImportOptions) => {

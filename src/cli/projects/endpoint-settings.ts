@@ -23,11 +23,13 @@ export function setCommand(context: CliContext): Command {
   )
     .argument(
       '[endpoint|setting=value...]',
-      'endpoint ID or branch (default: the default branch), then the settings to change; setting=default resets a setting',
+      'endpoint ID or branch (default: the default branch), then the settings to change; ' +
+        'setting=default resets a setting',
     )
     .option(
       '--all',
-      'apply the settings to all current and future endpoints of the project; the settings of an individual endpoint take precedence',
+      'apply the settings to all current and future endpoints of the project; ' +
+        'the settings of an individual endpoint take precedence',
     )
     .addOption(sizeOption('of the endpoint'))
     .option(
@@ -41,7 +43,8 @@ export function setCommand(context: CliContext): Command {
         throw new CliError(`--all cannot be used with an endpoint: omit ${target}`, 2);
       if (options.all && options.cu !== undefined) {
         throw new CliError(
-          '--cu cannot be used with --all; to set the size of future endpoints: strata projects update PROJECT --cu SIZE',
+          '--cu cannot be used with --all; to set the size of future endpoints: ' +
+            'strata projects update PROJECT --cu SIZE',
           2,
         );
       }

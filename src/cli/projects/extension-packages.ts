@@ -95,7 +95,8 @@ function withPackageOptions(command: Command): Command {
     .argument('<packages...>', 'vector, postgis, or pg_upgrade (the programs for major upgrades)')
     .option(
       '--pg-version <majors>',
-      'comma-separated major versions (default: all that the source has; for postgis from a URL, those that branches use, else the default version)',
+      'comma-separated major versions (default: all that the source has; ' +
+        'for postgis from a URL, those that branches use, else the default version)',
       (text, earlier: readonly number[] | undefined) => [
         ...(earlier ?? []),
         ...text.split(',').map((major) => majorVersion(major.trim())),
@@ -103,7 +104,8 @@ function withPackageOptions(command: Command): Command {
     )
     .option(
       '--from <source>',
-      'file, directory or URL of a conda channel to read the packages from (default: STRATA_CONDA_CHANNEL, else conda-forge)',
+      'file, directory or URL of a conda channel to read the packages from ' +
+        '(default: STRATA_CONDA_CHANNEL, else conda-forge)',
     );
 }
 
@@ -114,7 +116,8 @@ function localPlatform(context: CliContext, options: CommonOptions): RunningPlat
     const platform = openPlatform(context, options);
     if (!isLocal(platform)) {
       throw new CliError(
-        'extensions cannot be installed through STRATA_API_URL: run this command without that variable on each host that runs Postgres, or add the extension to the image',
+        'extensions cannot be installed through STRATA_API_URL: ' +
+          'run this command without that variable on each host that runs Postgres, or add the extension to the image',
         2,
       );
     }
@@ -184,7 +187,8 @@ async function restartEndpoints(
     } catch (error) {
       if (isNotFound(error)) continue;
       throw new CliError(
-        `the installation succeeded, but endpoint ${id} could not be restarted (${(error as Error).message}): restart the active endpoints with "strata endpoints suspend"`,
+        `the installation succeeded, but endpoint ${id} could not be restarted (${(error as Error).message}): ` +
+          'restart the active endpoints with "strata endpoints suspend"',
         1,
         { cause: error },
       );

@@ -159,7 +159,8 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
       });
       show(context, options, deleted.project, () =>
         'recoverable_until' in deleted.project
-          ? `deleted ${name}; recoverable until ${deleted.project.recoverable_until} with: strata projects recover ${project.id}`
+          ? `deleted ${name}; recoverable until ${deleted.project.recoverable_until} with: ` +
+            `strata projects recover ${project.id}`
           : `deleted ${name} permanently`,
       );
     });

@@ -45,7 +45,8 @@ export function checkText(check: ShardCheck, listsAll: boolean): string {
 
 function statementText({ query, calls, route, rejection }: CheckedStatement): string {
   const text = oneLine(query);
-  const heading = `${formatCount(calls, 'call')}: ${text.length > QUERY_LENGTH_MAX ? `${text.slice(0, QUERY_LENGTH_MAX)}…` : text}`;
+  const shown = text.length > QUERY_LENGTH_MAX ? `${text.slice(0, QUERY_LENGTH_MAX)}…` : text;
+  const heading = `${formatCount(calls, 'call')}: ${shown}`;
   if (rejection === undefined) return `${heading}\n  Runs on: ${ROUTES[route]}`;
   return `${heading}\n  ${rejection.code}: ${oneLine(rejection.message)}\n  ${rejection.hint}`;
 }

@@ -18,7 +18,8 @@ export function shardsCommand(context: CliContext): Command {
     .description('divide the rows of a database among several computes')
     .addHelpText(
       'after',
-      '\nExamples:\n  $ strata shards check --key tenant_id\n  $ strata shards init --key tenant_id\n  $ strata shards split',
+      '\nExamples:\n  $ strata shards check --key tenant_id\n  $ strata shards init --key tenant_id\n' +
+        '  $ strata shards split',
     )
     .addCommand(checkCommand(context))
     .addCommand(initCommand(context))

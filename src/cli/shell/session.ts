@@ -111,7 +111,9 @@ export class ShellSession {
       this.#notifications.push(`Asynchronous notification "${channel}"${text} ${from}.\n`);
     });
     const known = await client.query<string[]>({
-      text: "SELECT current_setting('server_version'), current_setting('server_version_num'), current_setting('is_superuser')",
+      text:
+        "SELECT current_setting('server_version'), current_setting('server_version_num'), " +
+        "current_setting('is_superuser')",
       rowMode: 'array',
     });
     const [name = '', number = '', isSuperuser] = known.rows[0] ?? [];

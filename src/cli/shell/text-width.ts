@@ -8,8 +8,12 @@ export interface Line {
 const ASCII = /^[\x20-\x7e]*$/;
 const TAKES_NONE = /^[\p{Mn}\p{Me}\p{Cf}]$/u;
 /** Double-width characters: CJK, full-width forms and emoji, except the regional indicators that form flags. */
-const TAKES_TWO =
-  /^(?![\u{1f1e6}-\u{1f1ff}\u303f])[\u1100-\u115f\u2329\u232a\u2e80-\ua4cf\ua960-\ua97f\uac00-\ud7a3\uf900-\ufaff\ufe10-\ufe19\ufe30-\ufe6f\uff01-\uff60\uffe0-\uffe6\u{16fe0}-\u{18dff}\u{1aff0}-\u{1b2ff}\u{1f200}-\u{1f2ff}\u{20000}-\u{3fffd}\p{Emoji_Presentation}]/u;
+const TAKES_TWO = new RegExp(
+  String.raw`^(?![\u{1f1e6}-\u{1f1ff}\u303f])[\u1100-\u115f\u2329\u232a\u2e80-\ua4cf\ua960-\ua97f\uac00-\ud7a3` +
+    String.raw`\uf900-\ufaff\ufe10-\ufe19\ufe30-\ufe6f\uff01-\uff60\uffe0-\uffe6\u{16fe0}-\u{18dff}` +
+    String.raw`\u{1aff0}-\u{1b2ff}\u{1f200}-\u{1f2ff}\u{20000}-\u{3fffd}\p{Emoji_Presentation}]`,
+  'u',
+);
 // eslint-disable-next-line no-control-regex
 const CONTROL = /[\x00-\x1f\x7f-\x9f]/;
 const TAB_WIDTH = 8;

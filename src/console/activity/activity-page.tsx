@@ -15,12 +15,14 @@ import { SlowQueries } from './slow-queries.tsx';
 
 const SESSIONS = `
   SELECT pid, usename, datname, application_name, state, wait_event_type, query,
-      extract(epoch FROM clock_timestamp() - coalesce(CASE state WHEN 'active' THEN query_start END, state_change)) * 1000
+      extract(epoch FROM clock_timestamp() -\
+ coalesce(CASE state WHEN 'active' THEN query_start END, state_change)) * 1000
     FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND usename <> 'strata_admin'
     ORDER BY state = 'active' DESC, 8 DESC LIMIT 200`;
 const TOTALS = `
-  SELECT xact_commit, xact_rollback, CASE WHEN blks_hit + blks_read > 0 THEN 100.0 * blks_hit / (blks_hit + blks_read) END, deadlocks,
+  SELECT xact_commit, xact_rollback,\
+ CASE WHEN blks_hit + blks_read > 0 THEN 100.0 * blks_hit / (blks_hit + blks_read) END, deadlocks,
       temp_bytes, pg_database_size(datname)
     FROM pg_stat_database WHERE datname = current_database()`;
 

@@ -13,7 +13,8 @@ import { runSql, SqlFailure } from '../sql/run-sql.ts';
 const LIBRARY = 'pg_stat_statements';
 /** Role 10 is the platform's own. */
 const STATEMENTS = `
-  SELECT query, calls, total_exec_time, mean_exec_time, rows, 100 * total_exec_time / nullif(sum(total_exec_time) OVER (), 0)
+  SELECT query, calls, total_exec_time, mean_exec_time, rows,\
+ 100 * total_exec_time / nullif(sum(total_exec_time) OVER (), 0)
     FROM pg_stat_statements
     WHERE userid <> 10 AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
     ORDER BY total_exec_time DESC LIMIT 50`;

@@ -88,7 +88,8 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
         >
           <p>
             {hasWriter
-              ? 'A read replica is a separate Postgres instance for read-only queries. It shares the storage of the branch, so no data is copied. Commits become visible after a short delay.'
+              ? 'A read replica is a separate Postgres instance for read-only queries. It shares the storage of ' +
+                'the branch, so no data is copied. Commits become visible after a short delay.'
               : 'An endpoint runs Postgres for the branch, so that applications can connect to it.'}
           </p>
         </Dialog>

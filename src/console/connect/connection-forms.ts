@@ -20,6 +20,8 @@ datasource db {
 const db = drizzle('${uri}');`,
   Django: (uri: string) => {
     const { host, port, user, password, database, options } = partsOf(uri);
+    const optionsLine =
+      options === '' ? '' : `\n        "OPTIONS": {"sslmode": "require", "options": ${JSON.stringify(options)}},`;
     return `DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
@@ -27,7 +29,7 @@ const db = drizzle('${uri}');`,
         "USER": ${JSON.stringify(user)},
         "PASSWORD": ${JSON.stringify(password)},
         "HOST": ${JSON.stringify(host)},
-        "PORT": ${JSON.stringify(port)},${options === '' ? '' : `\n        "OPTIONS": {"sslmode": "require", "options": ${JSON.stringify(options)}},`}
+        "PORT": ${JSON.stringify(port)},${optionsLine}
     }
 }`;
   },
@@ -39,7 +41,8 @@ production:
     const { host, port, user, password, database, options } = partsOf(uri);
     // The endpoint comes first, so that it survives if a shell cuts the string at "&".
     const query = new URLSearchParams({ ...(options === '' ? {} : { options, sslmode: 'require' }), user, password });
-    return `jdbc:postgresql://${host}:${port}/${encodeURIComponent(database)}?${query.toString().replaceAll('+', '%20')}`;
+    const search = query.toString().replaceAll('+', '%20');
+    return `jdbc:postgresql://${host}:${port}/${encodeURIComponent(database)}?${search}`;
   },
 } as const satisfies Record<string, (uri: string) => string>;
 

@@ -121,8 +121,8 @@ function DeleteDatabase({ branch, database, use, onClose }: ActionProps) {
       onClose={onClose}
     >
       <p>
-        All data in this database is deleted{size}. Other branches are not affected, and you can restore {branch.name}{' '}
-        to an earlier point in time.
+        All data in this database is deleted{size}. Other branches are not affected, and you can restore
+        {` ${branch.name} to an earlier point in time.`}
       </p>
       {use !== undefined && use.sessions > 0 && (
         <p>

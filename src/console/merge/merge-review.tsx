@@ -51,7 +51,8 @@ export function MergeReview({ review }: ReviewProps) {
             <p class="quiet">
               {isUndo
                 ? `Reverts what that merge changed in ${target.name}. Later changes in ${target.name} are kept.`
-                : `Applies the changes of ${source.name} to ${target.name} atomically. Changes made only in ${target.name} are kept.`}
+                : `Applies the changes of ${source.name} to ${target.name} atomically. ` +
+                  `Changes made only in ${target.name} are kept.`}
             </p>
             <DatabaseChoice {...{ review, preview }} />
             {isOffered && <FastForwardOffer review={review} onAccept={() => preview.choose({ isFastForward: true })} />}

@@ -60,7 +60,8 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
   const all = endpointsOf(endpoints.data?.endpoints ?? [], branch?.id);
   const hasShards = all.some(({ shard }) => shard !== undefined);
   const labelOf = (each: Endpoint) =>
-    `${hasShards ? `Shard ${shardNameOf(each)}: ` : ''}${each.id}${each.type === 'read_write' ? '' : ' (read replica)'}`;
+    `${hasShards ? `Shard ${shardNameOf(each)}: ` : ''}${each.id}` +
+    (each.type === 'read_write' ? '' : ' (read replica)');
   const endpoint = all.find(({ id }) => id === wanted) ?? all.find(({ type }) => type === 'read_write') ?? all[0];
   const samples = useSamples(endpoint, period);
   const problem = error ?? endpoints.error ?? samples.error;

@@ -54,7 +54,10 @@ function ProjectSettings({ project }: { readonly project: Project }) {
         value={addresses}
         onChange={setAddresses}
         placeholder="All addresses"
-        hint="For example: 203.0.113.5, 203.0.113.0/24, 203.0.113.5-203.0.113.9. Clients on the Strata host connect from 127.0.0.1."
+        hint={
+          'For example: 203.0.113.5, 203.0.113.0/24, 203.0.113.5-203.0.113.9. ' +
+          'Clients on the Strata host connect from 127.0.0.1.'
+        }
       />
       <Command words={['projects', 'update', project.name, '--name', name, '--retention', `${hours}h`]} />
     </Form>
@@ -123,7 +126,7 @@ function ApiKeys({ project }: { readonly project: Project }) {
               {key.scope !== undefined && <span class="tag">{key.scope}</span>}
             </span>
             <span class="quiet" title={formatMoment(Date.parse(key.last_used_at ?? key.created_at))}>
-              {key.last_used_at === undefined ? 'never used' : `last used ${formatAgo(Date.parse(key.last_used_at))}`}{' '}
+              {key.last_used_at === undefined ? 'never used ' : `last used ${formatAgo(Date.parse(key.last_used_at))} `}
               <button type="button" class="small danger" onClick={() => setRevoked(key)}>
                 Revoke<span class="unseen"> {key.name}</span>
               </button>

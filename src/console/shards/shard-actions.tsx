@@ -58,7 +58,10 @@ async function perform(params: BranchParams, action: ShardAction): Promise<strin
     shard: name,
   });
   const done = action.kind === 'split' ? 'Split' : 'Removed';
-  return `${done} shard ${name} in ${formatDuration(change.duration_ms)}. Writes to the moving keys paused for ${formatDuration(change.pause_ms)}.`;
+  return (
+    `${done} shard ${name} in ${formatDuration(change.duration_ms)}. ` +
+    `Writes to the moving keys paused for ${formatDuration(change.pause_ms)}.`
+  );
 }
 
 function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effect' | 'progress', string>> {
@@ -67,7 +70,8 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
       title: 'Clean up shards',
       verb: 'Clean up',
       effect:
-        'Start each shard, and delete its unused copies of rows that other shards own. A running shard does this by itself, beginning a minute after a split.',
+        'Start each shard, and delete its unused copies of rows that other shards own. ' +
+        'A running shard does this by itself, beginning a minute after a split.',
       progress: 'Cleaning up…',
     };
   }
@@ -76,14 +80,18 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
     return {
       title: `Split shard ${name}`,
       verb: 'Split',
-      effect: `A new shard with its own compute takes the upper half of the buckets of ${name}. No rows are copied. Writes to the moving keys wait for a moment.`,
+      effect:
+        `A new shard with its own compute takes the upper half of the buckets of ${name}. No rows are copied. ` +
+        'Writes to the moving keys wait for a moment.',
       progress: `Splitting shard ${name}…`,
     };
   }
   return {
     title: `Undo shard ${name}`,
     verb: 'Undo',
-    effect: `Copy the rows of ${name} into ${action.into.name}, and remove ${name}. The shard keeps serving during the copy, and its writes wait for a moment at the end. A schema change during the copy makes the undo fail.`,
+    effect:
+      `Copy the rows of ${name} into ${action.into.name}, and remove ${name}. The shard keeps serving during the ` +
+      'copy, and its writes wait for a moment at the end. A schema change during the copy makes the undo fail.',
     progress: `Moving the rows of ${name} into ${action.into.name}…`,
   };
 }

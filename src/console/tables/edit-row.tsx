@@ -23,7 +23,8 @@ export function EditRow({ connectionString, table, details, row, onSaved, onClos
     const [result] = await runSql(connectionString, [updateRow(table, key, row, after)]);
     if (result!.rowCount !== 1) {
       throw new Error(
-        'Could not save: another session changed or deleted this row after it was loaded. Reload the rows and try again.',
+        'Could not save: another session changed or deleted this row after it was loaded. ' +
+          'Reload the rows and try again.',
       );
     }
     onSaved();
