@@ -56,7 +56,8 @@ async function createProject(platform: TestPlatform, gigabytes: number): Promise
   const rowCount = Math.round((gigabytes * 1e9) / ROW_BYTES / TABLE_COUNT);
   for (let table = 0; table < TABLE_COUNT; table++) {
     await run(`CREATE TABLE documents_${table} (id int PRIMARY KEY, body text);
-      INSERT INTO documents_${table} SELECT n, repeat(md5(n::text), ${ROW_BYTES} / 32) FROM generate_series(1, ${rowCount}) n`);
+      INSERT INTO documents_${table}
+        SELECT n, repeat(md5(n::text), ${ROW_BYTES} / 32) FROM generate_series(1, ${rowCount}) n`);
   }
   await run('VACUUM ANALYZE');
   return created.project.id;

@@ -181,7 +181,8 @@ export class Branches {
     if (branch.name === before.name || branch.state_changed_at === before.state_changed_at) return branch;
     throw new StrataError(
       'conflict',
-      `a snapshot restore of branch ${before.name} was finalized during this request, so nothing was changed: try again`,
+      `a snapshot restore of branch ${before.name} was finalized during this request, ` +
+        'so nothing was changed: try again',
     );
   }
 

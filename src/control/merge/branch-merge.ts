@@ -88,7 +88,11 @@ export function countConflicts({ databases }: BranchMerge): number {
 /** Of one with conflicts. */
 export function refusalOf(merged: BranchMerge): string {
   const count = countConflicts(merged);
-  return `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; resolve conflicts individually, with rules, by preferring a side, or by changing one of the branches${merged.canFastForward ? '; a fast-forward is possible' : ''}`;
+  return (
+    `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; ` +
+    'resolve conflicts individually, with rules, by preferring a side, or by changing one of the branches' +
+    (merged.canFastForward ? '; a fast-forward is possible' : '')
+  );
 }
 
 /** Of what was settled in this request. */
