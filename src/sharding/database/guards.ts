@@ -8,13 +8,17 @@ import { SAFE_PATH } from './tables.ts';
 export const GUARDS = `
   CREATE FUNCTION strata_shards.reject_row() RETURNS trigger LANGUAGE plpgsql ${SAFE_PATH} AS $$
     BEGIN
-      IF TG_NAME = 'strata_guard_key' THEN
+      IF starts_with(TG_NAME, 'strata_guard_key') THEN
         RAISE 'ST-S004: a function or a foreign key changes the key of a row of table %', TG_RELID::regclass
           USING ERRCODE = 'feature_not_supported', HINT = 'Delete the row, and insert it with the new key.';
       END IF;
       RAISE 'ST-S002: a function writes a row of table % with another shard key than the statement', TG_RELID::regclass
         USING ERRCODE = 'feature_not_supported', HINT = 'Send one statement for each key.';
     END $$;
+
+  -- The shim adds calls to the plans of functions, and replaces the body (compute/shim/sessions/shard-keys.c).
+  CREATE FUNCTION strata_shards.check_key(relation oid, key anyelement) RETURNS boolean
+  LANGUAGE plpgsql STABLE PARALLEL SAFE AS 'BEGIN RETURN true; END';
 
   -- The copies of a reference row are found by its primary key, and are updated without the actions of foreign keys.
   CREATE FUNCTION strata_shards.guards() RETURNS TABLE (relation regclass, name name, event text, condition text)
@@ -25,9 +29,11 @@ export const GUARDS = `
       (VALUES ('INSERT', 'new.'), ('UPDATE', 'old.'), ('DELETE', 'old.')) AS events (event, alias)
     WHERE class = 'sharded'
     UNION ALL
-    SELECT relation, 'strata_guard_key', 'UPDATE',
-      format('rtrim(old.%1$s::text) <> rtrim(new.%1$s::text)', substring(bucket FROM '"t"[.]("(?:[^"]|"")+")'))
-    FROM strata_shards.user_tables() WHERE class = 'sharded'
+    SELECT relation, 'strata_guard_key_' || attnum, 'UPDATE',
+      format('rtrim(old.%1$I::text) <> rtrim(new.%1$I::text)', attname)
+    FROM strata_shards.user_tables() JOIN pg_attribute ON attrelid = relation
+      AND attname = replace(substring(bucket FROM '"t"[.]"((?:[^"]|"")+)"'), '""', '"')::name
+    WHERE class = 'sharded'
     UNION ALL
     SELECT relation, 'strata_guard_key', 'UPDATE', format('record_image_ne(ROW(%s), ROW(%s))',
       string_agg(format('old.%I', attname), ', ' ORDER BY attnum),

@@ -44,12 +44,19 @@ const DROP = `
 
 const RIGHTS = `
   REVOKE ALL ON ALL ROUTINES IN SCHEMA strata_shards FROM PUBLIC;
-  GRANT EXECUTE ON ROUTINE strata_shards.call, strata_shards.declare TO PUBLIC;
+  GRANT EXECUTE ON ROUTINE strata_shards.call, strata_shards.declare, strata_shards.check_key TO PUBLIC;
   DO $$ DECLARE o record; BEGIN
     FOR o IN SELECT i.* FROM (${OBJECTS}) AS objects, pg_identify_object(classid, objid, 0) AS i LOOP
       EXECUTE format('ALTER EXTENSION plpgsql ADD %s %s', o.type, o.identity);
     END LOOP;
   END $$`;
+
+/** An earlier release has stored the catalog without `isOfExtension`. Routers read only the home shard's catalog. */
+const MARK_EXTENSION_ROUTINES = `
+  UPDATE strata_shards.schema SET content = jsonb_set(content::jsonb, '{catalog,routines}', (
+    SELECT jsonb_agg(routine || jsonb_build_object('isOfExtension', (routine ->> 'oid')::oid IN (
+      SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')) ORDER BY place)
+    FROM jsonb_array_elements(content::jsonb #> '{catalog,routines}') WITH ORDINALITY AS r (routine, place)))::json`;
 
 /** One transaction. The function of the triggers is replaced in place. */
 const UPGRADE = `
@@ -59,7 +66,7 @@ const UPGRADE = `
     FOR f IN SELECT oid FROM pg_proc WHERE pronamespace = 'strata_shards'::regnamespace AND proname <> 'record_change'
     LOOP EXECUTE format('DROP ROUTINE %s', f); END LOOP;
   END $$;
-  ${ADDED_TABLES}; ${FUNCTIONS}; ${RIGHTS};
+  ${ADDED_TABLES}; ${FUNCTIONS}; ${RIGHTS}; ${MARK_EXTENSION_ROUTINES};
   SELECT strata_shards.guard_tables()`;
 
 const OBSTACLES = `

@@ -90,8 +90,10 @@ for (const layout of ['one shard', 'two shards']) {
     const client = await platform.connect(url);
     await assert.rejects(client.query('INSERT INTO early VALUES ($1)', [null]), /ST-S002: a/);
     await client.end();
-    for (const statement of ['DELETE FROM labels', "UPDATE notes SET body = 'all'"])
-      await rejects('ST-S002', 'INSERT INTO notes VALUES (2)', statement);
+    for (const statement of ['DELETE FROM labels', "UPDATE notes SET body = 'all'"]) {
+      await rejects('ST-S001', 'INSERT INTO notes VALUES (2)', statement);
+      await rejects('ST-S002', 'SET strata.require_key = off; INSERT INTO notes VALUES (2)', statement);
+    }
     assert.equal(await sql('SET strata.scatter = on; SELECT k, body FROM notes ORDER BY k'), '1|first\n6|first');
   });
 

@@ -18,13 +18,14 @@ before(async () => {
   await shop.start();
   await shop.sql(`
     CREATE TABLE notes (tenant_id bigint NOT NULL, id bigserial, command text);
-    CREATE TABLE outbox (n int);
+    CREATE TABLE outbox (n int); CREATE EXTENSION citext;
     CREATE FUNCTION run() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE NEW.command; RETURN NULL; END';
     CALL strata_shards.declare('unsharded', 'outbox'); CALL strata_shards.declare('function', 'run');
     CREATE TRIGGER run AFTER INSERT ON notes FOR EACH ROW EXECUTE FUNCTION run()`);
   await onShard(0, async (admin) => {
     await admin.query('SET search_path = pg_catalog');
     const { rows } = await admin.query(`SELECT id, content, tables, '{}'::json AS oids FROM strata_shards.schema`);
+    for (const routine of rows[0].content.catalog.routines) delete routine.isOfExtension;
     await admin.query('BEGIN');
     await uninstall(admin);
     await admin.query(readFileSync(new URL('released-schema.sql', import.meta.url), 'utf8'));
@@ -55,6 +56,8 @@ test('after a restart, the shards have the guards and all their rows', async () 
   await shop.platform.start();
   await assert.rejects(insert('INSERT INTO outbox VALUES (1)'), /ST-S006/);
   await assert.rejects(insert('INSERT INTO journal VALUES (6)'), /ST-S002/);
+  await assert.rejects(insert('SELECT FROM accounts'), /ST-S001/);
+  assert.equal(await shop.sql('SET strata.scatter = on; SELECT max(tenant_id) FROM notes'), '1');
   await useEverything(2);
   const id = await insert('SELECT');
   await shop.change('s2/undo');

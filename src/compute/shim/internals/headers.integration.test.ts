@@ -70,6 +70,7 @@ test('layouts.h and symbols.h contain only entries, and only known entries are u
   assert.deepEqual({ status, rest: stdout.trim() }, { status: 0, rest: '' });
 
   assert.deepEqual(tables.match(/(?<!\* {3})UNCHECKED\(.*/g), [
+    'UNCHECKED(STRUCT(RelIdCacheEnt,',
     'UNCHECKED(WHOLE_STRUCT(SeqTableData,',
     'UNCHECKED(STRUCT(GUCHashEntry,',
     'UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))',

@@ -280,6 +280,49 @@ OFFSET(DestReceiver, int, mydest, 32)
 CONSTANT(DestSPI, 5)
 CONSTANT(SESSION_REPLICATION_ROLE_REPLICA, 1)
 
+/* shard-keys.c reads the conditions of a scan, and the row of a trigger. */
+CALLBACK(void, set_rel_pathlist_hook_type, (void *root, void *scan, unsigned index, void *entry))
+OFFSET(RelOptInfo, List *, baserestrictinfo, BY_MAJOR(280, 288, 296, 296, 320))
+STRUCT(RestrictInfo,
+	FIELD(int, type)
+	FIELD(void *, clause))
+/* These begin with an Expr, which is only the node type. */
+OFFSET(OpExpr, Oid, opno, 4)
+OFFSET(OpExpr, Oid, inputcollid, 24)
+OFFSET(OpExpr, List *, args, 32)
+OFFSET(RelabelType, void *, arg, 8)
+OFFSET(Var, int16_t, varattno, 8)
+CONSTANT(BooleanEqualOperator, 91)
+CONSTANT(COERCE_EXPLICIT_CALL, 0)
+CONSTANT(BOOLOID, 16)
+CONSTANT(OIDOID, 26)
+CONSTANT(TRIGGEROID, 2279)
+CONSTANT(UUIDOID, 2950)
+STRUCT(TriggerData,
+	FIELD(int, type)
+	FIELD(uint32_t, tg_event)
+	FIELD(void *, tg_relation)
+	FIELD(void *, tg_trigtuple)
+	FIELD(void *, tg_newtuple)
+	FIELD(void *, tg_trigger)
+	FIELD(void *, tg_trigslot)
+	FIELD(void *, tg_newslot)
+	FIELD(void *, tg_oldtable)
+	FIELD(void *, tg_newtable))
+CONSTANT(TRIGGER_EVENT_INSERT, 0)
+CONSTANT(TRIGGER_EVENT_ROW, 4)
+CONSTANT(TRIGGER_EVENT_BEFORE, 8)
+OFFSET(RelationData, void *, rd_att, 64)
+OFFSET(RelationData, Oid, rd_id, 72)
+
+/* session-caches.c finds the indexes whose expressions are cached. */
+PRIVATE_NAME(RELATION_TABLE, "Relcache by OID")
+UNCHECKED(STRUCT(RelIdCacheEnt,
+	FIELD(Oid, reloid)
+	FIELD(void *, reldesc)))
+OFFSET(RelationData, List *, rd_indexprs, BY_MAJOR(376, 392, 400, 400, 400))
+OFFSET(RelationData, List *, rd_indpred, BY_MAJOR(384, 400, 408, 408, 408))
+
 STRUCT(PreparedStatement,
 	FIELD(char[64], stmt_name)
 	FIELD(void *, plansource)
@@ -301,6 +344,10 @@ WHOLE_STRUCT(FmgrBuiltin,
 	FIELD(bool, retset)
 	FIELD(const char *, funcName)
 	FIELD(PGFunction, func))
+WHOLE_STRUCT(NullableDatum,
+	FIELD(Datum, value)
+	FIELD(bool, isnull))
+DERIVED(CALL_ARGUMENTS_OFFSET, 32, offsetof(FunctionCallInfoBaseData, args))
 STRUCT(FunctionCallInfoBaseData,
 	FIELD(FmgrInfo *, flinfo)
 	FIELD(void *, context)
@@ -418,7 +465,8 @@ CONSTANT(PGC_REAL, 2)
 CONSTANT(PGC_INTERNAL, 0)
 CONSTANT(PGC_SUSET, 5)
 /* session-settings.c takes every context from PGC_SUSET on as one that a session can set. */
-ASSUME(PGC_BACKEND == 4 && PGC_USERSET == 6)
+CONSTANT(PGC_USERSET, 6)
+ASSUME(PGC_BACKEND == 4)
 CONSTANT(PGC_S_DEFAULT, 0)
 CONSTANT(PGC_S_SESSION, 13)
 CONSTANT(GUC_ACTION_SET, 0)

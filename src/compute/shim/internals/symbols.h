@@ -62,6 +62,7 @@ FUNCTION(char *, pg_server_to_client, (const char *text, int length))
 FUNCTION(char *, pg_client_to_server, (const char *text, int length))
 FUNCTION(char *, text_to_cstring, (const void *text))
 FUNCTION(void *, cstring_to_text, (const char *text))
+FUNCTION(bool, pg_md5_hash, (const void *bytes, size_t length, char *digits, const char **problem))
 FUNCTION(bool, pg_strong_random, (void *to, size_t length))
 
 /* --- Users and privileges --- */
@@ -96,6 +97,12 @@ FUNCTION(Oid, get_publication_oid, (const char *name, bool missing_ok))
 FUNCTION(Oid, get_relname_relid, (const char *name, Oid schema))
 FUNCTION(Oid, get_role_oid, (const char *name, bool missing_ok))
 FUNCTION(Oid, get_rolespec_oid, (const void *role, bool missing_ok))
+FUNCTION(char *, get_attname, (Oid relation, int16_t number, bool missing_ok))
+FUNCTION(bool, get_collation_isdeterministic, (Oid collation))
+FUNCTION(char *, get_opname, (Oid operator))
+FUNCTION(void, getTypeOutputInfo, (Oid type, Oid *function, bool *is_varlena))
+FUNCTION(Oid, get_func_namespace, (Oid function))
+FUNCTION(bool, get_func_retset, (Oid function))
 FUNCTION(char *, get_func_name, (Oid function))
 FUNCTION(Oid, get_func_rettype, (Oid function))
 FUNCTION(char, func_volatile, (Oid function))
@@ -109,6 +116,7 @@ FUNCTION(List *, find_all_inheritors, (Oid parent, int lock_mode, void *parent_c
 FUNCTION(void, CacheRegisterRelcacheCallback, (void *callback, Datum argument))
 FUNCTION(int, fetch_search_path_array, (Oid *schemas, int count))
 FUNCTION(void, CallSyscacheCallbacks, (int cache, uint32_t hash))
+FUNCTION(void, RelationCacheInvalidateEntry, (Oid relation))
 VARIABLE(bool, creating_extension)
 VARIABLE(Oid, binary_upgrade_next_heap_pg_class_oid)
 /* Only some Postgres releases have this symbol. The shim only compares its address with NULL. */
@@ -144,6 +152,26 @@ FUNCTION(void, standard_ExecutorFinish, (void *query))
 VARIABLE(void *, ExecutorCheckPerms_hook)
 VARIABLE(int, SessionReplicationRole)
 
+VARIABLE(set_rel_pathlist_hook_type, set_rel_pathlist_hook)
+FUNCTION(char *, nodeToString, (const void *node))
+FUNCTION(List *, lappend, (List *list, void *item))
+FUNCTION(void *, bms_make_singleton, (int member))
+FUNCTION(void *, makeBoolConst, (bool value, bool is_null))
+FUNCTION(void *, makeConst, (Oid type, int32_t modifier, Oid collation, int length, Datum value, bool is_null,
+                             bool is_by_value))
+FUNCTION(void *, makeFuncExpr, (Oid function, Oid type, List *arguments, Oid collation, Oid input_collation, int form))
+FUNCTION(bool, contain_var_clause, (void *node))
+FUNCTION(bool, contain_volatile_functions, (void *node))
+FUNCTION(void, check_index_predicates, (void *root, void *scan))
+/* Postgres 15 has two more parameters, so the shim casts the function. */
+BEFORE(16, ASSUME(__builtin_types_compatible_p(__typeof__(&process_implied_equality),
+	RestrictInfo *(*)(PlannerInfo *, Oid, Oid, Expr *, Expr *, Relids, Relids, Index, bool, bool))))
+SINCE(16,
+	FUNCTION(void *, process_implied_equality, (void *root, Oid operator, Oid collation, void *left, void *right,
+	                                            void *scope, unsigned security_level, bool is_constant)))
+
+FUNCTION(char *, SPI_getvalue, (void *row, TupleDescData *columns, int number))
+FUNCTION(Oid, SPI_gettypeid, (TupleDescData *columns, int number))
 FUNCTION(int, SPI_connect, (void))
 FUNCTION(int, SPI_execute, (const char *query, bool read_only, long count))
 FUNCTION(int, SPI_finish, (void))
@@ -159,6 +187,9 @@ FUNCTION(Datum, DirectFunctionCall1Coll, (PGFunction function, Oid collation, Da
 FUNCTION(Datum, OidInputFunctionCall, (Oid function, const char *text, Oid element_type, int32_t modifier))
 FUNCTION(void *, load_external_function, (const char *file, const char *name, bool must_exist, void **handle))
 FUNCTION(void, fmgr_symbol, (Oid function, char **library, char **symbol))
+FUNCTION(char *, OidOutputFunctionCall, (Oid function, Datum value))
+FUNCTION(Oid, get_fn_expr_argtype, (FmgrInfo *function, int number))
+FUNCTION(Datum, regprocin, (void *call))
 FUNCTION(Datum, currval_oid, (void *call))
 FUNCTION(Datum, pg_prepared_statement, (void *call))
 FUNCTION(Datum, pg_trigger_depth, (void *call))
@@ -204,6 +235,10 @@ FUNCTION(int, set_config_option_ext, (const char *name, const char *value, int c
 FUNCTION(void, DefineCustomStringVariable, (const char *name, const char *summary, const char *details, char **variable,
                                             const char *initial, int context, int flags, void *check, void *assign,
                                             void *show))
+FUNCTION(void, DefineCustomBoolVariable, (const char *name, const char *summary, const char *details, bool *variable,
+                                          bool initial, int context, int flags, void *check, void *assign, void *show))
+VARIABLE(int64_t, PgReloadTime)
+VARIABLE(volatile sig_atomic_t, ConfigReloadPending)
 FUNCTION(int, NewGUCNestLevel, (void))
 FUNCTION(void, AtEOXact_GUC, (bool is_commit, int level))
 FUNCTION(bool, check_random_seed, (double *value, void **extra, int source))

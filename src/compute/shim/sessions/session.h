@@ -131,6 +131,23 @@ void guard_open(void);
 void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
 void guard_end_exchange(void);
+bool guard_is_open(void);
+/* The bucket of a key that is NULL or missing. */
+#define NO_BUCKET 4096
+/* The number of the key column, or 0 for anything but a sharded table that stores rows. */
+int guard_key_column(Oid relation);
+/* Raises an error unless a function's query may ask for the rows of this bucket. */
+void guard_check_scan(Oid relation, int bucket);
+bool guard_has_several_keys(void);
+/* For the duration of a trigger: allows only this bucket, or no sharded table if its table is not sharded. */
+void guard_confine(Oid relation, int bucket);
+void guard_end_confinement(void);
+/* For the row that a confined trigger returns. */
+void guard_check_new_row(Oid relation, int bucket);
+
+/* --- shard-keys.c --- */
+
+void keys_open(void);
 
 /* --- forward.c --- */
 

@@ -8,12 +8,14 @@
  *   ACCESS  u8 enum access, u16 the bucket of ONE_KEY, little-endian
  *
  * This file checks tables and DDL. The triggers of sharding/database/guards.ts check rows against the read-only setting
- * strata.buckets, and their names show the class of a table.
+ * strata.buckets, and their names show the class and the key column of a table. shard-keys.c finds the keys of queries.
  */
 #include <stdio.h>
 #include <string.h>
 
 #include "session.h"
+
+#define REQUIRE_KEY "strata.require_key"
 
 enum access { ANY_DATA, ONE_KEY, OWN_KEYS, NO_KEY };
 enum table_class { UNGUARDED, SHARDED, REFERENCE, UNSHARDED, OF_EXTENSION };
@@ -21,6 +23,7 @@ enum table_class { UNGUARDED, SHARDED, REFERENCE, UNSHARDED, OF_EXTENSION };
 struct classified {
 	Oid relation;
 	enum table_class class;
+	int key_column;
 	uint64_t generation;
 };
 
@@ -35,6 +38,12 @@ static int key_bucket;
 /* True if the client's statement is DDL, which runs on all shards. */
 static bool is_defining;
 static bool is_foreign_key_query;
+/* A bit for each depth of triggers at which the latest query is that of a foreign key. */
+static uint64_t foreign_key_depths;
+/* What guard_confine() has replaced, or ONE_KEY. */
+static enum access unconfined = ONE_KEY;
+/* A parallel worker starts the leader's plan first. It does not know the statement's key. */
+static bool has_checked_plan, is_in_worker_function;
 static void *classes;
 /*
  * Any change of a relation invalidates the cached classes of all tables, because a partitioned table's class depends on
@@ -91,13 +100,24 @@ static enum table_class find_class(Oid relation)
 	return getExtensionOfObject(RelationRelationId, relation) != 0 ? OF_EXTENSION : UNSHARDED;
 }
 
+static int find_key_column(Oid relation)
+{
+	char name[32];
+	for (int number = 1; get_attname(relation, (int16_t)number, true) != NULL; number++) {
+		snprintf(name, sizeof name, "strata_guard_key_%d", number);
+		if (get_trigger_oid(relation, name, true) != 0)
+			return number;
+	}
+	return 0;
+}
+
 static void on_invalidation(Datum argument, Oid relation)
 {
 	(void)argument, (void)relation;
 	generation++;
 }
 
-static enum table_class class_of(Oid relation)
+static struct classified classify(Oid relation)
 {
 	if (classes == NULL) {
 		classes = create_oid_table("strata table classes", sizeof(struct classified));
@@ -105,15 +125,29 @@ static enum table_class class_of(Oid relation)
 	}
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
-		return known->class;
+		return *known;
 	/* The catalog lookup itself can process cache invalidations. */
 	struct classified found = {.relation = relation, .generation = generation};
 	found.class = find_class(relation);
+	found.key_column = found.class == SHARDED ? find_key_column(relation) : 0;
 	*(struct classified *)hash_search(classes, &relation, HASH_ENTER, NULL) = found;
-	return found.class;
+	return found;
 }
 
-static bool has_home_data(void) { return is_home && allowed != ONE_KEY && allowed != OWN_KEYS; }
+static bool is_guarding(void) { return !(is_defining && allowed == ANY_DATA) && !is_maintaining(); }
+
+static bool requires_key(void)
+{
+	const char *value = GetConfigOption(REQUIRE_KEY, true, false);
+	return value == NULL || strcmp(value, "off") != 0;
+}
+
+static uint64_t depth_bit(void) { return 1ull << ((unsigned)pg_trigger_depth(NULL) % 64); }
+
+static bool has_home_data(void)
+{
+	return is_home && allowed != ONE_KEY && allowed != OWN_KEYS && unconfined != OWN_KEYS;
+}
 
 /* If a relation is given, `format` receives the relation's schema and name as arguments. */
 static void reject(const char *format, Oid relation, const char *hint)
@@ -134,7 +168,10 @@ static void reject(const char *format, Oid relation, const char *hint)
 /* The rules for sharded schemas guarantee that a foreign key's queries stay within the shard. */
 static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 {
-	enum table_class class = class_of(relation);
+	enum table_class class = classify(relation).class;
+	if (class == SHARDED && is_in_worker_function && requires_key())
+		reject("ST-S009: a function uses sharded table %s.%s in a parallel worker", relation,
+		       "Mark the function as PARALLEL RESTRICTED.");
 	if (class == SHARDED && allowed == NO_KEY && (writes || !is_of_foreign_key))
 		reject("ST-S009: a function uses sharded table %s.%s in a statement without a shard key", relation,
 		       "Use the sharded table in a statement of its own.");
@@ -156,7 +193,9 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
 	is_foreign_key_query = false;
 	/* A parallel worker does not receive the router's ACCESS message, so it knows only the default access. */
-	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && !(is_defining && allowed == ANY_DATA) && !is_maintaining();
+	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && is_guarding();
+	is_in_worker_function = ParallelWorkerNumber >= 0 && has_checked_plan;
+	has_checked_plan = true;
 	for (int i = 0; is_guarded && reports && range_table != NULL && i < range_table->length; i++) {
 		const void *entry = list_nth(range_table, i);
 		Oid relation = *RangeTblEntry_rtekind(entry) == RTE_RELATION ? *RangeTblEntry_relid(entry) : 0;
@@ -171,6 +210,7 @@ static void on_executor(void *query, int flags)
 {
 	bool skips_triggers = (flags & EXEC_FLAG_SKIP_TRIGGERS()) != 0;
 	is_foreign_key_query = skips_triggers && *DestReceiver_mydest(*QueryDesc_dest(query)) == DestSPI;
+	foreign_key_depths = is_foreign_key_query ? foreign_key_depths | depth_bit() : foreign_key_depths & ~depth_bit();
 	next_executor(query, flags);
 }
 
@@ -207,6 +247,9 @@ void guard_load(bool is_home_shard)
 void guard_define_setting(void)
 {
 	static char *unused;
+	static bool unused_flag;
+	DefineCustomBoolVariable(REQUIRE_KEY, "Rejects queries of functions that do not name the shard key.", NULL,
+	                         &unused_flag, true, PGC_USERSET, 0, NULL, NULL, NULL);
 	DefineCustomStringVariable("strata.buckets", "The buckets whose rows the statement may write.", NULL, &unused, "",
 	                           PGC_INTERNAL, GUC_NO_SHOW_ALL, NULL, NULL, show_buckets);
 }
@@ -219,6 +262,51 @@ void guard_open(void)
 	next_object = object_access_hook;
 	object_access_hook = on_object;
 	next_utility = hook_utility(on_utility);
+	keys_open();
+}
+
+bool guard_is_open(void) { return is_open; }
+
+int guard_key_column(Oid relation) { return relation >= FirstNormalObjectId ? classify(relation).key_column : 0; }
+
+void guard_check_scan(Oid relation, int bucket)
+{
+	if (!is_guarding() || (foreign_key_depths & depth_bit()) != 0)
+		return;
+	bool is_allowed = allowed == ONE_KEY ? bucket == key_bucket : bucket >= first_bucket && bucket < end_bucket;
+	if (bucket != NO_BUCKET && !is_allowed)
+		reject("ST-S002: a function uses rows of table %s.%s with another shard key than the statement", relation,
+		       "Send one statement for each key.");
+	if (bucket == NO_BUCKET && requires_key())
+		reject("ST-S001: a function uses table %s.%s without a condition on its shard key", relation,
+		       "Compare the key with a variable or a parameter in the function's query.");
+}
+
+bool guard_has_several_keys(void) { return (allowed == ANY_DATA || allowed == OWN_KEYS) && !is_maintaining(); }
+
+void guard_confine(Oid relation, int bucket)
+{
+	bool is_sharded = classify(relation).class == SHARDED;
+	/* DDL fires the triggers of other tables on all shards, for example in the script of an extension. */
+	if (!is_sharded && is_defining)
+		return;
+	unconfined = allowed;
+	allowed = is_sharded ? ONE_KEY : NO_KEY;
+	key_bucket = bucket;
+}
+
+void guard_end_confinement(void)
+{
+	if (unconfined != ONE_KEY)
+		allowed = unconfined;
+	unconfined = ONE_KEY;
+}
+
+void guard_check_new_row(Oid relation, int bucket)
+{
+	if (bucket != key_bucket)
+		reject("ST-S002: a function gives a new row of table %s.%s another shard key", relation,
+		       "Send the row with its final key.");
 }
 
 void guard_set_buckets(int first, int end)
@@ -238,5 +326,6 @@ void guard_set_access(const char *payload)
 void guard_end_exchange(void)
 {
 	allowed = ANY_DATA;
+	unconfined = ONE_KEY;
 	is_defining = is_foreign_key_query = false;
 }
