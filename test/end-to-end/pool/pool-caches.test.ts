@@ -7,6 +7,8 @@ import { once } from 'node:events';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client, escapeLiteral, type QueryConfig } from 'pg';
+import { RawSession } from '../../clients/raw-session.ts';
+import { extended, query, SYNC } from './client-messages.ts';
 import { PooledPostgres } from './pooled-postgres.ts';
 
 const pooled = await PooledPostgres.start({ fsync: 'off' }, { serverCount: 1 });
@@ -121,6 +123,58 @@ test('a prepared statement does not keep the custom setting of another client', 
     }
   }
   await Promise.all([one.end(), other.end()]);
+});
+
+test('the expressions of indexes and domains do not keep the settings of another client', async () => {
+  await admin.query(`CREATE TABLE names (name text); CREATE TABLE rooms (name text);
+    CREATE UNIQUE INDEX ON names (name) WHERE name = decode('41', 'hex')::text;
+    CREATE FUNCTION room() RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.tenant(); END';
+    CREATE UNIQUE INDEX ON rooms ((name = room()));
+    CREATE DOMAIN own AS text CHECK (VALUE = room());
+    CREATE TABLE owned (name own)`);
+  for (const [setting, statement] of [
+    ["bytea_output = 'escape'", "INSERT INTO names VALUES ('A'), ('A')"],
+    ["app.tenant = 'A'", "INSERT INTO rooms VALUES ('A'), ('B')"],
+    ["app.tenant = 'A'", "SELECT domain_in('A', 'own'::regtype, -1) IS NULL"],
+    ["app.tenant = 'A'", "INSERT INTO owned VALUES ('A')"],
+  ]) {
+    const plain = [`BEGIN; ${statement}; SELECT 'done'; ROLLBACK`];
+    const changed = [`SET ${setting}`, ...plain];
+    assert.notEqual(await playDirect(changed), await playDirect(plain));
+    for (const steps of [changed, plain, changed]) assert.equal(await playPooled(steps), await playDirect(steps));
+  }
+});
+
+test('a new client does not get the plans from before a reload of the configuration', async () => {
+  await admin.query(`CREATE FUNCTION shown() RETURNS text LANGUAGE plpgsql
+    AS $$ BEGIN RETURN decode('41', 'hex')::text; END $$`);
+  const steps = [{ name: 'shown', text: 'SELECT shown()' }];
+  for (const [value, expected] of Object.entries({ escape: 'A', hex: String.raw`\x41` })) {
+    await playPooled(steps);
+    await pooled.admin.query(`ALTER SYSTEM SET bytea_output = ${value}`);
+    await pooled.admin.query('SELECT pg_reload_conf()');
+    while ((await playPooled(['SHOW bytea_output'])) !== value) await sleep(10);
+    assert.equal(await playPooled(steps), expected);
+  }
+});
+
+test('a Query before the Sync leaves no transaction for the next client', async () => {
+  await admin.query('CREATE TABLE visits (n int)');
+  const parameters = { user: 'alice', database: 'alice', options: 'endpoint=ep-test-pooler' };
+  const session = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });
+  const other = await connect();
+  session.send(Buffer.concat([...extended('INSERT INTO visits VALUES (1)'), query('SELECT'), SYNC]));
+  const ends: string[] = [];
+  while (ends.length < 2) {
+    const { type } = (await session.next())!;
+    if (type === 'Z' || type === 'E') ends.push(type);
+  }
+  // Postgres 18 and 19 do not commit here, and the client must not get a success.
+  const isCommitted = ends[1] === 'Z';
+  assert.ok(isCommitted || postgres.installation.pgVersion >= 18);
+  await admin.query("BEGIN; SET LOCAL lock_timeout = '30s'; LOCK visits; COMMIT");
+  assert.equal(await play(other, ['SELECT count(*)::int FROM visits']), Number(isCommitted));
+  session.close();
 });
 
 test('clients share their plans if only their timeouts, names and custom settings differ', async () => {

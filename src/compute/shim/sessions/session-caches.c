@@ -22,6 +22,8 @@ static enum {
 } state;
 /* True if the planner has replaced a call of a user's function with its result, which can depend on any setting. */
 static bool has_folded_function;
+/* An immutable function of a user has run, perhaps to fold the cached expression of an index or a domain. */
+static bool may_have_folded_expression;
 /*
  * After an error that a function catches, this counter is too high until the next ReadyForQuery. The only effect is
  * that caches are discarded more often.
@@ -73,6 +75,15 @@ static bool describe_schemas(struct bytes *to, bool is_making)
 	return true;
 }
 
+/* A reload changes the defaults of settings. Postgres applies a pending one after the change of clients. */
+static bool describe_reload(struct bytes *to, bool is_making)
+{
+	(void)is_making;
+	int64_t time = ConfigReloadPending ? 0 : PgReloadTime;
+	bytes_add(to, &time, sizeof time);
+	return true;
+}
+
 static struct condition {
 	bool (*describe)(struct bytes *to, bool is_making);
 	bool is_recorded;
@@ -80,7 +91,8 @@ static struct condition {
 } conditions[] = {{.describe = describe_settings},
                   {.describe = describe_all_settings},
                   {.describe = describe_search_path},
-                  {.describe = describe_schemas}};
+                  {.describe = describe_schemas},
+                  {.describe = describe_reload}};
 #define CONDITIONS_END (conditions + sizeof conditions / sizeof *conditions)
 
 /* With `is_making`, this also records the conditions that have no record yet. */
@@ -102,12 +114,31 @@ static bool have_conditions_changed(bool is_making)
 	return false;
 }
 
+/* Postgres folds the constants in the expressions of indexes and domains once, and not always within the planner. */
+static void discard_expressions(void)
+{
+	static void *relations;
+	static struct bytes indexes;
+	HASH_SEQ_STATUS scan;
+	if (relations == NULL)
+		relations = require_table(RELATION_TABLE);
+	indexes.length = 0;
+	hash_seq_init(&scan, relations);
+	for (RelIdCacheEnt *entry; (entry = hash_seq_search(&scan)) != NULL;)
+		if (*RelationData_rd_indexprs(entry->reldesc) != NULL || *RelationData_rd_indpred(entry->reldesc) != NULL)
+			bytes_add(&indexes, &entry->reloid, sizeof entry->reloid);
+	for (size_t i = 0; i < indexes.length / sizeof(Oid); i++)
+		RelationCacheInvalidateEntry(((Oid *)indexes.data)[i]);
+	CallSyscacheCallbacks(CONSTROID, 0); /* The type cache has the planned constraints of domains. */
+	may_have_folded_expression = false;
+}
+
 /* Discarding only marks cache entries as invalid, as concurrent DDL does, so it is safe while a statement runs. */
 static void discard(void)
 {
 	ResetPlanCache();
 	functions_discard();
-	CallSyscacheCallbacks(CONSTROID, 0); /* The type cache has the planned constraints of domains. */
+	discard_expressions();
 	for (struct condition *condition = conditions; condition < CONDITIONS_END; condition++)
 		condition->is_recorded = false;
 	has_folded_function = false;
@@ -158,12 +189,15 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 {
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
-	if (access != OAT_FUNCTION_EXECUTE || planner_depth == 0 || object < FirstNormalObjectId || has_folded_function)
-		return;
 	/* The planner also calls stable functions, but only for its estimates. */
-	has_folded_function = func_volatile(object) == PROVOLATILE_IMMUTABLE && !is_in_library(object);
-	if (has_folded_function)
+	if (access != OAT_FUNCTION_EXECUTE || object < FirstNormalObjectId ||
+	    func_volatile(object) != PROVOLATILE_IMMUTABLE || is_in_library(object))
+		return;
+	may_have_folded_expression = true;
+	if (planner_depth > 0 && !has_folded_function) {
+		has_folded_function = true;
 		note_making();
+	}
 }
 
 void caches_before_message(char type)
@@ -180,6 +214,8 @@ void caches_change_client(void)
 		return discard();
 	state = INHERITED;
 	discard_if_foreign();
+	if (may_have_folded_expression)
+		discard_expressions();
 }
 
 void caches_open(void)

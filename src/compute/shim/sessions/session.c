@@ -187,15 +187,29 @@ void session_open(void)
 static void report_idle_end(char type, const char *body)
 {
 	static bool is_idle = true;
-	if (type == 'E' && is_idle && pq_is_reading_msg())
+	/* The router needs no proof, and that of release 0.3.0 would mistake the report for a reply. */
+	if (type == 'E' && is_idle && pq_is_reading_msg() && !guard_is_open())
 		channel_send(ENDS_IDLE, NULL, 0);
 	if (type != 'N' && type != 'A' && type != 'S')
 		is_idle = type == 'Z' && body[0] == 'I';
 }
 
+/*
+ * After Execute, Query and Sync, Postgres 18 and 19 report an idle session, but have neither committed nor released
+ * their locks. The next statement would fail and roll the transaction back, and it may be another client's.
+ */
+static void require_no_transaction(void)
+{
+	if (IsTransactionState())
+		raise_error(FATAL, ERRCODE_CONNECTION_FAILURE,
+		            "Postgres did not commit at Sync, so the transaction was rolled back: send Sync before a Query");
+}
+
 void session_before_message(char type, const char *body)
 {
 	static bool is_parsing_locally;
+	if (type == 'Z' && body[0] == 'I')
+		require_no_transaction();
 	report_idle_end(type, body);
 	shard_before_message(type, body);
 	caches_before_message(type);
