@@ -16,7 +16,7 @@ import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
-import { examineReferenceCopies } from './shards/reference-copies.ts';
+import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
 import { labelOf } from './state/branch-labels.ts';
 import { db, lit } from './state/query.ts';
 import type { BranchRow, OperationRow } from './state/state.ts';
@@ -70,6 +70,13 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
     ...ofObjectStore,
     ...(await examineReferenceCopies(parts, nameOf)),
   ];
+}
+
+/** What `examine` cannot check at the moment. */
+export function unexamined(parts: DoctorParts): string[] {
+  const { state } = parts.context;
+  const projectOf = (row: BranchRow): string => state.byId('projects', row.project_id)!.name;
+  return uncomparedCopies(parts, (row) => `branch ${labelOf(state, row)} of project ${projectOf(row)}`);
 }
 
 function examineDisk({ disk }: ControlContext): readonly Finding[] {

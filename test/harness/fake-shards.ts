@@ -12,6 +12,7 @@ type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unkn
 export class FakeShards implements ComputeShards {
   /** Such as `adopt ep-…`. `drain` and `close` are the drains that do and do not allow reads. */
   readonly calls: string[] = [];
+  readonly callsOfVersion7 = new Set<string>();
   /** Runs before each call takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
   /** The results of the next drains. */
@@ -47,9 +48,12 @@ export class FakeShards implements ComputeShards {
     return 2;
   }
 
-  async finishStart(): Promise<void> {}
+  async finishStart(): Promise<void> {
+    this.callsOfVersion7.add('finishStart');
+  }
 
   async referenceCopies(): Promise<ReferenceCopies> {
+    this.callsOfVersion7.add('referenceCopies');
     return { turn: '0', checksums: {} };
   }
 

@@ -4,6 +4,9 @@
  */
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
+/** The cluster version that allows `finishStart` and `referenceCopies`. */
+export const SHARD_GUARDS_VERSION = 7;
+
 export interface ComputeShards {
   /**
    * Checks the schema against the declaration, and stores both in the database. Repeatable, and replaces an earlier

@@ -71,7 +71,8 @@ const finding = record(
 );
 export type Finding = Static<typeof finding>;
 
-const doctorReport = record({ findings: list(finding) });
+/** `notes` say what was not checked. */
+const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;
 
 const computeResources = record({

@@ -1,7 +1,7 @@
 /** `strata doctor`: what is wrong with the platform, and what to do about it. */
 import { statfs } from 'node:fs/promises';
 import type { Command } from 'commander';
-import type { Finding } from '../../api/v2/monitoring.ts';
+import type { DoctorReport, Finding } from '../../api/v2/monitoring.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes } from '../../base/format.ts';
@@ -18,31 +18,34 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
     .option('--fix', 'fix the problems that can be fixed without data loss')
     .action(async (options: CommonOptions & { readonly fix?: boolean }) => {
       const platform = openPlatform(context, options);
-      const findings = await examine(platform, options.fix === true);
+      const { findings, notes } = await examine(platform, options.fix === true);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
       // A control plane that does not answer is already among the findings.
       const { api, file } = platform;
       const versions =
         file === undefined ? [] : await postgresVersions(api, file, await listProjects(api).catch(() => []));
-      show(context, options, { findings, postgres_versions: versions }, () =>
+      show(context, options, { findings, notes, postgres_versions: versions }, () =>
         [
           ...(versions.length === 0 ? [] : [describeVersions(versions)]),
           ...(findings.length === 0 ? ['no problems found'] : findings.map((finding) => describe(finding))),
+          ...(notes ?? []).map((note) => `note: ${note}`),
         ].join('\n'),
       );
     });
 }
 
 /** What is seen from here is told also when the control plane tells nothing. */
-async function examine(platform: SelectedPlatform, fix: boolean): Promise<readonly Finding[]> {
+async function examine(platform: SelectedPlatform, fix: boolean): Promise<DoctorReport> {
   const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
   try {
-    const { findings } = await platform.api.request(fix ? 'POST /doctor' : 'GET /doctor');
-    return [...own.filter(({ about }) => !findings.some((other) => other.about === about)), ...findings];
+    const report = await platform.api.request(fix ? 'POST /doctor' : 'GET /doctor');
+    const unreported = own.filter(({ about }) => !report.findings.some((other) => other.about === about));
+    return { ...report, findings: [...unreported, ...report.findings] };
   } catch (error) {
     if (own.length === 0 || !(error instanceof CliError)) throw error;
     const problem = `could not check the metadata: ${error.message}`;
-    return [...own, { about: 'platform', problem, next_step: 'run "strata logs" for details', is_mended: false }];
+    const next = 'run "strata logs" for details';
+    return { findings: [...own, { about: 'platform', problem, next_step: next, is_mended: false }] };
   }
 }
 

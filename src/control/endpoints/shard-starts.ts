@@ -5,9 +5,11 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec } from '../../api/control.ts';
+import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ControlContext } from '../core/context.ts';
+import { clusterVersionObstacle } from '../state/settings.ts';
 import { homeOf, isShard } from '../state/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
@@ -89,7 +91,8 @@ export class ShardStarts {
     // A split creates its shard from a state without prepared transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(state, branch)!, endpointId);
-    // An agent of the previous release lacks this step. The shard works without it, and its next start retries it.
+    if (clusterVersionObstacle(state, SHARD_GUARDS_VERSION) !== undefined) return;
+    // The shard works without this step, and the next start repeats it.
     await computeShards
       .finishStart(endpointId)
       .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));

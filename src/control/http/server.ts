@@ -25,7 +25,7 @@ import type { Consumption } from '../usage/consumption.ts';
 import { registerConsumption } from '../routes/consumption-routes.ts';
 import type { Control } from '../control.ts';
 import { type ConsoleLinks, registerConsole } from './console-files.ts';
-import { examine } from '../doctor.ts';
+import { examine, unexamined } from '../doctor.ts';
 import { registerDatabaseImports } from '../routes/database-import-routes.ts';
 import { registerEvents } from '../routes/events-route.ts';
 import { admitOnFullDisk } from './full-disk.ts';
@@ -172,12 +172,13 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       }
       registerTools(api, options.tools);
       registerNodes(api, control, options.nodes);
-      const findings = async (mend: boolean) => [
-        ...(options.nodes?.examine() ?? []),
-        ...(await examine(control, mend)),
-      ];
-      serve(api, 'GET /doctor', async () => ({ findings: await findings(false) }));
-      serve(api, 'POST /doctor', async () => ({ findings: await findings(true) }));
+      const report = async (mend: boolean) => {
+        const notes = unexamined(control);
+        const findings = [...(options.nodes?.examine() ?? []), ...(await examine(control, mend))];
+        return notes.length === 0 ? { findings } : { findings, notes };
+      };
+      serve(api, 'GET /doctor', () => report(false));
+      serve(api, 'POST /doctor', () => report(true));
     },
     { prefix: '/api/v2' },
   );

@@ -1,7 +1,9 @@
 /** Compares the copies of reference tables for `strata doctor`. It wakes no compute. */
+import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { differingTables } from '../../sharding/database/references.ts';
+import { clusterVersionObstacle } from '../state/settings.ts';
 import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import type { ShardParts } from './shard-parts.ts';
@@ -13,6 +15,7 @@ const ATTEMPTS = 3;
 
 export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {
   const findings: Finding[] = [];
+  if (clusterVersionObstacle(parts.context.state, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.state)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
       // The other errors come from a compute that has stopped meanwhile, or from a migration that is running.
@@ -24,12 +27,30 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   return findings;
 }
 
-async function compareCopies(parts: Parts, home: BranchRow): Promise<Pick<Finding, 'problem' | 'next_step'>[]> {
-  const { state, computes, computeShards } = parts.context;
-  const running = (currentLayout(state, home)?.shards ?? []).flatMap((shard) => {
-    const id = parts.endpoints.records.writerOf(branchOfShard(state, home, shard).id)?.id;
-    return id !== undefined && computes.running(id) !== undefined ? [{ name: shard.name, id }] : [];
+/** Says which shards `examineReferenceCopies` leaves out. */
+export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => string): string[] {
+  const { state } = parts.context;
+  const obstacle = clusterVersionObstacle(state, SHARD_GUARDS_VERSION);
+  return branchesWithLayouts(state).flatMap((home) => {
+    const shards = writersOf(parts, home);
+    const suspended = shards.filter(({ id }) => id === undefined).map(({ name }) => name);
+    if (shards.length < 2 || (obstacle === undefined && suspended.length === 0)) return [];
+    const reason = obstacle ?? `no compute is running for ${suspended.join(', ')}: wake all shards with a scatter read`;
+    return [`${nameOf(home)}: not all copies of reference tables were compared, because ${reason}`];
   });
+}
+
+/** The ID of the endpoint is undefined unless its compute is running. */
+function writersOf({ context: { state, computes }, endpoints }: Parts, home: BranchRow) {
+  return (currentLayout(state, home)?.shards ?? []).map((shard) => {
+    const id = endpoints.records.writerOf(branchOfShard(state, home, shard).id)?.id;
+    return { name: shard.name, id: id !== undefined && computes.running(id) !== undefined ? id : undefined };
+  });
+}
+
+async function compareCopies(parts: Parts, home: BranchRow): Promise<Pick<Finding, 'problem' | 'next_step'>[]> {
+  const { computeShards } = parts.context;
+  const running = writersOf(parts, home).flatMap(({ name, id }) => (id === undefined ? [] : [{ name, id }]));
   const [first, ...others] = running;
   if (first === undefined || others.length === 0) return [];
   for (let attempt = 0; attempt < ATTEMPTS; attempt++) {

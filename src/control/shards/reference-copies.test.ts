@@ -1,0 +1,29 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { World } from '../../../test/harness/fake-world.ts';
+import { shardedShop } from '../../../test/harness/sharded-shop.ts';
+import { examine, unexamined } from '../doctor.ts';
+import { Settings } from '../state/settings.ts';
+
+test('the agents get the messages of cluster version 7 only after the upgrade is finalized', async () => {
+  await using world = new World();
+  new Settings(world.state).set('cluster-version', '6');
+  const shop = await shardedShop(world, 's1');
+  await examine(world.control, false);
+  assert.deepEqual([...world.shards.callsOfVersion7], []);
+  assert.match(unexamined(world.control).join(), /not all copies .* "strata cluster finalize"/);
+
+  new Settings(world.state).set('cluster-version', '7');
+  await world.control.endpoints.lifecycle.destroyCompute(shop.homeId);
+  await world.control.endpoints.lifecycle.wake(shop.homeId);
+  await examine(world.control, false);
+  assert.deepEqual([...world.shards.callsOfVersion7], ['finishStart', 'referenceCopies']);
+});
+
+test('doctor names the shards whose copies it has not compared', async () => {
+  await using world = new World();
+  const shop = await shardedShop(world, 's1');
+  assert.deepEqual(unexamined(world.control), []);
+  await world.control.endpoints.lifecycle.destroyCompute(shop.writerIds()[0]!);
+  assert.match(unexamined(world.control).join(), /^branch main of project .* no compute is running for s2:/);
+});
