@@ -26,6 +26,9 @@
  * client may add 0x100 (`old`) or 0x200 (`all`) to the op. The server then sets hint bits on heap pages. With `all`,
  * the client states that no transaction that has ended at the LSN is still running on it.
  *
+ * The feature `repairing` says that a request for this timeline waits for a layer, whose download or rebuild is making
+ * progress. A client that has timed out connects again, and keeps waiting if it finds this feature.
+ *
  * Responses come in the order of their requests; a client may send the next request before. A block at or past the relation's size at that LSN
  * is a page of zeroes. An error is about its request only. Tablespace 0, which no relation has, is that of SLRUs (transaction statuses and the like): the database is
  * the SLRU's number, the relation that of the segment. The same bytes are in C in compute/shim/format.h.
@@ -46,6 +49,7 @@ export const PAGE_RESPONSE_HEADER_BYTES = 16;
 const OP_GET_PAGES = 1;
 const HINTS_BY_CODE = [undefined, 'old', 'all'] as const;
 const HINTS_FEATURE = 'hints';
+const REPAIRING_FEATURE = 'repairing';
 const STATUS_OK = 0;
 const STATUS_ERROR = 1;
 const HELLO_HEADER_BYTES = 8;
@@ -79,7 +83,7 @@ export interface Decoded<T> {
 }
 
 export type HelloReply =
-  | { readonly kind: 'welcome'; readonly hasHints?: true }
+  | { readonly kind: 'welcome'; readonly hasHints?: true; readonly isRepairing?: boolean }
   | { readonly kind: 'refused'; readonly message: string };
 
 export type PageResponse =
@@ -112,7 +116,11 @@ export function decodePageHello(bytes: Buffer): Decoded<PageHello> | undefined {
 }
 
 export function encodeHelloReply(reply: HelloReply): Buffer {
-  const message = messageBytes(reply.kind === 'refused' ? reply.message : reply.hasHints ? HINTS_FEATURE : '');
+  const words =
+    reply.kind === 'refused'
+      ? [reply.message]
+      : [reply.hasHints && HINTS_FEATURE, reply.isRepairing && REPAIRING_FEATURE];
+  const message = messageBytes(words.filter(Boolean).join(' '));
   const header = Buffer.alloc(HELLO_REPLY_HEADER_BYTES);
   header.writeUInt32LE(reply.kind === 'welcome' ? STATUS_OK : STATUS_ERROR, 0);
   header.writeUInt32LE(message.length, 4);
@@ -126,8 +134,10 @@ export function decodeHelloReply(bytes: Buffer): Decoded<HelloReply> | undefined
   if (bytes.length < end) return undefined;
   const message = bytes.toString('utf8', HELLO_REPLY_HEADER_BYTES, end);
   if (bytes.readUInt32LE(0) !== STATUS_OK) return { value: { kind: 'refused', message }, bytes: end };
-  const hasHints = message.split(' ').includes(HINTS_FEATURE);
-  return { value: hasHints ? { kind: 'welcome', hasHints } : { kind: 'welcome' }, bytes: end };
+  const features = message.split(' ');
+  const hints = features.includes(HINTS_FEATURE) ? { hasHints: true as const } : {};
+  const repair = features.includes(REPAIRING_FEATURE) ? { isRepairing: true } : {};
+  return { value: { kind: 'welcome', ...hints, ...repair }, bytes: end };
 }
 
 export function encodePageRequest(request: PageRequest): Buffer {

@@ -44,8 +44,6 @@ export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk 
 
 const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
-/** All of a log may be copied. */
-const REBUILD_TIMEOUT_MS = 660_000;
 const RECEIVE_BYTES = 16 * 1024;
 /** What is smaller is joined by copying: that costs less than a write of several buffers. */
 const JOINED_BYTES_MAX = 4 * 1024;
@@ -208,12 +206,12 @@ export class SafekeeperClient {
 
   /** Durable when it resolves. Rejects with `conflict` when the safekeeper has the log and is not told to replace it. */
   async rebuildTimeline(rebuild: RebuildRequest): Promise<void> {
-    await this.#call('rebuildTimeline', rebuild, REBUILD_TIMEOUT_MS);
+    await this.#call('rebuildTimeline', rebuild, { hasOwnLimit: true });
   }
 
   /** Has the committed WAL on its disk looked at, record by record; how many places were damaged, and are mended. Rejects when nobody has what is damaged. */
   async mendWal(request: MendRequest): Promise<number> {
-    return (await this.#call('mendWal', request, REBUILD_TIMEOUT_MS)) as number;
+    return (await this.#call('mendWal', request, { hasOwnLimit: true })) as number;
   }
 
   async walStatus(): Promise<TimelineWalStatus[]> {
@@ -254,14 +252,16 @@ export class SafekeeperClient {
     this.#connection = undefined;
   }
 
-  #call(method: string, params: unknown, timeoutMs = CALL_TIMEOUT_MS): Promise<unknown> {
+  /** `hasOwnLimit`: the safekeeper ends the work if it makes no progress. Pings notice a safekeeper that hangs. */
+  #call(method: string, params: unknown, { hasOwnLimit = false } = {}): Promise<unknown> {
     this.#connection ??= this.#connect();
     const connection = this.#connection;
     const id = this.#nextId++;
     return new Promise((resolve, reject) => {
       const outcome = 'it may still complete; run "strata doctor"';
+      const progress = hasOwnLimit ? { isProgressing: () => true } : {};
       const endLimit = startTimeLimit(
-        { step: `the safekeeper request ${method}`, limitMs: timeoutMs, outcome },
+        { step: `the safekeeper request ${method}`, limitMs: CALL_TIMEOUT_MS, outcome, ...progress },
         (error) => {
           this.#pending.delete(id);
           reject(error);

@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { childrenOf, isBusy } from './busy-process.ts';
+import { childrenOf, isBusy, isStarved } from './busy-process.ts';
 
 test('a program is busy while its child computes, and not when the child is stopped or all have ended', async (t) => {
   const { pid, stdout } = spawn('sh', ['-c', 'sh -c "echo; while :; do :; done"; :'], { detached: true });
@@ -16,4 +16,15 @@ test('a program is busy while its child computes, and not when the child is stop
   const ended = spawn('true');
   await once(ended, 'exit');
   assert.equal(isBusy(ended.pid), false);
+});
+
+test('a process is starved until it has had its CPU time, and not while it is stopped', async (t) => {
+  const { pid, stdout } = spawn('sh', ['-c', 'echo; while :; do :; done']);
+  t.after(() => process.kill(pid!, 'SIGKILL'));
+  await once(stdout, 'data');
+  const [briefly, forLong] = [isStarved(pid, 50), isStarved(pid, 3_600_000)];
+  while (briefly()) await sleep(10);
+  assert.equal(forLong(), true);
+  process.kill(pid!, 'SIGSTOP');
+  while (forLong()) await sleep(10);
 });

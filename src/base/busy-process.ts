@@ -1,6 +1,9 @@
 /** Tells a program that is slow from one that hangs, by the states of its processes in /proc (proc(5)). */
 import { readFileSync } from 'node:fs';
 
+/** USER_HZ is 100 on all architectures that Strata supports. */
+const TICK_MS = 10;
+
 /** Whether the process or a descendant is running, or is waiting for a CPU or a disk. */
 export function isBusy(pid: number | undefined): boolean {
   if (pid === undefined) return false;
@@ -12,6 +15,23 @@ export function isBusy(pid: number | undefined): boolean {
 /** The children of the main thread. Empty if the process has ended. */
 export function childrenOf(pid: number): readonly number[] {
   return readProc(`${pid}/task/${pid}/children`).split(/\s+/).filter(Boolean).map(Number);
+}
+
+/**
+ * For `isProgressing`: whether the main thread is busy, but has had less than `cpuMs` of CPU time since this call.
+ * A process on an overloaded machine passes this check, and one in an endless loop does not for long.
+ */
+export function isStarved(pid: number | undefined, cpuMs: number): () => boolean {
+  const read = (): { readonly state: string | undefined; readonly usedMs: number } => {
+    const status = readProc(`${pid}/task/${pid}/stat`);
+    const fields = status.slice(status.lastIndexOf(')') + 2).split(' ');
+    return { state: fields[0], usedMs: (Number(fields[11]) + Number(fields[12])) * TICK_MS };
+  };
+  const before = read();
+  return () => {
+    const { state, usedMs } = read();
+    return (state === 'R' || state === 'D') && usedMs - before.usedMs < cpuMs;
+  };
 }
 
 function readProc(path: string): string {

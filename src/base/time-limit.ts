@@ -43,7 +43,7 @@ export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSig
 }
 
 /** As `AbortSignal.timeout`, with the `timeout` error as its reason. */
-export function timeLimitSignal(limit: Omit<TimeLimit, 'isProgressing'>): AbortSignal {
+export function timeLimitSignal(limit: TimeLimit): AbortSignal {
   const expiry = new AbortController();
   startChecks(limit, (error) => expiry.abort(error)).unref();
   return expiry.signal;

@@ -140,7 +140,7 @@ export class FileSystemStore implements ObjectStore {
     return this.#call('get', name, options, async (source, signal) => {
       await using file = await open(source, 'r');
       const { size } = await file.stat();
-      const counter = new CountingStream();
+      const counter = new CountingStream(options.onProgress);
       try {
         if (options.share === true) {
           await unlink(path).catch(ignoreAbsent);

@@ -27,6 +27,8 @@ export interface CallOptions {
 export interface FileOptions extends CallOptions {
   /** The file's bytes never change, nor are they ever written to: a store on the same file system may keep one copy of them for both. */
   readonly share?: boolean;
+  /** Called by `getToFile` each time that more bytes have arrived. */
+  readonly onProgress?: () => void;
 }
 
 export interface PutOptions extends CallOptions {

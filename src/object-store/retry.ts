@@ -95,7 +95,9 @@ export async function retry<T>(
       const leftMs = totalMs - (environment.now() - startMs);
       if (leftMs <= 0) throw outOfTime(what, totalMs, last);
       try {
-        const attempted = { signal, timeoutMs: Math.min(policy.attemptTimeoutMs, leftMs) };
+        // A caller without a deadline watches the progress itself, and ends the call with its signal.
+        const timeoutMs = options.timeoutMs === Infinity ? Infinity : Math.min(policy.attemptTimeoutMs, leftMs);
+        const attempted = { signal, timeoutMs };
         return await measured(
           what,
           () => environment.now(),

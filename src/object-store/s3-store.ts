@@ -42,6 +42,7 @@ import {
 import type {
   CallOptions,
   Downloaded,
+  FileOptions,
   ListedObject,
   ListOptions,
   ListPage,
@@ -184,11 +185,11 @@ export class S3Store implements ObjectStore {
     });
   }
 
-  async getToFile(name: string, path: string, options: CallOptions = {}): Promise<Downloaded> {
+  async getToFile(name: string, path: string, options: FileOptions = {}): Promise<Downloaded> {
     checkName(name);
     return this.#request(`get ${name}`, options, async (signal) => {
       const output = await this.#getWithChecksum(name, signal);
-      const counter = new CountingStream();
+      const counter = new CountingStream(options.onProgress);
       try {
         await pipeline(bodyOf(output), counter, createWriteStream(path), { signal });
         this.#checkReceived(name, output, counter.sizeBytes, () => counter.crc32);

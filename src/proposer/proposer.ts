@@ -290,13 +290,18 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
   }
 
+  /** How far each safekeeper has acknowledged the WAL. */
+  get ackedLsns(): Lsn[] {
+    return this.#active.map((index) => this.#state.peer(index).ackedLsn);
+  }
+
   /**
    * Resolves when every safekeeper has all WAL that was committed at the time of the call. Rejects if the signal
    * aborts. Intended for repairing an idle timeline, which gets no new WAL.
    */
   async waitEqual(signal: AbortSignal): Promise<void> {
     const { commitLsn } = this;
-    while (this.#active.some((index) => this.#state.peer(index).ackedLsn < commitLsn)) {
+    while (this.ackedLsns.some((lsn) => lsn < commitLsn)) {
       if (this.fenced) throw this.#fencedError();
       await sleep(EQUAL_CHECK_MS, undefined, { signal });
     }

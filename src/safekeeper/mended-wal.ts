@@ -18,7 +18,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { readWal, type WalSource } from '../api/safekeeper.ts';
 import { syncDirectory } from '../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
-import { timeLimitSignal } from '../base/time-limit.ts';
+import { hasChanged, timeLimitSignal } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { toPgVersion } from '../postgres/version.ts';
@@ -149,17 +149,18 @@ async function mend(
   const { timeline, sources, token } = options;
   const { identity, offloadedWal } = timeline;
   const gone = new AbortController();
+  let lsn = fromLsn;
   const signal = AbortSignal.any([
     gone.signal,
     timeLimitSignal({
       step: `repairing the WAL of timeline ${identity.timelineId}`,
       limitMs: MEND_TIMEOUT_MS,
+      isProgressing: hasChanged(() => lsn),
       outcome: 'it was cancelled; try again',
     }),
   ]);
   const origins = sources.map((source) => committedOrigin(timeline, source, token, signal));
   if (offloadedWal !== undefined) origins.push(offloadedOrigin(identity, offloadedWal));
-  let lsn = fromLsn;
   try {
     for await (const bytes of soundWal({ timeline: identity, fromLsn, prevLsn, endLsn, origins, onDamage: () => {} })) {
       await writeWal(options, lsn, bytes);

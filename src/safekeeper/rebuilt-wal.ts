@@ -5,7 +5,7 @@
 import type { TimelineIdentity, WalSource } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
-import { timeLimitSignal } from '../base/time-limit.ts';
+import { hasChanged, timeLimitSignal } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import type { LogPosition } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentStart } from '../postgres/lsn.ts';
@@ -66,9 +66,11 @@ export async function copyWal(
   log: Logger,
 ): Promise<WalExtent> {
   const { safekeepers, token, wal } = sources;
+  let lsn = logStartLsn;
   const signal = timeLimitSignal({
     step: `copying the WAL of timeline ${identity.timelineId}`,
     limitMs: COPY_TIMEOUT_MS,
+    isProgressing: hasChanged(() => lsn),
     outcome: 'it was cancelled; try again',
   });
   const origins = safekeepers.map(({ nodeId, address, endLsn }) =>
@@ -85,7 +87,6 @@ export async function copyWal(
     );
     found.push(`${origin}: ${reason}`);
   };
-  let lsn = logStartLsn;
   for await (const bytes of soundWal({ timeline: identity, fromLsn: lsn, endLsn: end.flushLsn, origins, onDamage })) {
     await store.fill(lsn, bytes);
     lsn += bytes.length;

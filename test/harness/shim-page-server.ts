@@ -34,6 +34,8 @@ export class TestPageServer {
   requestCount = 0;
   pageCount = 0;
   connectionCount = 0;
+  /** While this is set, the server reports a repair, and responds only after the promise has resolved. */
+  repair: Promise<void> | undefined;
 
   constructor(source: PageSource, options: TestPageServerOptions = {}) {
     this.#source = source;
@@ -77,7 +79,7 @@ export class TestPageServer {
           socket.end(encodeHelloReply({ kind: 'refused', message: 'the token is not known' }));
           return;
         }
-        socket.write(encodeHelloReply({ kind: 'welcome' }));
+        socket.write(encodeHelloReply({ kind: 'welcome', isRepairing: this.repair !== undefined }));
       }
       for (;;) {
         const request = decodePageRequest(received, 0);
@@ -85,6 +87,7 @@ export class TestPageServer {
         received = received.subarray(PAGE_REQUEST_BYTES);
         const fault = this.#options.fault?.() ?? 'none';
         queue = queue.then(async () => {
+          if (this.repair !== undefined) await this.repair;
           if (fault === 'slow') await sleep(5);
           this.#answer(socket, request, request.requestId, fault);
         });

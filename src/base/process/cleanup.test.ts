@@ -13,6 +13,6 @@ test('shutdown goes on in reverse order after a step that fails and a step that 
   await cleanup.run((message) => events.push(message));
   assert.equal(events.length, 3);
   assert.equal(events[0], 'error during shutdown: disk is gone');
-  assert.match(events[1]!, /a step did not finish within 0.01 s: function stuck/);
+  assert.match(events[1]!, /the step stuck timed out after 0.01 s: the shutdown continues/);
   assert.equal(events[2], 'first registered');
 });

@@ -1,3 +1,5 @@
+import { startTimeLimit } from '../time-limit.ts';
+
 /** Longer than any step's own limits, and shorter than the systemd unit's `TimeoutStopSec`. */
 const STEP_TIMEOUT_MS = 90_000;
 
@@ -37,13 +39,16 @@ export class Cleanup {
 
   async #inTime(step: Step): Promise<void> {
     const late = Promise.withResolvers<never>();
-    const timer = setTimeout(() => {
-      late.reject(new Error(`a step did not finish within ${this.#stepTimeoutMs / 1000} s: ${String(step)}`));
-    }, this.#stepTimeoutMs);
+    const limit = {
+      step: `the step ${step.name || String(step)}`,
+      limitMs: this.#stepTimeoutMs,
+      outcome: 'the shutdown continues without it, and the next start recovers',
+    };
+    const endLimit = startTimeLimit(limit, late.reject);
     try {
       await Promise.race([step(), late.promise]);
     } finally {
-      clearTimeout(timer);
+      endLimit();
     }
   }
 }

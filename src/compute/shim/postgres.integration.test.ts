@@ -376,6 +376,18 @@ test('during a pageserver outage, cached reads succeed and misses wait for recov
   await stop(running);
 });
 
+test('a read waits beyond the fetch timeout while the pageserver repairs a layer', async () => {
+  const running = await startCold({ STRATA_FETCH_TIMEOUT_MS: '400' });
+  const repaired = Promise.withResolvers<void>();
+  server.repair = repaired.promise;
+  const count = one(running.client, 'select count(*) from wide');
+  await sleep(1_500);
+  repaired.resolve();
+  assert.equal(await count.finally(() => (server.repair = undefined)), '500');
+  await running.client.end();
+  assert.equal(await running.postgres.stop('fast', 20_000), true);
+});
+
 test('a fetch timeout fails only the statement, with an I/O error', async () => {
   const running = await startCold({ STRATA_FETCH_TIMEOUT_MS: '400' });
   const { client } = running;

@@ -96,6 +96,11 @@ export class WakeQueue {
     this.#idle = idle;
   }
 
+  /** Whether the endpoint has got its memory, and its compute is starting. */
+  isStarting(endpointId: string): boolean {
+    return [...this.#starting].some((waiter) => waiter.endpointId === endpointId);
+  }
+
   get status(): WakeQueueStatus {
     return {
       waitingCount: [...this.#waiting].filter(({ hasWaited }) => hasWaited).length,

@@ -4,7 +4,8 @@
  * Only the transaction that stores the layout has a lasting effect. A crash before it leaves a shard that no layout
  * names, which `sweepShards` removes, and closed buckets, which the monitor opens.
  */
-import { StrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import { timeLimitSignal } from '../../base/time-limit.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import { newBranchId } from '../core/ids.ts';
 import {
@@ -34,6 +35,8 @@ import {
 const SHARD_NUMBER_MAX = 1024;
 /** A start can wait much longer for memory, and the writes wait with it. */
 const START_TIMEOUT_MS = 10_000;
+/** A start that is merely slow may take longer, but the writes fail after 60 seconds (proxy/router/shards.ts). */
+const PAUSE_MAX_MS = 50_000;
 
 interface Split extends ShardedBranch {
   readonly index: number;
@@ -132,11 +135,19 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
     });
     return { pauseMs: (await announce(parts, home, target.endpointId)) - pausedAtMs };
   };
-  const patience = AbortSignal.timeout(START_TIMEOUT_MS);
+  const { records, lifecycle } = parts.endpoints;
+  const limit = {
+    step: 'starting the compute of the new shard',
+    outcome: 'nothing was changed; check the free memory, and try again',
+  };
+  const endpointId = records.writerOf(added.id)?.id;
+  const isProgressing = (): boolean => endpointId !== undefined && lifecycle.wakes.isStarting(endpointId);
+  const patience = AbortSignal.any([
+    timeLimitSignal({ ...limit, limitMs: START_TIMEOUT_MS, isProgressing }),
+    timeLimitSignal({ ...limit, limitMs: PAUSE_MAX_MS }),
+  ]);
   return withAwakeShard(parts, added, switchTo, patience).catch((error: unknown) => {
-    if (error !== patience.reason) throw error;
-    const message = `the compute of the new shard did not start within ${START_TIMEOUT_MS / 1000} s, so nothing was changed: check the free memory, and try again`;
-    throw new StrataError('unavailable', message);
+    throw error === patience.reason ? new StrataError('unavailable', toStrataError(error).message) : error;
   });
 }
 

@@ -26,6 +26,7 @@ import type { LayerDamagedError } from '../layers/block.ts';
 import { layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { OnStep } from '../step.ts';
+import { downloadLayer } from './layer-download.ts';
 import { DeletionQueue } from './deletion-queue.ts';
 import type { Deletion } from './deletion-queue.ts';
 import { GenerationCheck } from './generation.ts';
@@ -75,7 +76,7 @@ const FETCHES_MAX = 16;
 const RETRY_DELAY_MS = 1_000;
 const RETRY_DELAY_MAX_MS = 15_000;
 const STORED_WAIT_MS = 25_000;
-const FETCH_TIMEOUT_MS = 120_000;
+const RANGE_TIMEOUT_MS = 120_000;
 /** Of one timeline. */
 const UNCONFIRMED_DELETIONS_MAX = 10_000;
 
@@ -307,7 +308,7 @@ export class Remote implements Remotes {
     const stored = await this.#of(timeline).storedLayer(layer);
     if (stored === undefined) return undefined;
     const name = objectNameOf(timeline.index, stored);
-    const options = { signal: this.#stop.signal, timeoutMs: FETCH_TIMEOUT_MS };
+    const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS };
     return this.#transfers.fetches.inTurn(() => this.#options.store.getRange(name, start, end, options));
   }
 
@@ -535,7 +536,7 @@ export class Remote implements Remotes {
     const { signal } = this.#stop;
     const partial = `${path}.fetched`;
     try {
-      const received = await store.getToFile(name, partial, { signal, share: true, timeoutMs: FETCH_TIMEOUT_MS });
+      const received = await downloadLayer(store, name, partial, signal);
       const { size } = await stat(partial);
       if (size !== sizeBytes || received.crc32 !== crc32) {
         const found = `${size} bytes with CRC32 ${received.crc32.toString(16)}`;

@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -7,13 +8,14 @@ import { after, before, describe, test } from 'node:test';
 import fc from 'fast-check';
 import { rounds } from '../../../test/extent.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
-import { encodePageHello, encodePageRequest, PageClient } from '../../api/pages.ts';
+import { decodeHelloReply, encodePageHello, encodePageRequest, PageClient } from '../../api/pages.ts';
 import { createLog } from '../../base/log.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { relationBlockKey, relationSizeKey } from '../key.ts';
 import { LayerDamagedError } from '../layers/block.ts';
 import { PageService } from './page-service.ts';
 import { Timelines } from '../store/timelines.ts';
+import { noteRepairProgress } from '../timeline/repair-progress.ts';
 import { encodeCountImage, encodeImage } from '../value.ts';
 
 const TENANT = 'a'.repeat(32);
@@ -80,6 +82,14 @@ describe('the page service', () => {
 
   const open = (timelineId = ID): Promise<PageClient> =>
     PageClient.connect({ host, port: service.port, token, timelineId });
+  async function isRepairing(timelineId: string): Promise<boolean> {
+    const socket = connect(service.port, host);
+    socket.write(encodePageHello({ token, timelineId }));
+    const [reply] = (await once(socket, 'data')) as [Buffer];
+    socket.destroy();
+    const { value } = decodeHelloReply(reply)!;
+    return value.kind === 'welcome' && value.isRepairing === true;
+  }
   const get = (client: PageClient, rel: number, blk: number, timelineId = ID): Promise<Buffer> =>
     client.getPages({ ...FORK, rel, blk, count: 1, lsn: timelines.get(timelineId).lastRecordLsn });
 
@@ -101,10 +111,13 @@ describe('the page service', () => {
     }
     assert(damages.length >= 2 && damages.every(({ file }) => file === path));
     assert(!isAnswered);
+    noteRepairProgress();
+    assert.deepEqual([await isRepairing(ID), await isRepairing(OTHER)], [true, false]);
     writeFileSync(path, whole);
     for (const layer of timelines.get(ID).layerMap.all()) layer.close();
     repaired.resolve();
     assert.deepEqual(await pages, [Buffer.alloc(8192, 103), Buffer.alloc(8192, 104)]);
+    assert.equal(await isRepairing(ID), false);
     for (const client of [waiting, waitingToo, reader, other]) client.close();
   });
 

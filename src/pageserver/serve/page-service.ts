@@ -30,6 +30,7 @@ import { authorize, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { isRepairProgressing } from '../timeline/repair-progress.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
 import { setHintBits } from './hint-bits.ts';
@@ -83,6 +84,9 @@ const readTimes = histograms(
   'Latency of page requests to the pageserver; one request reads up to several hundred pages',
 ).of();
 const pagesRead = counters('strata_pages_read_total', 'Pages that computes have read from the pageserver').of();
+
+/** How many requests wait for a layer. They keep waiting after their connection has closed. */
+const repairWaits = new WeakMap<Timeline, number>();
 
 export class PageService {
   readonly #options: PageServiceOptions;
@@ -203,7 +207,8 @@ class PageConnection {
         if (isInCluster === true && !isKnown) return this.destroy();
         this.#timeline = timelines.get(timelineId);
         clearTimeout(this.#helloTimer);
-        this.#socket.write(encodeHelloReply({ kind: 'welcome', hasHints: true }));
+        const isRepairing = (repairWaits.get(this.#timeline) ?? 0) > 0 && isRepairProgressing();
+        this.#socket.write(encodeHelloReply({ kind: 'welcome', hasHints: true, isRepairing }));
       }),
       (error) => {
         this.#options.log.warn({ timelineId, reason: error.message }, 'page connection refused');
@@ -325,7 +330,8 @@ class PageConnection {
     const bound = new RepairBound(this.#options.repair ?? ((damage) => Promise.reject(damage)));
     let damage = known ?? this.#answer(timeline, request);
     while (damage !== undefined) {
-      await bound.repair(damage);
+      repairWaits.set(timeline, (repairWaits.get(timeline) ?? 0) + 1);
+      await bound.repair(damage).finally(() => repairWaits.set(timeline, repairWaits.get(timeline)! - 1));
       damage = this.#answer(timeline, request);
     }
     this.#countRead();

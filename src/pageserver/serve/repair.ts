@@ -14,7 +14,7 @@ import { rename, rm } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { timeLimitSignal } from '../../base/time-limit.ts';
+import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
@@ -30,6 +30,7 @@ import { isObjectError } from '../../object-store/object-store.ts';
 import { fetchWanted, fetchWhole } from '../remote/layer-fetch.ts';
 import type { Remotes } from '../remote/remote.ts';
 import type { OnStep } from '../step.ts';
+import { noteRepairProgress } from '../timeline/repair-progress.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
 import { isTransient } from '../transient-error.ts';
@@ -61,6 +62,8 @@ export class Repairs {
   readonly #options: RepairsOptions;
   /** By file: under way, or failed a short time ago. */
   readonly #repairs = new Map<string, Promise<void>>();
+  /** All rebuilds count, because they wait for each other. */
+  #rebuiltWalBytes = 0;
 
   constructor(options: RepairsOptions) {
     this.#options = options;
@@ -129,6 +132,7 @@ export class Repairs {
       const stopped = timeLimitSignal({
         step: `rebuilding layer ${file}`,
         limitMs: REPAIR_TIMEOUT_MS,
+        isProgressing: hasChanged(() => this.#rebuiltWalBytes),
         outcome: 'it was cancelled; try again',
       });
       await timelines.compaction.exclusively(async () => {
@@ -219,6 +223,8 @@ export class Repairs {
     const ingest = new Ingest(shadow);
     for await (const { lsn, bytes } of this.#options.walOf(timeline, shadow.lastRecordLsn, signal)) {
       reader.push(lsn, bytes);
+      this.#rebuiltWalBytes += bytes.length;
+      noteRepairProgress();
       while (shadow.lastRecordLsn < endLsn) {
         const record = reader.next();
         if (record === undefined) break;

@@ -9,7 +9,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isBusy } from '../../base/busy-process.ts';
+import { isBusy, isStarved } from '../../base/busy-process.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { openLogFile } from '../../base/log-file.ts';
@@ -133,9 +133,19 @@ export class ChildService {
     const gone = new Promise<void>((resolve) => child.once('exit', () => resolve()));
     child.stdin?.end();
     // SIGKILL is safe: it only costs the service some recovery time at its next start.
-    const timer = setTimeout(() => child.kill('SIGKILL'), this.#unansweredPings > 1 ? 0 : STOP_TIMEOUT_MS);
+    if (this.#unansweredPings > 1) child.kill('SIGKILL');
+    const limit = {
+      step: `stopping ${this.name}`,
+      limitMs: STOP_TIMEOUT_MS,
+      outcome: 'the process was killed, and the shutdown continues',
+      isProgressing: isStarved(child.pid, STOP_TIMEOUT_MS),
+    };
+    const endLimit = startTimeLimit(limit, ({ message }) => {
+      this.#options.log.warn({ service: this.name }, message);
+      child.kill('SIGKILL');
+    });
     await gone;
-    clearTimeout(timer);
+    endLimit();
   }
 
   async #launch(): Promise<void> {
@@ -198,12 +208,16 @@ export class ChildService {
   }
 
   #ping(child: ChildProcess): NodeJS.Timeout {
-    const { name, log, pingIntervalMs } = this.#options;
+    const { name, log, pingIntervalMs = PING_INTERVAL_MS } = this.#options;
+    const limitMs = MAX_UNANSWERED_PINGS * pingIntervalMs;
+    let isWaitingForCpu = (): boolean => false;
     this.#unansweredPings = 0;
     const timer = setInterval(() => {
+      if (this.#unansweredPings === 1) isWaitingForCpu = isStarved(child.pid, limitMs);
       if (this.#unansweredPings === MAX_UNANSWERED_PINGS) {
+        if (isWaitingForCpu()) return;
         log.error(
-          { service: name, pid: child.pid, unansweredPings: this.#unansweredPings },
+          { service: name, pid: child.pid, unansweredPings: this.#unansweredPings, limitMs },
           'service is unresponsive; killing it',
         );
         child.kill('SIGKILL');
@@ -211,7 +225,7 @@ export class ChildService {
         child.stdin?.write(`${PING}\n`);
       }
       this.#unansweredPings++;
-    }, pingIntervalMs ?? PING_INTERVAL_MS);
+    }, pingIntervalMs);
     timer.unref();
     return timer;
   }

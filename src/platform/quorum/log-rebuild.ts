@@ -37,7 +37,7 @@ import {
 } from '../../api/safekeeper.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { timeLimitSignal } from '../../base/time-limit.ts';
+import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import type { TermHistory } from '../../consensus/messages.ts';
 import { contradiction, highestCommonPoint } from '../../consensus/term-history.ts';
@@ -243,9 +243,11 @@ export class LogRebuild {
     const best = first.copied === undefined ? undefined : views[first.copied]!;
     if (best?.kind !== 'present') return { plan: first, offloaded, sources: [], damage: [], lastCommitMs: undefined };
 
+    let checkedBytes = 0;
     const signal = timeLimitSignal({
       step: `checking the WAL of timeline ${timeline.timelineId}`,
       limitMs: CHECK_TIMEOUT_MS,
+      isProgressing: hasChanged(() => checkedBytes),
       outcome: 'it was cancelled; try again',
     });
     const sources = sourcesOf(views, members, first.copied!);
@@ -263,6 +265,7 @@ export class LogRebuild {
       flushLsn: best.status.flushLsn,
       ingested: { endLsn: lastRecordLsn, startLsn: lastRecordStartLsn },
       offloadedLsn: offloaded?.endLsn,
+      onRead: (sizeBytes) => (checkedBytes += sizeBytes),
     });
     const { damage, soundLsn, lastCommitMs } = check;
     if (offloaded !== undefined && soundLsn < offloaded.endLsn) {

@@ -31,6 +31,7 @@ export interface SurvivorCheckOptions {
   readonly ingested: { readonly endLsn: Lsn; readonly startLsn: Lsn };
   /** Of what is offloaded without a gap from there on. */
   readonly offloadedLsn: Lsn | undefined;
+  readonly onRead?: (sizeBytes: number) => void;
 }
 
 export async function checkSurvivor(options: SurvivorCheckOptions): Promise<SurvivorCheck> {
@@ -51,8 +52,10 @@ export async function checkSurvivor(options: SurvivorCheckOptions): Promise<Surv
     const found: WalDamage[] = [];
     const onDamage = (each: WalDamage): void => void found.push(each);
     let lsn = fromLsn;
-    for await (const bytes of soundWal({ timeline, fromLsn, prevLsn, endLsn, origins, onDamage, onRecord }))
+    for await (const bytes of soundWal({ timeline, fromLsn, prevLsn, endLsn, origins, onDamage, onRecord })) {
       lsn += bytes.length;
+      options.onRead?.(bytes.length);
+    }
     for (const each of found) damage.push({ ...each, remedy: each.lsn === lsn && lsn < endLsn ? otherwise : 'copied' });
     return lsn;
   };

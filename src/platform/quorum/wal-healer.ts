@@ -15,7 +15,7 @@ import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.
 import { forEachLimited } from '../../base/all-done.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { timeLimitSignal } from '../../base/time-limit.ts';
+import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import type { LogRebuild } from './log-rebuild.ts';
@@ -213,17 +213,20 @@ export class WalHealer {
 
   async #healOne(timelineId: string): Promise<void> {
     const { safekeepers, pageserver, token, log } = this.#options;
+    let copiedSoFar = (): string | undefined => undefined;
     const signal = AbortSignal.any([
       this.#closing.signal,
       timeLimitSignal({
         step: `synchronizing the safekeepers of timeline ${timelineId}`,
         limitMs: HEALING_TIMEOUT_MS,
+        isProgressing: hasChanged(() => copiedSoFar()),
         outcome: 'it was cancelled',
       }),
     ]);
     const timeline = await pageserver.timelineIdentity(timelineId, signal);
     const election = { safekeepers, token, timeline, mayCreate: false, yieldsToLeader: true, signal, log };
     const proposer = await electProposer(election);
+    copiedSoFar = () => proposer.ackedLsns.join();
     try {
       await proposer.waitEqual(signal);
       log.info({ timelineId }, 'safekeepers are in sync again');

@@ -28,11 +28,13 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "repair-wait.h"
 #include "checksums.h"
 
 #define REFUSED_PATIENCE_MS 3000
 #define MAX_BACKOFF_MS 500
 #define FUTEX_TIMEOUT_MS 100
+#define HELLO_TIMEOUT_MS 5000
 #define MAX_ASKED 64
 #define MAX_SKIP 4096
 #define SMALL_STEP 32
@@ -591,6 +593,26 @@ static int give_up(const struct map_entry *entry, uint32_t block, const char *re
 	return -1;
 }
 
+/* Called at the deadline of a read. Moves the deadline if the pageserver is making progress. */
+static bool keeps_waiting(int64_t *deadline_ms)
+{
+	sigset_t signals;
+	block_signals(&signals);
+	bool is_repairing = wire_is_repairing(now_ms() + HELLO_TIMEOUT_MS);
+	restore_signals(&signals);
+	if (is_repairing)
+		*deadline_ms = now_ms() + config.fetch_timeout_ms;
+	return is_repairing;
+}
+
+static int time_out(const struct map_entry *entry, uint32_t block, const char *cause)
+{
+	char reason[160];
+	snprintf(reason, sizeof reason, "fetching it made no progress for %g s, so the read failed: %s",
+	         (double)config.fetch_timeout_ms / 1000, cause);
+	return give_up(entry, block, reason);
+}
+
 static uint32_t count_missing(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	uint32_t count = 0;
@@ -627,8 +649,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 			return 0;
 		}
 		if (!absent) {
-			if (!wait_for_claim(&map_states(entry)[block], deadline_ms))
-				return give_up(entry, block, "another process did not finish fetching or writing it");
+			if (!wait_for_claim(&map_states(entry)[block], deadline_ms) && !keeps_waiting(&deadline_ms))
+				return time_out(entry, block, "another process did not finish fetching or writing it");
 			continue;
 		}
 		sigset_t signals;
@@ -649,8 +671,10 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 			refused_since_ms = backoff_ms = 0;
 			continue;
 		}
-		if (now >= deadline_ms)
-			return give_up(entry, block, result == WIRE_LOST ? "the pageserver does not respond" : "the pageserver rejected the request");
+		if (now >= deadline_ms && result != WIRE_LOST)
+			return time_out(entry, block, "the pageserver rejected the request");
+		if (now >= deadline_ms && !keeps_waiting(&deadline_ms))
+			return time_out(entry, block, "the pageserver does not respond");
 		if (result == WIRE_REFUSED && wire_fd() >= 0) {
 			if (refused_since_ms == 0)
 				refused_since_ms = now;

@@ -24,6 +24,7 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "repair-wait.h"
 
 /* TCP_USER_TIMEOUT: a dead peer is detected when sent data stays unacknowledged for this long. */
 #define USER_TIMEOUT_MS 10000
@@ -206,7 +207,7 @@ static void log_refusal(const char *reason)
 		shim_log("the pageserver at %s:%s refused the connection: %s", config.host, config.port, reason);
 }
 
-static bool server_has_hints;
+static bool server_has_hints, server_is_repairing;
 
 /* `features` is a space-separated list. */
 static bool has_feature(const char *features, const char *name)
@@ -262,11 +263,18 @@ enum wire_result wire_connect(int64_t deadline_ms)
 	}
 	message[shown] = '\0';
 	server_has_hints = has_feature(message, "hints");
+	server_is_repairing = has_feature(message, "repairing");
 	if (reply.status == 0)
 		return WIRE_OK;
 	wire_drop();
 	log_refusal(message);
 	return WIRE_REFUSED;
+}
+
+bool wire_is_repairing(int64_t deadline_ms)
+{
+	wire_drop();
+	return wire_connect(deadline_ms) == WIRE_OK && server_is_repairing;
 }
 
 enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms)

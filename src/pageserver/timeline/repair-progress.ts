@@ -1,0 +1,14 @@
+/** Whether this process is advancing a download or a rebuild of a layer. Readers of pages then keep waiting. */
+
+/** A compute asks after a minute without a page. */
+const RECENT_MS = 30_000;
+
+let advancedAtMs = -Infinity;
+
+export function noteRepairProgress(): void {
+  advancedAtMs = performance.now();
+}
+
+export function isRepairProgressing(): boolean {
+  return performance.now() - advancedAtMs < RECENT_MS;
+}
