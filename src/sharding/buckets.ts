@@ -8,6 +8,8 @@ import type { KeyType } from './keys.ts';
 
 export const BUCKET_COUNT = 4096;
 export const ALL_BUCKETS: BucketRange = { first: 0, end: BUCKET_COUNT };
+/** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
+export const SEQUENCE_BLOCK = 2 ** 43;
 
 export function bucketOf(canonicalKey: string): number {
   return Number.parseInt(hash('md5', canonicalKey).slice(0, 3), 16);

@@ -3,10 +3,8 @@
  * shard gets a block above all others, and the target of an undo continues where its source has stopped.
  */
 import type { Client } from 'pg';
+import { SEQUENCE_BLOCK } from '../buckets.ts';
 import { SAFE_PATH } from './tables.ts';
-
-/** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
-const SEQUENCE_BLOCK = 2 ** 43;
 
 export const SEQUENCES = `
   -- A sequence that has no room for the shard's block is exhausted, so that it cannot repeat the home shard's values.

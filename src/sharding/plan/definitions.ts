@@ -2,8 +2,9 @@
  * Plans DDL and maintenance, which run on all shards. The router checks the schema that results from them
  * (schema/stored-schema.ts), so this rejects only what that schema would not show.
  */
-import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, IndexStmt, Node } from 'libpg-query';
+import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, DefElem, IndexStmt, Node } from 'libpg-query';
 import { quoteName } from '../../postgres/sql-text.ts';
+import { SEQUENCE_BLOCK } from '../buckets.ts';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
@@ -47,6 +48,9 @@ export function planDefinition(statement: Node, schema: ShardedSchema): AllShard
   if ('CallStmt' in statement) return planDeclare(statement.CallStmt);
   if (!DEFINITIONS.test(kind)) return undefined;
   if (isTemporary(statement)) throw new Rejection('ST-S011', 'temporary objects are not supported');
+  if (restartsBeyondFirstBlock(statement)) {
+    throw new Rejection('ST-S014', `RESTART at ${SEQUENCE_BLOCK} or above would repeat the IDs of another shard`);
+  }
   if ('RenameStmt' in statement && statement.RenameStmt.renameType === 'OBJECT_DATABASE') return undefined;
   if ('IndexStmt' in statement) return planIndex(statement.IndexStmt, schema);
   if ('AlterTableStmt' in statement) return planAlterTable(statement.AlterTableStmt, schema);
@@ -60,6 +64,14 @@ function isTemporary(tree: unknown): boolean {
   if (typeof tree !== 'object' || tree === null) return false;
   const { relpersistence, schemaname } = tree as { relpersistence?: string; schemaname?: string };
   return relpersistence === 't' || schemaname === 'pg_temp' || Object.values(tree).some(isTemporary);
+}
+
+/** For example at `max(id) + 1`. The parser returns an integer of this size as a float. */
+function restartsBeyondFirstBlock(tree: unknown): boolean {
+  if (typeof tree !== 'object' || tree === null) return false;
+  const { defname, arg } = tree as DefElem;
+  if (defname !== 'restart' || arg === undefined) return Object.values(tree).some(restartsBeyondFirstBlock);
+  return 'Float' in arg && Number(arg.Float.fval?.replaceAll('_', '')) >= SEQUENCE_BLOCK;
 }
 
 function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {

@@ -108,3 +108,11 @@ test("a key's IDs increase and stay unique across undos, even failed or interrup
   await drawAll();
   assert.equal(await shop.sql('INSERT INTO jobs DEFAULT VALUES RETURNING *'), '1|1');
 });
+
+test('a sequence cannot be restarted in the block of another shard', async () => {
+  await shop.sql('CREATE TABLE tickets (tenant_id bigint NOT NULL, id bigint GENERATED ALWAYS AS IDENTITY)');
+  for (const change of ['SEQUENCE tickets_id_seq', 'TABLE tickets ALTER id']) {
+    await assert.rejects(shop.sql(`ALTER ${change} RESTART WITH ${2 ** 43 + 1}`), /ST-S014/);
+    await shop.sql(`ALTER ${change} RESTART WITH ${2 ** 40}`);
+  }
+});
