@@ -111,14 +111,16 @@ async function examineObjectStore(storage: Storage): Promise<readonly Finding[]>
   const status = await storage.objectStore().catch(() => undefined);
   if (status?.failure === undefined) return [];
   const next =
-    'check the object store and its credentials; uploads are retried, and commits continue until the local disk is full';
+    'check the object store and its credentials; ' +
+    'uploads are retried, and commits continue until the local disk is full';
   return [{ about: 'object store', problem: `uploads fail: ${status.failure}`, next_step: next, is_mended: false }];
 }
 
 function examinePages(about: string, timeline: StoredTimeline | undefined): readonly Finding[] {
   if (timeline?.places.includes(PAGESERVER) !== true) {
     const next =
-      'restore the missing objects in the object store, or restore a backup; to abandon the branch, run "strata branches delete"';
+      'restore the missing objects in the object store, or restore a backup; ' +
+      'to abandon the branch, run "strata branches delete"';
     return [{ about, problem: 'its timeline is missing from storage', next_step: next, is_mended: false }];
   }
   if (timeline.failure === undefined) return [];
@@ -205,7 +207,9 @@ function examineOperations(parts: DoctorParts): readonly Finding[] {
     .filter(({ action, created_at }) => action !== 'import_data' && created_at < now() - PATIENCE_MS)
     .map((row) => ({
       about: `operation ${row.id}`,
-      problem: `${row.action} has been ${row.status} for ${since(row)} minutes${row.error === null ? '' : `: ${row.error}`}`,
+      problem:
+        `${row.action} has been ${row.status} for ${since(row)} minutes` +
+        `${row.error === null ? '' : `: ${row.error}`}`,
       next_step: 'see logs/platform.log for the cause; restarting the platform resumes the operation',
       is_mended: false,
     }));

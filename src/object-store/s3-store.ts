@@ -176,7 +176,9 @@ export class S3Store implements ObjectStore {
       const isPart = output.$metadata.httpStatusCode === 206;
       const first = isPart ? Number(/^bytes (\d+)-/.exec(output.ContentRange ?? '')?.[1] ?? NaN) : 0;
       if (!(first <= start)) {
-        const message = `get ${name}: requested bytes ${start} to ${end}, but received ${output.ContentRange ?? 'a partial response without Content-Range'}`;
+        const message =
+          `get ${name}: requested bytes ${start} to ${end}, ` +
+          `but received ${output.ContentRange ?? 'a partial response without Content-Range'}`;
         throw new ObjectStoreError('transient', message);
       }
       const bytes = await readBody(output, signal, start - first, end - first);
@@ -280,7 +282,8 @@ export class S3Store implements ObjectStore {
       if (isOurs && contents.every(({ Key: key }) => key.startsWith(prefixSent)) && count <= contents.length) {
         return { ...output, Contents: contents };
       }
-      const message = `the response lists "${decode(prefixTold)}" in ${bucket} with ${contents.length} of ${count} names`;
+      const message =
+        `the response lists "${decode(prefixTold)}" in ${bucket} ` + `with ${contents.length} of ${count} names`;
       throw new ObjectStoreError('transient', `list ${prefix} (${this.description}): ${message}`);
     });
   }

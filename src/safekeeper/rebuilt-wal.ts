@@ -94,7 +94,8 @@ export async function copyWal(
   if (lsn < end.flushLsn) {
     throw new StrataError(
       'unavailable',
-      `the WAL of timeline ${identity.timelineId} is intact only up to ${formatLsn(lsn)}, not ${formatLsn(end.flushLsn)} (${found.join('; ')})`,
+      `the WAL of timeline ${identity.timelineId} is intact only up to ${formatLsn(lsn)}, ` +
+        `not ${formatLsn(end.flushLsn)} (${found.join('; ')})`,
     );
   }
   // Write the flush mark, so that a later loss of this WAL is detected as corruption.

@@ -13,7 +13,8 @@ import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from
 
 export const WAIT_LIMIT_MS = 30_000;
 export const MEMORY_ADVICE =
-  'close unused connections, suspend endpoints with "strata endpoints suspend", or add memory (see --compute-memory of "strata start")';
+  'close unused connections, suspend endpoints with "strata endpoints suspend", ' +
+  'or add memory (see --compute-memory of "strata start")';
 
 const RETRY_MS = 100;
 /** An endpoint that was used within this time is not idle. Also the interval between two checks of a busy endpoint. */

@@ -104,7 +104,9 @@ export class ShardStarts {
       const [undecided] = await this.finishPrepared(home, endpointId, 0);
       if (undecided === undefined) return;
       if (performance.now() > deadlineMs) {
-        const message = `could not start endpoint ${endpointId} because the home shard has not decided transaction ${undecided}: connect again`;
+        const message =
+          `could not start endpoint ${endpointId} ` +
+          `because the home shard has not decided transaction ${undecided}: connect again`;
         throw new StrataError('unavailable', message);
       }
       await sleep(DECISION_POLL_MS);

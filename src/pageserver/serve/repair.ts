@@ -148,7 +148,8 @@ export class Repairs {
       log.error({ timelineId, file, err: error }, 'could not repair the layer');
       if (!isAbsent) throw error;
       const reason = error instanceof Error ? error.message : String(error);
-      const message = `${damage.message}; the object store does not have it either, and it could not be rebuilt: ${reason}`;
+      const message =
+        `${damage.message}; the object store does not have it either, ` + `and it could not be rebuilt: ${reason}`;
       throw new StrataError(isTransient(error) ? 'unavailable' : 'internal', message, { cause: error });
     }
   }

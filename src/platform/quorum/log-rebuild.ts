@@ -273,7 +273,8 @@ export class LogRebuild {
       const where = damage.map(describeDamage).join('; ');
       throw new StrataError(
         'unavailable',
-        `timeline ${timelineId} is intact only up to ${formatLsn(soundLsn)}, but was offloaded up to ${formatLsn(offloaded.endLsn)}: restore the corrupt WAL. ${where}`,
+        `timeline ${timelineId} is intact only up to ${formatLsn(soundLsn)}, ` +
+          `but was offloaded up to ${formatLsn(offloaded.endLsn)}: restore the corrupt WAL. ${where}`,
       );
     }
     const plan = planRebuild(views, timeline, lastRecordLsn, offloaded, nowMs, check, isAsked);
@@ -316,7 +317,9 @@ export class LogRebuild {
         remoteConsistentLsn === startLsn && performance.now() > deadlineMs - UPLOAD_WAIT_MS + FIRST_UPLOAD_WAIT_MS;
       if (diskConsistentLsn >= lastRecordLsn && (isUploaded || neverUploads)) return status;
       if (performance.now() > deadlineMs) {
-        const has = `has ingested up to ${formatLsn(lastRecordLsn)}, but is durable only up to ${formatLsn(Math.min(diskConsistentLsn, remoteConsistentLsn))}`;
+        const has =
+          `has ingested up to ${formatLsn(lastRecordLsn)}, ` +
+          `but is durable only up to ${formatLsn(Math.min(diskConsistentLsn, remoteConsistentLsn))}`;
         throw new StrataError('unavailable', `the pageserver ${has}: the WAL is rebuilt once all of it is durable`);
       }
       await new Promise((resolve) => setTimeout(resolve, POLL_MS));
@@ -418,13 +421,16 @@ function assertAccepted(timelineId: string, { plan, damage }: Decision, accepted
     const where = damage.filter(({ remedy }) => remedy === 'none').map(describeDamage);
     throw new StrataError(
       'conflict',
-      `timeline ${timelineId} can be recovered only up to ${kept}, but may have been acknowledged up to ${formatLsn(lostLsn)}${where.map((each) => `; ${each}`).join('')}: restore the disk, or run "strata safekeepers rebuild", which reports what would be kept for each branch`,
+      `timeline ${timelineId} can be recovered only up to ${kept}, ` +
+        `but may have been acknowledged up to ${formatLsn(lostLsn)}${where.map((each) => `; ${each}`).join('')}: ` +
+        `restore the disk, or run "strata safekeepers rebuild", which reports what would be kept for each branch`,
     );
   }
   if (acceptedLsn !== undefined && keptLsn < acceptedLsn) {
     throw new StrataError(
       'conflict',
-      `timeline ${timelineId} can be kept only up to ${kept}, not up to ${formatLsn(acceptedLsn)} as reported earlier: check again what would be kept`,
+      `timeline ${timelineId} can be kept only up to ${kept}, ` +
+        `not up to ${formatLsn(acceptedLsn)} as reported earlier: check again what would be kept`,
     );
   }
 }
@@ -459,6 +465,7 @@ function silentError(timelineId: string, views: readonly SafekeeperView[], membe
   );
   return new StrataError(
     'unavailable',
-    `timeline ${timelineId} may be lost on a majority, but this is unknown until these safekeepers respond: ${silent.join(', ')}`,
+    `timeline ${timelineId} may be lost on a majority, ` +
+      `but this is unknown until these safekeepers respond: ${silent.join(', ')}`,
   );
 }

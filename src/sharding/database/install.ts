@@ -70,7 +70,8 @@ const UPGRADE = `
   SELECT strata_shards.guard_tables()`;
 
 const OBSTACLES = `
-  SELECT 'publication ' || quote_ident(pubname) || ' would publish only one shard: drop it' AS message FROM pg_publication
+  SELECT 'publication ' || quote_ident(pubname) || ' would publish only one shard: drop it' AS message
+    FROM pg_publication
   UNION ALL SELECT 'prepared transaction ' || quote_literal(gid) || ' is pending: commit it or roll it back'
     FROM pg_prepared_xacts
   UNION ALL SELECT 'the database has the encoding ' || current_setting('server_encoding') || ': use a UTF8 database'
