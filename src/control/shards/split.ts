@@ -85,11 +85,8 @@ function rejectUnsplittable({ home, layout }: ShardedBranch, { name, first, end 
     throw new StrataError('conflict', `shard ${name} has only bucket ${first}: give it a larger compute instead`);
   }
   if (layout.nextNumber <= SHARD_NUMBER_MAX) return;
-  const message =
-    `branch ${home.name} has used all ` +
-    `${SHARD_NUMBER_MAX} ` +
-    'shard numbers: ' +
-    'give its shards larger computes instead';
+  const advice = 'give its shards larger computes instead';
+  const message = `branch ${home.name} has used all ${SHARD_NUMBER_MAX} shard numbers: ${advice}`;
   throw new StrataError('conflict', message);
 }
 
