@@ -1,14 +1,15 @@
 /**
- * The pageserver's side of the object store: all timelines' uploads, the confirmation of what they brought, deletions, and what is fetched.
- * The rules and why: docs/internals/decisions/object-store.md.
+ * The pageserver's interface to the object store: uploads of all timelines, generation confirmation, deletions and
+ * downloads. The rules and their rationale are in docs/internals/decisions/object-store.md.
  *
- *   changed → a pass of the timeline (timeline-upload.ts) → the generation is asked for → remoteConsistentLsn moves up, and what no index
- *   names any more is deleted
+ * When a timeline changes, an upload pass runs (timeline-upload.ts). The control plane then confirms the generation.
+ * Only after that does remoteConsistentLsn advance, and are unreferenced objects deleted.
  *
- * Bounded: passes at a time (those that somebody waits for have places of their own), uploads of layers at a time, and what waits: a timeline
- * waits once, however often it has changed. Who cannot be asked or reached is tried again; meanwhile everything is served as before.
+ * Concurrent passes and layer uploads are limited. Passes that a caller is waiting for have separate slots. A timeline
+ * is queued only once, however often it changes. Failed requests to the store or the control plane are retried, and
+ * serving continues meanwhile.
  *
- * When a later generation was given out, another pageserver has taken over: nothing is written any more.
+ * Once a later generation has been issued, another pageserver has taken over, and this one writes nothing more.
  */
 
 import { rm, stat } from 'node:fs/promises';
@@ -41,14 +42,14 @@ export interface RemoteOptions {
   readonly store: ObjectStore;
   readonly generations: Pick<Generations, 'isLatest'>;
   readonly generation: number;
-  /** From this generation on all pageservers had this disk (generation.ts). */
+  /** Every pageserver since this generation has used this disk (generation.ts). */
   readonly since: number;
   readonly log: Logger;
-  /** After a failure. */
+  /** The initial delay before a failed operation is retried. */
   readonly retryDelayMs?: number;
-  /** How long somebody waits for a timeline to be in a store that fails. */
+  /** How long `stored` waits while the store is failing. */
   readonly storedWaitMs?: number;
-  /** Shared by all projects of a pageserver. */
+  /** The transfer limits, which all projects of a pageserver share. */
   readonly transfers?: Transfers;
   /** No object is deleted before it resolves: the previous pageserver may still be reading. */
   readonly mayDelete?: Promise<unknown> | undefined;
@@ -69,7 +70,7 @@ export class Transfers {
 }
 
 const PASSES_MAX = 4;
-/** Those that somebody waits for: many branches that are made at once. */
+/** The limit on concurrent passes that a caller is waiting for, such as when many branches are created at once. */
 const URGENT_PASSES_MAX = 16;
 const LAYER_UPLOADS_MAX = 4;
 const FETCHES_MAX = 16;
@@ -77,7 +78,7 @@ const RETRY_DELAY_MS = 1_000;
 const RETRY_DELAY_MAX_MS = 15_000;
 const STORED_WAIT_MS = 25_000;
 const RANGE_TIMEOUT_MS = 120_000;
-/** Of one timeline. */
+/** The most unconfirmed deletions that are remembered per timeline. */
 const UNCONFIRMED_DELETIONS_MAX = 10_000;
 
 interface Waiter {
@@ -99,9 +100,9 @@ export class Remote implements Remotes {
   readonly #transfers: Transfers;
   readonly #deletions: DeletionQueue;
   readonly #uploads = new WeakMap<UploadedTimeline, TimelineUpload>();
-  /** Have changed; in the order in which it is their turn. */
+  /** The changed timelines that need a pass, in FIFO order. */
   readonly #waiting = new Set<TimelineUpload>();
-  /** Somebody waits for them: they have places of their own. */
+  /** The timelines whose upload a caller is waiting for. Their passes use separate slots. */
   readonly #urgent = new Set<TimelineUpload>();
   readonly #running = new Map<TimelineUpload, { readonly done: Promise<void>; readonly isUrgent: boolean }>();
   readonly #deleting = new Set<TimelineUpload>();
@@ -118,7 +119,7 @@ export class Remote implements Remotes {
   #failure: { readonly message: string; readonly sinceMs: number } | undefined;
   #failureCount = 0;
   #isStale = false;
-  /** Has layers made anew that are neither whole here nor in the store. */
+  /** Called to rebuild a layer that is corrupt on disk and has no intact copy in the store. */
   onDamage: ((damage: LayerDamagedError) => void) | undefined;
 
   constructor(options: RemoteOptions) {
@@ -157,12 +158,12 @@ export class Remote implements Remotes {
     };
   }
 
-  /** Not stale, and the last upload succeeded. */
+  /** True if this pageserver is not stale and its last upload succeeded. */
   get isWorking(): boolean {
     return !this.#isStale && this.#failure === undefined;
   }
 
-  /** To be called when a timeline's index has changed, and for each after a start. */
+  /** Queues an upload. Call when a timeline's index has changed, and for every timeline at startup. */
   changed(timeline: UploadedTimeline): void {
     const upload = this.#of(timeline);
     if (this.#deleting.has(upload) || this.#urgent.has(upload)) return;
@@ -170,16 +171,19 @@ export class Remote implements Remotes {
     this.#pump();
   }
 
-  /** Of a timeline that was just made, before anything else: nothing of it can be in the store. */
+  /** Call first for a newly created timeline. It records that the store has nothing of the timeline. */
   created(timeline: UploadedTimeline): void {
     this.#of(timeline).isNew();
   }
 
-  /** Resolves when the timeline as it is now, or later, is in the store; rejects with `unavailable` when the store does not take it. */
+  /**
+   * Resolves when the timeline's current state, or a later one, is in the store. Rejects with `unavailable` if the
+   * upload keeps failing.
+   */
   stored(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
     if (upload.isUpToDate) return Promise.resolve();
-    // Another index would be newer than the tombstone.
+    // An index uploaded now would supersede the tombstone.
     if (this.#deleting.has(upload)) return Promise.reject(beingDeleted(timeline));
     if (this.#isStale) return Promise.reject(this.#staleError());
     if (this.#stop.signal.aborted) return Promise.reject(this.#stop.signal.reason as Error);
@@ -193,14 +197,20 @@ export class Remote implements Remotes {
     return promise;
   }
 
-  /** Resolves when the store's newest index of the timeline is of our own, so that whoever takes over sees what it says; rejects as `stored` does. */
+  /**
+   * Resolves when the timeline's newest index in the store was written from this disk, so that any successor sees its
+   * contents. Rejects like `stored`.
+   */
   async owned(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
     await upload.load();
     if (!upload.isOwn) await this.stored(timeline);
   }
 
-  /** Durably says in the store that the timeline is deleted. Nothing of it is uploaded any more, even when this fails; it may be tried again. */
+  /**
+   * Durably writes the timeline's tombstone to the store. Uploads of the timeline stop even if this fails, and the call
+   * can be retried.
+   */
   async delete(timeline: UploadedTimeline): Promise<void> {
     if (this.#isStale) throw this.#staleError();
     const upload = this.#of(timeline);
@@ -223,7 +233,7 @@ export class Remote implements Remotes {
     });
   }
 
-  /** As `delete`, of a timeline that is not on the local disk; nothing is done when the store does not have it either. */
+  /** Like `delete`, for a timeline that is not on the local disk. Does nothing if the store lacks it too. */
   async deleteUnknown(timeline: Pick<UploadedTimeline, 'tenantId' | 'timelineId' | 'directory'>): Promise<void> {
     const { store, generation } = this.#options;
     const { tenantId, timelineId } = timeline;
@@ -236,7 +246,10 @@ export class Remote implements Remotes {
     await this.delete({ ...timeline, index, setRemoteLsns: () => {} });
   }
 
-  /** What the store has lost (timeline-upload.ts); it is brought there again, soon, as far as it is here. Throws what the store throws. */
+  /**
+   * Finds the timeline's objects that the store has lost (timeline-upload.ts), and queues an upload of those with an
+   * intact local copy. Propagates the store's errors.
+   */
   async findLoss(timeline: UploadedTimeline, damaged: ReadonlySet<string>): Promise<Loss> {
     if (this.#isStale) throw this.#staleError();
     const upload = this.#of(timeline);
@@ -245,19 +258,19 @@ export class Remote implements Remotes {
     return loss;
   }
 
-  /** The newest index of the timeline that is known to be in the store. */
+  /** Returns the name of the timeline's newest index that is known to be in the store. */
   async storedIndexName(timeline: UploadedTimeline): Promise<string | undefined> {
     const upload = this.#of(timeline);
     await upload.load();
     return upload.storedIndexName;
   }
 
-  /** Nothing is written any more. */
+  /** True once this pageserver is stale or closed, and writes nothing more. */
   get isOver(): boolean {
     return this.#isStale || this.#stop.signal.aborted;
   }
 
-  /** Whether the store says that it has the layer, in its full length. Throws what the store throws. */
+  /** Returns true if the store reports the layer with the expected length. Propagates the store's errors. */
   async isThere(timeline: UploadedTimeline, layer: LayerDescription): Promise<boolean> {
     const stored = await this.#of(timeline).storedLayer(layer);
     if (stored === undefined) return false;
@@ -272,14 +285,14 @@ export class Remote implements Remotes {
     }
   }
 
-  /** Whether the layer's file may be taken away: it can be fetched again. */
+  /** Returns true if an uploaded index references the layer, so that its local file can be evicted. */
   isStored(timeline: UploadedTimeline, layer: LayerDescription): boolean {
     return this.#uploads.get(timeline)?.isStored(layer) ?? false;
   }
 
   /**
-   * Puts the layer's file in its place, from the store; false when the store does not have it. Throws what the store throws: `damaged` when it has other
-   * bytes, transient errors when it does not answer.
+   * Downloads the layer to its local path. Returns false if no uploaded index references it. Propagates the store's
+   * errors: `damaged` for wrong contents, or a transient error if the store is unreachable.
    */
   async fetch(timeline: UploadedTimeline, layer: LayerDescription): Promise<boolean> {
     const upload = this.#of(timeline);
@@ -298,7 +311,10 @@ export class Remote implements Remotes {
     return true;
   }
 
-  /** A part of the layer's bytes; undefined when the store does not have it. Throws what the store throws. */
+  /**
+   * Downloads a byte range of the layer. Returns undefined if no uploaded index references it. Propagates the store's
+   * errors.
+   */
   async fetchRange(
     timeline: UploadedTimeline,
     layer: LayerDescription,
@@ -312,7 +328,10 @@ export class Remote implements Remotes {
     return this.#transfers.fetches.inTurn(() => this.#options.store.getRange(name, start, end, options));
   }
 
-  /** Resolves when everything is in the store and confirmed, and all is deleted that may be; or after `timeoutMs`. False when something was left. */
+  /**
+   * Waits until all uploads, confirmations and deletions have finished. Returns false if work remains after
+   * `timeoutMs`.
+   */
   async settled(timeoutMs = 60_000): Promise<boolean> {
     const deadline = performance.now() + timeoutMs;
     const isBusy = (): boolean =>
@@ -322,7 +341,7 @@ export class Remote implements Remotes {
     return !isBusy();
   }
 
-  /** Gives up what is under way. What is not in the store is uploaded after the next start. */
+  /** Cancels all work in progress. Anything not yet in the store is uploaded after the next start. */
   async close(): Promise<void> {
     this.#stop.abort(new StrataError('unavailable', 'the pageserver is stopping'));
     this.#waiting.clear();
@@ -405,7 +424,7 @@ export class Remote implements Remotes {
         return !isOver;
       });
       if (this.#isStale) return;
-      // The next may fare better; and this one has a pause.
+      // Back off before this timeline is queued again. Other timelines may still succeed.
       await this.#pause(Math.min(RETRY_DELAY_MAX_MS, this.#retryDelayMs * 2 ** Math.min(4, this.#failureCount - 1)));
       if (this.#stop.signal.aborted || this.#deleting.has(upload)) {
         for (const { reject } of left) reject(this.#unavailable(error));
@@ -453,7 +472,7 @@ export class Remote implements Remotes {
     else {
       known.lsn = Math.max(known.lsn, more.lsn);
       known.oldestLsn = Math.max(known.oldestLsn, more.oldestLsn);
-      // Beyond it they stay as orphans, which scrub finds.
+      // Deletions beyond the limit are dropped. Their objects become orphans, which scrub finds.
       known.deletions.push(...more.deletions.slice(0, Math.max(0, UNCONFIRMED_DELETIONS_MAX - known.deletions.length)));
     }
     if (this.#isConfirmationWanted) this.#confirming.start();
@@ -496,7 +515,7 @@ export class Remote implements Remotes {
       for (const [upload, { lsn, oldestLsn, deletions }] of asked) {
         if (lsn > 0) upload.timeline.setRemoteLsns(lsn, oldestLsn);
         if (deletions.length === 0) continue;
-        // What was not needed when it was put here may be again.
+        // An object that was unreferenced when its deletion was queued may be needed again.
         const needed = upload.neededObjects();
         this.#deletions.add(deletions.filter((each) => each.kind === 'prefix' || !needed.has(each.name)));
       }
@@ -529,7 +548,7 @@ export class Remote implements Remotes {
     });
   }
 
-  // ---- what is fetched
+  // ---- downloads
 
   async #download(name: string, path: string, sizeBytes: number, crc32: number): Promise<void> {
     const { store, onStep } = this.#options;

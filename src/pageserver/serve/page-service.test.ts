@@ -32,7 +32,7 @@ describe('the page service', () => {
   let timelines: Timelines;
   let service: PageService;
   let token: string;
-  /** Resolves when a damaged layer is whole again. */
+  /** Resolved by the test once the corrupt layer has been repaired. */
   let repaired: PromiseWithResolvers<void>;
   let damages: LayerDamagedError[] = [];
 
@@ -48,7 +48,7 @@ describe('the page service', () => {
           await target.drain();
         },
       );
-      // Two relations, each in a layer of its own.
+      // Write two relations, each to its own layer.
       for (const rel of [100, 200]) {
         const lsn = timeline.lastRecordLsn + 8;
         timeline.put(relationSizeKey(1663, 5, rel, 0), lsn, encodeCountImage(50));

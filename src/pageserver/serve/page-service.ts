@@ -1,12 +1,15 @@
 /**
- * Serves pages to computes, by the protocol of api/pages.ts.
+ * Serves pages to computes, using the protocol in api/pages.ts.
  *
- * A connection is for one timeline, whose token it must show. Its requests are answered in order; one whose LSN is not ingested yet holds
- * up those after it. Pages are read and answered without a promise, one write for each response; after SLICE_MS, or when the client does
- * not take what was written, others come first. A large response is built in pieces, one piece of one connection per
- * iteration of the event loop. A single page therefore waits for one piece at most, and a scan's last response travels meanwhile.
+ * A connection serves one timeline, and must present a token for it. Its requests are answered in order, so a request
+ * whose LSN is not ingested yet blocks those behind it. Pages are read and sent without a promise, with one write per
+ * response. A connection yields after SLICE_MS, or when its client is not reading.
  *
- * Other threads build the responses of scans (page-threads.ts). They start on a connection's next requests before it is their turn.
+ * A large response is built in pieces, and each iteration of the event loop builds one piece for one connection. A
+ * single-page request therefore waits for one piece at most, and a scan's previous response is sent meanwhile.
+ *
+ * Worker threads build the responses of scans (page-threads.ts), and start on a connection's next requests ahead of
+ * time.
  */
 
 import type { Server, Socket } from 'node:net';
@@ -47,22 +50,22 @@ export interface PageServiceOptions {
   readonly timelines: Timelines;
   readonly log: Logger;
   /**
-   * A timeline may be on its way to or from this pageserver. Its connections are then closed without an error, because
-   * the shim retries for a minute after that, but only for seconds after an error.
+   * Set in a cluster, where a timeline may be moving to or from this pageserver. Its connections are then closed
+   * without an error, because the shim retries for a minute after a close, but only for seconds after an error.
    */
   readonly isInCluster?: boolean;
-  /** How long a request waits for its LSN. */
+  /** How long a request waits for its LSN to be ingested. */
   readonly waitLsnTimeoutMs?: number;
-  /** Without it damage is an error at once. */
+  /** Restores a corrupt or missing layer. If absent, such a layer fails the read immediately. */
   readonly repair?: Repair;
-  /** Without them, the main thread builds all pages. */
+  /** Worker threads for scans. If absent, the main thread builds all pages. */
   readonly threads?: PageThreads;
 }
 
 /** A request that was passed to a thread. */
 interface StartedRead {
   readonly request: PageRequest;
-  /** Undefined if the thread could not build it. */
+  /** Resolves to undefined if the thread could not build the response. */
   readonly response: Promise<Buffer | undefined>;
 }
 
@@ -70,13 +73,13 @@ const HELLO_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
 const WAIT_LSN_TIMEOUT_MS = 60_000;
 const SLICE_MS = 5;
-/** About half a millisecond of work. */
+/** The number of pages in one piece of a large response, about half a millisecond of work. */
 const PIECE_PAGES = 16;
-/** Of one connection. */
+/** The most requests of one connection that threads may work on at once. */
 const STARTED_READS_MAX = 4;
-/** Requests not yet answered; beyond it no more are taken from the socket. */
+/** The limit on buffered, unanswered requests, beyond which the socket is paused. */
 const PENDING_BYTES_MAX = 64 * 1024;
-/** Responses that the client has not taken; beyond it no more are made. */
+/** The limit on responses that the client has not read yet, beyond which no more are built. */
 const UNSENT_BYTES_MAX = 8 * 1024 * 1024;
 
 const readTimes = histograms(
@@ -98,14 +101,14 @@ export class PageService {
   private constructor(options: PageServiceOptions) {
     this.#options = options;
     this.#server = createRoleServer(options.identity, (socket) => {
-      if (!this.#server.listening) return void socket.destroy(); // Its handshake ended after `close`.
+      if (!this.#server.listening) return void socket.destroy(); // The TLS handshake completed after `close`.
       const connection = new PageConnection(socket, this.#options, this.#memory, this.#turns);
       this.#connections.add(connection);
       socket.once('close', () => this.#connections.delete(connection));
     });
   }
 
-  /** Resolves when it accepts connections. */
+  /** Starts the service, and resolves when it accepts connections. */
   static async start(options: PageServiceOptions): Promise<PageService> {
     const service = new PageService(options);
     await listen(service.#server, options.host, options.port);
@@ -138,14 +141,14 @@ class PageConnection {
   readonly #gone = new AbortController();
   readonly #helloTimer: NodeJS.Timeout;
   #input: Buffer = Buffer.alloc(0);
-  /** Oldest first. They come before all requests in the input. */
+  /** The requests that threads are working on, oldest first. They precede all requests in `#input`. */
   readonly #started: StartedRead[] = [];
-  /** Undefined until the hello is accepted. */
+  /** The connection's timeline. Undefined until the hello is accepted. */
   #timeline: Timeline | undefined;
-  /** Something is under way that will look at the input when it is done. */
+  /** True while an asynchronous step is running. The step processes the input when it finishes. */
   #isBusy = false;
   #loggedErrors = 0;
-  /** When the request was taken up that is answered now. */
+  /** The time at which work on the current request began. */
   #takenUpMs = 0;
 
   constructor(socket: Socket, options: PageServiceOptions, memory: ResponseMemory, turns: Turns) {
@@ -179,7 +182,7 @@ class PageConnection {
       else if (this.#started.length > 0) this.#after(this.#answerStarted(this.#timeline, this.#started.shift()!));
       else this.#answerRequests(this.#timeline);
     } catch (error) {
-      // Not a message of this protocol: nothing that follows can be understood.
+      // After a protocol error, the rest of the input cannot be parsed.
       this.#options.log.warn(
         { err: error, client: this.#socket.remoteAddress },
         'page connection closed after a protocol error',
@@ -258,7 +261,7 @@ class PageConnection {
         }
         if (!timeline.isVisible(request.lsn)) {
           this.#waitFor(timeline, request);
-          at += PAGE_REQUEST_BYTES; // It is answered with an error when the wait fails, else read below.
+          at += PAGE_REQUEST_BYTES; // Consume the request. `#waitFor` sends its pages, or an error if the wait fails.
           return;
         }
         at += PAGE_REQUEST_BYTES;
@@ -312,7 +315,7 @@ class PageConnection {
     );
   }
 
-  /** Answers when the layer is here and whole, or with why it cannot be. */
+  /** Answers the request after the layer has been restored, or sends an error if that fails. */
   #repair(timeline: Timeline, request: PageRequest, damage: LayerDamagedError): void {
     this.#after(this.#repairNow(timeline, request, damage));
   }
@@ -337,7 +340,7 @@ class PageConnection {
     this.#countRead();
   }
 
-  /** Answers, unless a layer is damaged or absent: that is returned. */
+  /** Answers the request. If a layer is corrupt or absent, returns that error instead of answering. */
   #answer(timeline: Timeline, request: PageRequest): LayerDamagedError | undefined {
     const { lsn, blk, count } = request;
     try {
@@ -352,19 +355,19 @@ class PageConnection {
     return undefined;
   }
 
-  /** Of the request that was just answered. Returns the time. */
+  /** Records the latency of the request that was just answered, and returns the current time. */
   #countRead(): number {
     const nowMs = performance.now();
     readTimes.observe((nowMs - this.#takenUpMs) / 1000);
     return nowMs;
   }
 
-  /** Sends a response in whose memory the pages are. */
+  /** Writes the header into a response buffer that already holds the pages, and sends it. */
   #writePages({ requestId, count }: PageRequest, response: Buffer): void {
     pagesRead.value += count;
     encodePagesHeader(requestId, count * BLOCK_SIZE).copy(response);
     this.#socket.write(response, (error) => {
-      // After an error the system may still be at it.
+      // After an error, the socket may still be using the buffer, so it is not reused.
       if (error === undefined || error === null) this.#memory.giveBack(response, count);
     });
   }
@@ -374,20 +377,20 @@ class PageConnection {
     const { requestId, spc, db, rel, fork, blk, count, lsn } = request;
     const what = `pages ${spc}/${db}/${rel}.${fork} ${blk} + ${count} at ${formatLsn(lsn)}`;
     const reason = error instanceof Error ? error.message : String(error);
-    // A client that asks again and again does not fill the log.
+    // Limit the errors logged per connection, so that a retrying client cannot flood the log.
     if (this.#loggedErrors++ < 10) {
       this.#options.log.error({ timelineId: timeline.timelineId, err: error }, `could not serve ${what}`);
     }
     this.#socket.write(encodePageError(requestId, `${what}: ${reason}`));
   }
 
-  /** Calls back when the client has taken what was written, or is gone. */
+  /** Calls back when the socket has drained or closed. */
   #onceWritable(callback: () => void): void {
     this.#socket.once('drain', callback);
     this.#gone.signal.addEventListener('abort', () => callback(), { once: true });
   }
 
-  /** Goes on with the input when the promise is settled. */
+  /** Suspends input processing until the promise settles. */
   #after(promise: Promise<void>, failed?: (error: Error) => void): void {
     this.#isBusy = true;
     promise
@@ -409,6 +412,6 @@ function isScan(timeline: Timeline, request: PageRequest): boolean {
     const { count, lsn } = request;
     return count > PIECE_PAGES && timeline.isVisible(lsn) && timeline.isScan(request, count, lsn);
   } catch {
-    return false; // The read on the main thread meets the same error, and handles it.
+    return false; // The read on the main thread hits the same error, and handles it.
   }
 }

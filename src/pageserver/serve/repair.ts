@@ -1,13 +1,13 @@
 /**
- * Repair of layers that are damaged or not here. The object store is asked first. What it does not have whole is made anew: what a delta layer held, from the WAL
- * of its LSN range, where the safekeepers still have it.
+ * Restores layers that are corrupt or not on disk. The object store is tried first. If it has no intact copy, a delta
+ * layer is rebuilt from the WAL of its LSN range, provided that the safekeepers still have that WAL.
  *
- * For that a shadow of the timeline is made that branches off just below the run that the layer belongs to, and takes the same WAL again; its
- * layers then stand in for the whole run. So what is made is exactly what ingest made the first time, and a damaged index or file that is
- * missing altogether is repaired as a damaged block is. Image layers come from imports: no WAL has what is in them. Nor can it be done where history
- * below the run is no longer whole.
+ * A rebuild creates a *shadow* timeline that branches just below the layer's run, and ingests the same WAL again. The
+ * shadow's layers then replace the whole run. The result is exactly what ingest produced originally, so a corrupt layer
+ * index or a missing file is repaired in the same way as a corrupt block. Image layers come from imports and cannot be
+ * rebuilt from WAL. Neither can a run if the history below it has been garbage-collected.
  *
- * A crash leaves the shadow's folder, `<timeline id>.repair`, or layers that no index names: both are removed at start.
+ * A crash may leave the shadow's directory, `<timeline id>.repair`, or unreferenced layers. Startup removes both.
  */
 
 import { rename, rm } from 'node:fs/promises';
@@ -37,11 +37,11 @@ import { isTransient } from '../transient-error.ts';
 
 export interface RepairsOptions {
   readonly timelines: Timelines;
-  /** The object store, where there is one. */
+  /** The object store, if one is configured. */
   readonly remote?: Remotes;
-  /** The timeline's WAL from an LSN on, from whoever has it; it may go on for ever. */
+  /** Streams the timeline's WAL from an LSN, from any source that has it. The stream may never end. */
   readonly walOf: (timeline: Timeline, fromLsn: Lsn, signal: AbortSignal) => AsyncIterable<WalPiece>;
-  /** From this size on, reads fetch pieces of layers. */
+  /** The layer size from which reads download only the needed pieces. */
   readonly piecesFromBytes?: number;
   readonly log: Logger;
   readonly onStep?: OnStep;
@@ -53,14 +53,17 @@ export interface WalPiece {
 }
 
 const REPAIR_TIMEOUT_MS = 30 * 60_000;
-/** A layer that could not be repaired is not tried again so soon. */
+/** How long a failed repair is remembered before the layer is tried again. */
 const FAILURE_KEPT_MS = 60_000;
-/** After a transient failure of the object store, a safekeeper or the disk. Ingest of the timeline may be waiting for the next attempt. */
+/**
+ * The shorter retry delay after a transient failure of the object store, a safekeeper or the disk. The timeline's
+ * ingest may be waiting for the next attempt.
+ */
 const TRANSIENT_FAILURE_KEPT_MS = 1_000;
 
 export class Repairs {
   readonly #options: RepairsOptions;
-  /** By file: under way, or failed a short time ago. */
+  /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
   /** All rebuilds count, because they wait for each other. */
   #rebuiltWalBytes = 0;
@@ -69,7 +72,7 @@ export class Repairs {
     this.#options = options;
   }
 
-  /** Resolves when the layer is replaced; rejects, with why, when it cannot be. */
+  /** Resolves when the layer has been restored. Rejects with the reason if it cannot be. */
   repair(damage: LayerDamagedError): Promise<void> {
     const { file } = damage;
     let repair = this.#repairs.get(file);
@@ -87,21 +90,24 @@ export class Repairs {
     return repair;
   }
 
-  /** For a timeline that is loaded again: the failures of its previous attachment say nothing about this one. */
+  /** Forgets a timeline's failed repairs when it is loaded again, because they applied to its previous attachment. */
   forget({ directory }: Timeline): void {
     for (const file of this.#repairs.keys()) if (dirname(file) === directory) this.#repairs.delete(file);
   }
 
-  /** As `repair`, from the object store alone, and always the whole layer. */
+  /** Like `repair`, but uses only the object store and always downloads the whole layer. */
   async fetch(damage: LayerDamagedError): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(damage.file)));
     if (!(await this.#fetch(timeline, damage, fetchWhole))) throw damage;
   }
 
-  /** Whether the store had it. Rejects when the layer is not here and the store does not answer: it will have it. */
+  /**
+   * Returns true if the store supplied the layer. Rejects if an absent layer's download fails transiently, because the
+   * store should have it and a rebuild is unnecessary.
+   */
   async #fetch(timeline: Timeline, damage: LayerDamagedError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
-    if (layer === undefined) return true; // It was replaced meanwhile.
+    if (layer === undefined) return true; // The layer has already been replaced.
     const { log } = this.#options;
     const remote = this.#options.remote?.of(timeline);
     const { timelineId } = timeline;
@@ -109,7 +115,7 @@ export class Repairs {
     try {
       if (remote === undefined || !(await how(remote, timeline, layer, damage, this.#options.piecesFromBytes)))
         return false;
-      if (!isAbsent) await checkLayer(damage.file); // It may have been uploaded as it is.
+      if (!isAbsent) await checkLayer(damage.file); // The layer may have been uploaded with the same corruption.
     } catch (error) {
       if (timeline.isDetached || (isAbsent && isObjectError(error, 'transient'))) throw error;
       log.error({ timelineId, file: damage.file, err: error }, 'could not fetch the layer from the object store');
@@ -154,7 +160,10 @@ export class Repairs {
     }
   }
 
-  /** To take WAL again, older layers are read: those that turn out to be damaged too, or not here, come first. */
+  /**
+   * Rebuilds a layer. Re-ingesting WAL reads older layers, so any of those that are corrupt or missing are restored
+   * first.
+   */
   async #rebuildWithOlder(file: string, signal: AbortSignal): Promise<void> {
     const files = [file];
     const fetched = new Set(files);
@@ -180,7 +189,7 @@ export class Repairs {
   async #rebuild(file: string, fetchOnce: FetchOnce, signal: AbortSignal): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(file)));
     const damaged = timeline.index.layers.find((layer) => layerPath(timeline.directory, layer) === file);
-    if (damaged === undefined) return; // replaced meanwhile
+    if (damaged === undefined) return; // The layer has already been replaced.
     const run = deltaRuns(timeline.index.layers).find((each) => each.layers.includes(damaged));
     if (run === undefined)
       throw new StrataError('internal', `${file} is an image layer, which cannot be rebuilt from WAL`);
@@ -209,7 +218,7 @@ export class Repairs {
     }
   }
 
-  /** Has the shadow take the timeline's WAL up to `endLsn`, the end of a record. */
+  /** Ingests the timeline's WAL into the shadow up to `endLsn`, which is the end of a record. */
   async #ingest(
     timeline: Timeline,
     shadow: Timeline,
@@ -242,10 +251,10 @@ export class Repairs {
   }
 }
 
-/** Whether the object store had the layer, which is here then. */
+/** Downloads a layer, at most once per file. Returns true if the object store had it. */
 type FetchOnce = (damage: LayerDamagedError) => Promise<boolean>;
 
-/** Moves the shadow's layers to the timeline's folder, durably, under names that are new there. */
+/** Durably moves the shadow's layers into the timeline's directory, under a new revision. */
 async function takeOver(
   shadow: Timeline,
   timeline: Timeline,
