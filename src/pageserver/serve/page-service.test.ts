@@ -93,7 +93,7 @@ describe('the page service', () => {
   const get = (client: PageClient, rel: number, blk: number, timelineId = ID): Promise<Buffer> =>
     client.getPages({ ...FORK, rel, blk, count: 1, lsn: timelines.get(timelineId).lastRecordLsn });
 
-  test('a page that waits for its layer to be repaired holds up nobody else: not the same timeline, nor others', async () => {
+  test('a request that waits for a layer repair does not block other connections', async () => {
     const folder = join(directory, 'timelines', ID);
     const first = readdirSync(folder)
       .filter((name) => /__[0-9A-F]{16}-/.test(name))
@@ -121,7 +121,7 @@ describe('the page service', () => {
     for (const client of [waiting, waitingToo, reader, other]) client.close();
   });
 
-  test('whatever is sent to it, it answers others, and keeps nothing of it', async () => {
+  test('malformed input to the page service does not affect other clients', async () => {
     const hello = encodePageHello({ token, timelineId: ID });
     const request = (requestId: number): Buffer =>
       encodePageRequest({ ...FORK, requestId, rel: 200, blk: requestId % 50, count: 1, lsn: LSN + 16 });
