@@ -1,4 +1,4 @@
-/** A step of a pipeline that counts the bytes passing through and computes their CRC32. */
+/** A pass-through stream that counts its bytes and computes their CRC32. */
 import { Transform } from 'node:stream';
 import type { TransformCallback } from 'node:stream';
 import { crc32 } from 'node:zlib';

@@ -1,24 +1,26 @@
 /**
- * The default object store: a directory. An object is a file whose path below the root is its name, and whose bytes are the object's, so a
- * copy of the directory is a copy of the store.
+ * The default object store, backed by a directory. Each object is a plain file whose path below the root is the
+ * object's name, so a copy of the directory is a copy of the store.
  *
  *   <root>/tenants/…/<object>     objects
  *   <root>/.partial/<random>      objects that are being written
  *
- * *Not mounted:* `.partial` is made with the store and stays. Where it is not, the directory is not the store but the place where it should be mounted: then nothing is
- * put there, and that something is not found means nothing.
+ * `.partial` is created with the store and never removed. If it is missing, the directory is assumed to be an empty
+ * mount point. Calls then fail with `no-store`: nothing is written, and no object is reported as absent.
  *
- * A put writes a file in `.partial`, fsyncs it, renames it to its place (with `ifAbsent`: links it there), and fsyncs the folders. A crash
- * leaves at most a file in `.partial`; old ones are removed (`removeUnfinished`; younger ones may be another process' work).
+ * A put writes a file in `.partial`, fsyncs it, renames it into place (or hard-links it, with `ifAbsent`), and fsyncs
+ * the directories. A crash leaves at most a file in `.partial`. `removeUnfinished` removes only old ones, because
+ * another process may still be writing a recent one.
  *
- * Names cannot leave the root: their segments begin with a letter, a digit or `_`, so none is `.`, `..` or `.partial` (checkName). Symbolic links in
- * the directory are followed: they are the operator's own.
+ * Names cannot escape the root: each segment begins with a letter, a digit or `_`, which excludes `.`, `..` and
+ * `.partial` (`checkName`). Symbolic links in the directory are followed, because only the operator can create them.
  *
- * A file that is put or read with `share` and lies on the same file system gets a second name (a hard link) instead of a second copy. Objects are never written
- * to, nor are such files: an object that is replaced or deleted, and a file that is, only lose a name.
+ * With the `share` option, a file on the same file system is hard-linked instead of copied. This is safe because
+ * neither objects nor shared files are modified in place: replacing or deleting either only removes one link.
  *
- * Several processes may use one directory. Folders that became empty are removed; a put that loses its folder to that makes it again.
- * A listing reads the whole folder for each page: fine for the tens of thousands of files that a timeline has, not for millions.
+ * Several processes may share a directory. Empty directories are removed, and a put that races with such a removal
+ * recreates its directory. Each page of a listing reads the whole directory, which suits the tens of thousands of files
+ * of a timeline, but not millions.
  */
 import { randomUUID } from 'node:crypto';
 import type { Dirent } from 'node:fs';
@@ -53,9 +55,9 @@ import type {
 } from './object-store.ts';
 
 export interface FileSystemStoreOptions {
-  /** Deadline of a call that gives none. The kernel's calls cannot be interrupted: it is seen between them. */
+  /** The default timeout of a call. System calls cannot be interrupted, so it is checked between them. */
   readonly timeoutMs?: number;
-  /** Where a crash would matter during a put; a test throws from here. */
+  /** Called at each crash point of a put. Tests throw from this hook to simulate a crash. */
   readonly atStep?: (step: PutStep, name: string) => void;
 }
 
@@ -73,7 +75,7 @@ export class FileSystemStore implements ObjectStore {
   readonly #root: string;
   readonly #timeoutMs: number;
   readonly #atStep: (step: PutStep, name: string) => void;
-  /** Folders that are there and whose way from the root is durable, as far as we know. */
+  /** Directories that are known to exist, with a durable path from the root. */
   readonly #durableFolders = new Set<string>();
 
   private constructor(root: string, options: FileSystemStoreOptions) {
@@ -83,7 +85,7 @@ export class FileSystemStore implements ObjectStore {
     this.#atStep = options.atStep ?? ((): void => {});
   }
 
-  /** Makes the directory where there is none. Throws an `ObjectStoreError` where that cannot be. */
+  /** Opens the store, creating its directory if necessary. Throws an `ObjectStoreError` if that fails. */
   static async open(directory: string, options: FileSystemStoreOptions = {}): Promise<FileSystemStore> {
     const root = resolve(directory);
     const store = new FileSystemStore(root, options);
@@ -96,7 +98,7 @@ export class FileSystemStore implements ObjectStore {
     return store;
   }
 
-  /** Of a directory that is a store already. */
+  /** Opens an existing store without creating its directory. */
   static at(directory: string): FileSystemStore {
     return new FileSystemStore(resolve(directory), {});
   }
@@ -181,7 +183,7 @@ export class FileSystemStore implements ObjectStore {
     return withDeadline(what, options, this.#timeoutMs, async (signal) => {
       const objects: ListedObject[] = [];
       try {
-        // Nothing above the prefix's own folder is looked at: there may be many beside it.
+        // Start at the prefix's own directory, because its parents may have many other entries.
         const folder = prefix.slice(0, prefix.lastIndexOf('/') + 1);
         for await (const name of this.#walk(folder, prefix, options.after ?? '')) {
           signal.throwIfAborted();
@@ -193,7 +195,7 @@ export class FileSystemStore implements ObjectStore {
       } catch (error) {
         throw await this.#explained(error, what);
       }
-      // Folders that are not there have no names; but that is no answer of a store that went away.
+      // A missing directory lists as empty, which is correct only if the store itself is still mounted.
       if (!(await this.#isThere())) throw this.#absent(what);
       return { objects, next: undefined };
     });
@@ -232,7 +234,7 @@ export class FileSystemStore implements ObjectStore {
           signal.throwIfAborted();
           const path = join(folder, entry);
           const found = await stat(path).catch(ignoreAbsent);
-          // Of a shared file the age is that of its bytes; when its name was made, the change time tells.
+          // Use ctime: a hard link keeps the mtime of its source, but ctime shows when the link was created.
           if (found === undefined || Date.now() - found.ctimeMs <= olderThanMs) continue;
           if (await removeFile(path)) count++;
         }
@@ -254,7 +256,7 @@ export class FileSystemStore implements ObjectStore {
       const removePartial = (): Promise<void> => unlink(partial).catch(() => {});
       let isCrash = false;
       const atStep = (step: PutStep): void => {
-        isCrash = true; // what a crash leaves, stays
+        isCrash = true; // a simulated crash skips the cleanup
         this.#atStep(step, name);
         isCrash = false;
       };
@@ -275,7 +277,7 @@ export class FileSystemStore implements ObjectStore {
         atStep('folder-synced');
       } catch (error) {
         if (!isCrash) await removePartial();
-        // What is not found here is the source file or the store itself.
+        // A missing path here is the source file or the store itself, so it must not be reported as `not-found`.
         const isAbsent = ['ENOENT', 'ENOTDIR', 'EISDIR'].includes(errorCode(error) ?? '');
         if (isAbsent) throw new ObjectStoreError('rejected', `put ${name}: ${messageOf(error)}`, { cause: error });
         throw error;
@@ -283,7 +285,10 @@ export class FileSystemStore implements ObjectStore {
     });
   }
 
-  /** The folder may be removed, being empty, between its making and our rename. Resolves to what is to be made durable with it. */
+  /**
+   * Moves the temporary file into place. Retries if the empty directory is removed between its creation and the rename.
+   * Returns the directories whose entries still need an fsync.
+   */
   async #giveName(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
     const folder = dirname(path);
     for (let attempt = 1; ; attempt++) {
@@ -303,8 +308,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Makes a folder and those above it. Resolves to those of them, up to the root, whose names are not known to be durable: one that is there may be another
-   * put's, which has not fsynced it yet.
+   * Creates a directory and its parents. Returns those whose entries are not known to be durable. That can include an
+   * existing directory, which a concurrent put may have created but not yet fsynced.
    */
   async #makeFolder(folder: string): Promise<readonly string[]> {
     if (this.#durableFolders.has(folder)) return [];
@@ -315,12 +320,15 @@ export class FileSystemStore implements ObjectStore {
       if (!isMade && this.#durableFolders.has(at)) break;
       way.push(at);
     }
-    // The root itself, and what was made above it.
+    // Add the root and its parents, if they were just created.
     for (let at = this.#root; first !== undefined && at.startsWith(first); at = dirname(at)) way.push(at);
     return way;
   }
 
-  /** Fsyncs the folder, and those that hold the names of `way`; all at once, as one turn of the disk may serve them all. */
+  /**
+   * Fsyncs `folder` and the parent of each directory in `way`. The fsyncs run concurrently, so one disk flush may cover
+   * them all.
+   */
   async #makeDurable(folder: string, way: readonly string[]): Promise<void> {
     const above = new Set(way.map((at) => dirname(at)));
     above.delete(folder);
@@ -329,7 +337,9 @@ export class FileSystemStore implements ObjectStore {
     for (const at of way) this.#durableFolders.add(at);
   }
 
-  /** After removals: the folder is fsynced, or, when it is empty, removed, and so on upwards. */
+  /**
+   * Makes deletions durable: removes `folder` and its parents while they are empty, then fsyncs the first that remains.
+   */
   async #syncOrRemoveFolder(folder: string): Promise<void> {
     for (let at = folder; ; at = dirname(at)) {
       if (at !== this.#root) {
@@ -348,14 +358,18 @@ export class FileSystemStore implements ObjectStore {
     }
   }
 
-  /** Names below `folder` (which is '' or ends in '/') that begin with `prefix` and come after `after`, in order of their bytes. */
+  /**
+   * Yields the names below `folder` that begin with `prefix` and sort after `after`, in byte order. `folder` is '' or
+   * ends in '/'.
+   */
   async *#walk(folder: string, prefix: string, after: string): AsyncGenerator<string> {
     const entries = await readdir(join(this.#root, folder), { withFileTypes: true }).catch(ignoreAbsent);
-    // As a folder's names go on with '/', it sorts as if it ended in one. Names are ASCII: order of UTF-16 units is order of bytes.
+    // A directory sorts as if its name ended in '/', like the object names below it. Names are ASCII, so UTF-16 order
+    // equals byte order.
     const names = (entries ?? []).map(sortName).sort((a, b) => (a < b ? -1 : 1));
     for (const entry of names) {
       const name = folder + entry;
-      if (name.startsWith('.')) continue; // .partial
+      if (name.startsWith('.')) continue; // skip .partial
       if (!entry.endsWith('/')) {
         if (name > after && name.startsWith(prefix)) yield name;
       } else if ((name.startsWith(prefix) || prefix.startsWith(name)) && (name > after || after.startsWith(name))) {
@@ -381,7 +395,9 @@ export class FileSystemStore implements ObjectStore {
     });
   }
 
-  /** The error as ours. In a store that is not there nothing is found, which says nothing. */
+  /**
+   * Converts an error to an `ObjectStoreError`. If the store is not mounted, the kind is `no-store`, never `not-found`.
+   */
   async #explained(error: unknown, what: string): Promise<unknown> {
     return (await this.#isThere()) ? toObjectError(error, what) : this.#absent(what);
   }
@@ -401,13 +417,13 @@ export class FileSystemStore implements ObjectStore {
   }
 }
 
-/** Gives a file a second name; false where that cannot be, and its bytes have to be copied. */
+/** Creates a hard link. Returns false if linking is impossible and the file must be copied. */
 async function tryLink(from: string, to: string): Promise<boolean> {
   try {
     await link(from, to);
     return true;
   } catch (error) {
-    // Another file system, one without links, too many of them, or a file that is not ours.
+    // The file is on another file system, has too many links or another owner, or hard links are unsupported.
     if (['EXDEV', 'EPERM', 'EACCES', 'EMLINK', 'ENOTSUP', 'ENOSYS'].includes(errorCode(error) ?? '')) return false;
     throw error;
   }
@@ -443,7 +459,7 @@ async function syncFolder(folder: string): Promise<void> {
   await handle.sync();
 }
 
-/** Whether there was one. A folder is no object. */
+/** Removes a file and returns whether it existed. A directory counts as absent, because it is not an object. */
 async function removeFile(path: string): Promise<boolean> {
   try {
     await unlink(path);
@@ -491,7 +507,10 @@ const KINDS: Readonly<Record<string, ObjectErrorKind>> = {
   ETIMEDOUT: 'transient',
 };
 
-/** An error of the file system with its kind. What has no system error code passes through: it is an abort, a test's crash or a bug. */
+/**
+ * Converts a file system error to an `ObjectStoreError`. An error without a system error code is returned unchanged: it
+ * is an abort, a simulated crash or a bug.
+ */
 function toObjectError(error: unknown, what: string): unknown {
   if (error instanceof ObjectStoreError) return error;
   const code = errorCode(error);

@@ -1,31 +1,38 @@
 /**
- * What an object store is to us: whole objects under names, the durable home of layers and indexes. Knows nothing of Postgres.
+ * The object store interface: named, whole objects that durably hold layers and indexes. It is independent of Postgres.
  *
- * Semantics that every implementation keeps (`object-store.contract.ts` holds them to it):
- * - *Whole or not at all.* A reader sees all of an object or `not-found`, never a part of one that is being written.
- * - *Durable.* When a put or delete has resolved, it survives the death of any process and of the machine.
- * - *Read after write.* What begins after a put or delete resolved sees it: get, head and list.
- * - *Lists* are in ascending order of the names' bytes. A listing in pages is no snapshot: a name that is there throughout is listed exactly
- *   once; one that is put or deleted meanwhile may be listed or not.
- * - *Lost replies.* A put or delete that failed with a transient error, a timeout or an abort may have taken effect, or may yet do so. Both may
- *   simply be repeated with the same bytes. But a late attempt can land after a newer put of the same name, so **a name should have one
- *   content for ever**; who needs the next version of something writes it under the next name.
+ * Every implementation guarantees the following, which `object-store.contract.ts` tests:
+ * - *Atomicity.* A reader sees a complete object or `not-found`, never a partially written object.
+ * - *Durability.* Once a put or delete has resolved, it survives a crash of any process or of the machine.
+ * - *Read after write.* A get, head or list that starts after a put or delete has resolved sees its effect.
+ * - *Ordered listings.* Names are listed in ascending byte order. A paginated listing is not a snapshot: a name that
+ *   exists throughout is listed exactly once, and a name that is put or deleted meanwhile may or may not be listed.
+ * - *Lost responses.* A put or delete that failed with a transient error, a timeout or an abort may have taken effect,
+ *   or may still do so. It is safe to repeat either with the same bytes. But a delayed attempt can overwrite a newer
+ *   put of the same name, so **the content of a name should never change**. Write each new version under a new name.
  *
- * Names are paths of segments `[A-Za-z0-9_][A-Za-z0-9._-]*` separated by `/`, a segment at most 255 bytes and a name at most 900 (S3 allows 1,024,
- * prefix included). They mean the same in every store and in every file system. A name must not be the folder of another (`a` beside `a/b`).
+ * A name consists of segments `[A-Za-z0-9_][A-Za-z0-9._-]*` separated by `/`. A segment has at most 255 bytes and a
+ * name at most 900 (S3 allows 1,024 including the prefix). Such names are portable across all stores and file systems.
+ * A name must not also be the directory of another name, such as `a` and `a/b`.
  */
 import { StrataError } from '../base/errors.ts';
 import type { ErrorCode } from '../base/errors.ts';
 
 export interface CallOptions {
-  /** Ends the call early: it rejects with the signal's reason. What was under way may still take effect. */
+  /** Aborts the call, which then rejects with the signal's reason. An operation in flight may still take effect. */
   readonly signal?: AbortSignal;
-  /** The whole call, with all its attempts, rejects with a `transient` error of code `timeout` after this time. Absent: the store's own limit. */
+  /**
+   * The timeout of the whole call, including retries. On expiry the call rejects with a `transient` error whose code is
+   * `timeout`. Defaults to the store's own timeout.
+   */
   readonly timeoutMs?: number;
 }
 
 export interface FileOptions extends CallOptions {
-  /** The file's bytes never change, nor are they ever written to: a store on the same file system may keep one copy of them for both. */
+  /**
+   * The caller promises that the file is never modified, so a store on the same file system may hard-link it instead of
+   * copying it.
+   */
   readonly share?: boolean;
   /** Called by `getToFile` each time that more bytes have arrived. */
   readonly onProgress?: () => void;
@@ -33,83 +40,96 @@ export interface FileOptions extends CallOptions {
 
 export interface PutOptions extends CallOptions {
   /**
-   * Fail with `exists` when the name is there already; exactly one of several such puts succeeds. After a lost reply `exists` can mean that this
-   * very call wrote it: read it and compare. A store without `supportsIfAbsent` rejects with `unsupported` and writes nothing.
+   * Makes the put fail with `exists` if the object already exists. Exactly one of several such puts succeeds. After a
+   * lost response, `exists` can mean that this same call wrote the object: read it and compare. A store without
+   * `supportsIfAbsent` rejects with `unsupported` and writes nothing.
    */
   readonly ifAbsent?: boolean;
 }
 
 export interface ListOptions extends CallOptions {
-  /** Only names after this one; `next` of the page before. */
+  /** Lists only names that sort after this name. Pass `next` from the previous page. */
   readonly after?: string;
-  /** At most this many, 1 to 1,000 (the default). */
+  /** The maximum number of objects per page, from 1 to 1,000 (the default). */
   readonly limit?: number;
 }
 
 export interface ListedObject {
   readonly name: string;
   readonly sizeBytes: number;
-  /** When it was written, by the store's clock; precise to a second. */
+  /** When the object was written, by the store's clock, with a precision of one second. */
   readonly modifiedMs: number;
 }
 
 export interface ListPage {
   readonly objects: readonly ListedObject[];
-  /** Give it as `after` to go on; undefined at the end. */
+  /** The `after` value for the next page, or undefined on the last page. */
   readonly next: string | undefined;
 }
 
 export interface ObjectInfo {
   readonly sizeBytes: number;
   readonly modifiedMs: number;
-  /** CRC32 of the content, where the store keeps one. */
+  /** The CRC32 of the content, if the store records one. */
   readonly crc32: number | undefined;
 }
 
-/** What was received and written to the file. */
+/** The size and checksum of a downloaded file. */
 export interface Downloaded {
   readonly sizeBytes: number;
-  /** Computed from the bytes that were received. */
+  /** The CRC32 of the received bytes, computed locally. */
   readonly crc32: number;
 }
 
 export interface ObjectStore {
-  /** For messages: where it is, without secrets. */
+  /** The store's location, for use in messages. It contains no secrets. */
   readonly description: string;
   readonly supportsIfAbsent: boolean;
 
   /** Writes or replaces an object. */
   put(name: string, bytes: Uint8Array, options?: PutOptions): Promise<void>;
-  /** Writes or replaces an object with a file's content, in bounded memory; the file must not change meanwhile. */
+  /** Writes or replaces an object with a file's content, using bounded memory. The file must not change meanwhile. */
   putFile(name: string, path: string, options?: PutOptions & FileOptions): Promise<void>;
-  /** The whole object, in memory; for small ones. */
+  /** Reads a whole object into memory. Use it only for small objects. */
   get(name: string, options?: CallOptions): Promise<Buffer>;
-  /** Bytes `[start, end)`, exactly; `damaged` when the object ends before `end`. Nothing is asked for an empty range. */
+  /**
+   * Reads exactly the bytes `[start, end)`. Fails with `damaged` if the object ends before `end`. An empty range sends
+   * no request.
+   */
   getRange(name: string, start: number, end: number, options?: CallOptions): Promise<Buffer>;
-  /** The whole object into a new or replaced file, in bounded memory, not fsynced; when it fails the file is gone or as it was. */
+  /**
+   * Downloads an object to a new or replaced file, using bounded memory. The file is not fsynced. After a failure the
+   * file is either absent or unchanged.
+   */
   getToFile(name: string, path: string, options?: FileOptions): Promise<Downloaded>;
-  /** What is known of an object without reading it; `not-found` when it is not there. */
+  /** Returns an object's metadata without reading its content. Fails with `not-found` if the object does not exist. */
   head(name: string, options?: CallOptions): Promise<ObjectInfo>;
-  /** One page of the names that begin with `prefix`, which need not end at a slash and may be empty. */
+  /** Lists one page of the names that begin with `prefix`, which may be empty and need not end at a slash. */
   list(prefix: string, options?: ListOptions): Promise<ListPage>;
-  /** Removes an object; one that is not there is removed already. */
+  /** Deletes an object. Deleting a missing object succeeds. */
   delete(name: string, options?: CallOptions): Promise<void>;
-  /** Removes any number of objects, in no order; after an error some may be left, and the call may be repeated. */
+  /**
+   * Deletes any number of objects, in no particular order. After an error some may remain, and the call may be
+   * repeated.
+   */
   deleteMany(names: readonly string[], options?: CallOptions): Promise<void>;
-  /** Removes what puts that began more than `olderThanMs` ago, and never ended, have left behind; nobody else sees it. Tells how many. */
+  /**
+   * Removes the leftovers of unfinished puts that began more than `olderThanMs` ago, and returns their number. Such
+   * leftovers are invisible to all other calls.
+   */
   removeUnfinished(olderThanMs: number, options?: CallOptions): Promise<number>;
 }
 
 /**
- * What callers tell apart.
- * - `not-found`: there is no such object, in a store that is there.
- * - `no-store`: there is no such bucket or directory, or it is not mounted.
- * - `exists`: `ifAbsent` found one.
- * - `transient`: trying again may help: network, overload, timeout, disk full.
- * - `denied`: credentials or permissions; a person must act.
- * - `damaged`: the bytes are not what was stored: shorter, or with another checksum.
- * - `unsupported`: this store cannot do it.
- * - `rejected`: anything else that trying again will not change.
+ * The kinds of error that callers distinguish.
+ * - `not-found`: the store exists, but the object does not.
+ * - `no-store`: the bucket or directory does not exist or is not mounted.
+ * - `exists`: a put with `ifAbsent` found an existing object.
+ * - `transient`: a retry may succeed (network failure, overload, timeout, full disk).
+ * - `denied`: the credentials or permissions are wrong, and an operator must fix them.
+ * - `damaged`: the data is corrupt: it is too short or its checksum does not match.
+ * - `unsupported`: the store does not support the operation.
+ * - `rejected`: any other error that a retry will not fix.
  */
 export type ObjectErrorKind =
   | 'not-found'
@@ -153,20 +173,20 @@ const SEGMENT_LENGTH_MAX = 255;
 const NAME = /^[A-Za-z0-9_][A-Za-z0-9._-]*(?:\/[A-Za-z0-9_][A-Za-z0-9._-]*)*$/;
 const PREFIX = /^(?:[A-Za-z0-9_][A-Za-z0-9._-]*(?:\/[A-Za-z0-9_][A-Za-z0-9._-]*)*\/?)?$/;
 
-/** Throws `rejected` unless `name` is a name. */
+/** Throws `rejected` unless `name` is a valid object name. */
 export function checkName(name: string): void {
   const isName = NAME.test(name) && name.length <= NAME_LENGTH_MAX;
   if (isName && name.split('/').every((segment) => segment.length <= SEGMENT_LENGTH_MAX)) return;
   throw new ObjectStoreError('rejected', `${JSON.stringify(name)} is not a valid object name`);
 }
 
-/** Throws `rejected` unless `prefix` is the beginning of some name. */
+/** Throws `rejected` unless `prefix` is a prefix of some valid object name. */
 export function checkPrefix(prefix: string): void {
   if (PREFIX.test(prefix) && prefix.length <= NAME_LENGTH_MAX) return;
   throw new ObjectStoreError('rejected', `${JSON.stringify(prefix)} is not a valid object name prefix`);
 }
 
-/** Throws `rejected` unless `[start, end)` is a range of whole numbers. */
+/** Throws `rejected` unless `start` and `end` are integers with 0 <= start <= end. */
 export function checkRange(name: string, start: number, end: number): void {
   if (Number.isSafeInteger(start) && Number.isSafeInteger(end) && start >= 0 && start <= end) return;
   throw new ObjectStoreError('rejected', `[${start}, ${end}) is not a valid range of ${name}`);
@@ -177,7 +197,7 @@ export function checkLimit(limit: number): void {
   throw new ObjectStoreError('rejected', `list limit must be between 1 and ${LIST_LIMIT}, not ${limit}`);
 }
 
-/** Every object whose name begins with `prefix`, page by page. The deadline is each page's. */
+/** Yields every object whose name begins with `prefix`. The timeout applies to each page separately. */
 export async function* listAll(
   store: Pick<ObjectStore, 'list'>,
   prefix: string,
@@ -192,8 +212,8 @@ export async function* listAll(
 }
 
 /**
- * Runs a call under its deadline and its caller's signal, joined to one. When the signal fired, whatever the work threw becomes the caller's
- * reason, or the timeout's error.
+ * Runs `work` with a signal that fires on the timeout or on the caller's signal. Once it has fired, any error from
+ * `work` is replaced by the timeout error or the caller's abort reason.
  */
 export async function withDeadline<T>(
   what: string,

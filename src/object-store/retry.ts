@@ -1,13 +1,16 @@
 /**
- * Trying again: exponential backoff with jitter, over one call (`retry`) or over a whole store (`RetryingStore`).
+ * Retries with exponential backoff and jitter, for one call (`retry`) or a whole store (`RetryingStore`).
  *
- * - Before attempt n + 1 it waits a random time between half and all of `min(maxDelayMs, firstDelayMs * 2^(n - 1))`: the random half keeps many
- *   clients that failed together from coming back together.
- * - `transient` errors are tried again up to `attempts` times. `damaged` ones once: damage on the way heals, damage at rest does not. Others never.
- * - The caller's signal and deadline end it at any moment, also while it waits. The deadline's error tells the last failure.
- * - Every operation of a store may be repeated (see object-store.ts); with `ifAbsent` a repeated put may find what its first attempt wrote.
+ * - The delay before attempt n + 1 is random, between 50% and 100% of `min(maxDelayMs, firstDelayMs * 2^(n - 1))`. The
+ *   jitter prevents clients that failed together from retrying together.
+ * - `transient` errors are retried, up to `attempts` attempts in total. `damaged` errors are retried once, because a
+ *   retry fixes corruption in transit but not at rest. Other errors are never retried.
+ * - The caller's signal and deadline take effect at any time, including during a delay. The timeout error names the
+ *   last failure.
+ * - Every store operation may be repeated (see object-store.ts). A retried put with `ifAbsent` may find the object that
+ *   its first attempt wrote.
  *
- * Clock, sleep and randomness are passed in, so that a test repeats by its seed and takes no time.
+ * The clock, sleep and randomness are injected, so tests are reproducible from a seed and do not wait.
  */
 import { setTimeout as sleepMs } from 'node:timers/promises';
 import { isObjectError, ObjectStoreError, withDeadline } from './object-store.ts';
@@ -24,36 +27,36 @@ import type {
 import { measured } from './store-metrics.ts';
 
 export interface RetryPolicy {
-  /** At most this many attempts, the first included; may be Infinity, when there is a deadline or a signal. */
+  /** The maximum number of attempts, including the first. May be Infinity if there is a deadline or a signal. */
   readonly attempts: number;
   readonly firstDelayMs: number;
   readonly maxDelayMs: number;
-  /** Deadline of one attempt. */
+  /** The timeout of one attempt. */
   readonly attemptTimeoutMs: number;
-  /** Deadline of all attempts together, where the call does not give one. */
+  /** The timeout of all attempts together, unless the call specifies its own. */
   readonly totalTimeoutMs: number;
 }
 
 export interface RetryEnvironment {
-  /** Milliseconds, never backwards. */
+  /** Returns a monotonic time in milliseconds. */
   now(): number;
-  /** Rejects with the signal's reason when that fires. */
+  /** Waits for `ms`, or rejects with the signal's reason if the signal fires first. */
   sleep(ms: number, signal: AbortSignal): Promise<void>;
-  /** In [0, 1). */
+  /** Returns a random number in [0, 1). */
   random(): number;
-  /** Told of each failure that is tried again; for logs and metrics. */
+  /** Called for each failure that will be retried, for logging and metrics. */
   onRetry?(failure: RetriedFailure): void;
 }
 
 export interface RetriedFailure {
   readonly what: string;
-  /** From 1. */
+  /** The number of the failed attempt, starting at 1. */
   readonly attempt: number;
   readonly delayMs: number;
   readonly error: unknown;
 }
 
-/** About five minutes of attempts: longer than a store is usually away, shorter than a person waits. */
+/** Retries for up to five minutes, which outlasts a typical outage but not a user's patience. */
 export const DEFAULT_RETRY: RetryPolicy = {
   attempts: 12,
   firstDelayMs: 100,
@@ -62,7 +65,9 @@ export const DEFAULT_RETRY: RetryPolicy = {
   totalTimeoutMs: 300_000,
 };
 
-/** About ten seconds of attempts: for those who try again themselves, and for readers, who would rather be told. */
+/**
+ * Retries for about ten seconds. For callers that retry on their own, and for reads, where a prompt error is better.
+ */
 export const BRIEF_RETRY: RetryPolicy = {
   attempts: 8,
   firstDelayMs: 100,
@@ -79,7 +84,10 @@ export const REAL_ENVIRONMENT: RetryEnvironment = {
 
 const DAMAGED_ATTEMPTS = 2;
 
-/** Runs `operation` until it succeeds, fails for good, or there is no time left. It gets the deadline and signal of its attempt. */
+/**
+ * Runs `operation` until it succeeds, fails permanently or runs out of time. Each attempt receives its own timeout and
+ * the abort signal.
+ */
 export async function retry<T>(
   what: string,
   policy: RetryPolicy,
@@ -116,7 +124,7 @@ export async function retry<T>(
       }
     }
   };
-  // The timer of withDeadline runs by the real clock: a net under attempts that do not return.
+  // `withDeadline` uses the real clock, as a safety net for attempts that never return.
   try {
     return await withDeadline(what, options, totalMs, run);
   } catch (error) {
@@ -126,7 +134,7 @@ export async function retry<T>(
   }
 }
 
-/** How long to wait after attempt number `attempt` (from 1) failed; `random` in [0, 1). */
+/** Returns the delay after the given failed attempt, counted from 1. `random` is in [0, 1). */
 export function backoffMs(policy: RetryPolicy, attempt: number, random: number): number {
   const ceilingMs = Math.min(policy.maxDelayMs, policy.firstDelayMs * 2 ** (attempt - 1));
   return ceilingMs * (0.5 + random / 2);
@@ -140,7 +148,7 @@ function outOfTime(what: string, totalMs: number, last: unknown): ObjectStoreErr
   });
 }
 
-/** A store whose every call is tried again by a policy. */
+/** A wrapper that retries every call to a store according to a policy. */
 export class RetryingStore implements ObjectStore {
   readonly #inner: ObjectStore;
   readonly #policy: RetryPolicy;

@@ -1,17 +1,21 @@
 /**
- * An object store in an S3 bucket, of AWS or of any server that speaks S3.
+ * An object store in a bucket on AWS S3 or any S3-compatible server.
  *
- * - *Requests:* every one (each part of a multipart upload too) is tried again by our own policy (retry.ts); the client's own retries are off.
- * - *Uploads:* a file up to one part's size is one PUT. A larger one is a multipart upload of parts that are read one after the other and sent
- *   a few at a time; memory is `partConcurrency` parts. A failed one is aborted; what a crash leaves, `removeUnfinished` does. Bodies are always
- *   buffers of known length, so nothing is sent "aws-chunked", which many servers do not understand.
- * - *Answers* are looked at before the client reads them (s3-answer.ts).
- * - *Checksums:* `md5` (default) sends each body's in Content-MD5, which every server takes, and which refuses a body that changed on the way. `crc32` sends it in a header
- *   that not every server takes, and asks for the stored one when reading: a read is checked to the end, too. Lengths are checked always.
- * - *Lists* go on by `start-after`, not by the server's token, so that they can go on after a restart. From a server that begins at the first name all the same, the names
- *   before are skipped. Directory buckets ("S3 Express") do not list in order: a list that is out of order is refused.
- * - *Lost reply to the end of a multipart upload:* the upload is gone when it is tried again. If the object is there with our length and checksum
- *   it was ours; otherwise the whole upload is made once more.
+ * - *Retries:* every request, including each part of a multipart upload, is retried by our own policy (retry.ts). The
+ *   SDK's retries are disabled.
+ * - *Uploads:* a file that fits in one part is a single PUT. A larger file is a multipart upload whose parts are read
+ *   sequentially and sent concurrently, with `partConcurrency` parts in memory. A failed upload is aborted, and
+ *   `removeUnfinished` aborts those left by a crash. Bodies are always buffers of known length, which avoids the
+ *   "aws-chunked" encoding that many servers do not support.
+ * - *Responses* are validated before the SDK parses them (s3-answer.ts).
+ * - *Checksums:* `md5` (the default) sends Content-MD5, which every server accepts and uses to reject a body corrupted
+ *   in transit. `crc32` uses a header that not all servers support, and also verifies whole-object reads against the
+ *   stored checksum. Lengths are always checked.
+ * - *Listings* paginate with `start-after` instead of the server's token, so they can resume after a restart. If a
+ *   server ignores `start-after`, the earlier names are skipped. A listing that is out of order, as in directory
+ *   buckets ("S3 Express"), is rejected.
+ * - *Lost completion of a multipart upload:* if the response is lost, the retry finds that the upload no longer exists.
+ *   It counts as complete if the object has the expected length and CRC32. Otherwise the whole upload is repeated.
  */
 import { createWriteStream } from 'node:fs';
 import { open, unlink } from 'node:fs/promises';
@@ -62,12 +66,12 @@ import type { S3Connection, Source } from './s3-multipart.ts';
 
 export interface S3StoreOptions extends S3ConnectorOptions {
   readonly bucket: string;
-  /** Put before every name, with a slash between. */
+  /** Prepended to every object name, followed by a slash. */
   readonly prefix?: string;
   readonly partSizeBytes?: number;
   readonly partConcurrency?: number;
   readonly checksums?: S3Checksums;
-  /** Whether the server keeps to If-None-Match: some ignore it, some refuse it. Default: false. */
+  /** Whether the server honors If-None-Match. Some servers ignore or reject it. Defaults to false. */
   readonly supportsIfAbsent?: boolean;
   readonly retry?: RetryPolicy;
   readonly environment?: RetryEnvironment;
@@ -122,7 +126,7 @@ export class S3Store implements ObjectStore {
   async putFile(name: string, path: string, options: PutOptions = {}): Promise<void> {
     this.#checkPut(name, options);
     const what = `put ${name} (${this.description})`;
-    // The parts have deadlines of their own; all of them together only if the caller says so.
+    // Each part has its own timeout. The whole upload has one only if the caller sets it.
     await withDeadline(what, options, Infinity, async (signal) => {
       await using file = await open(path, 'r').catch((error: unknown) => {
         throw toObjectError(error, what);
@@ -138,7 +142,7 @@ export class S3Store implements ObjectStore {
     });
   }
 
-  /** Writes or replaces an object by a multipart upload, however small it is. */
+  /** Writes or replaces an object with a multipart upload, regardless of its size. */
   async putInParts(name: string, file: Source, sizeBytes: number, options: PutOptions = {}): Promise<void> {
     this.#checkPut(name, options);
     const { signal = new AbortController().signal } = options;
@@ -172,7 +176,7 @@ export class S3Store implements ObjectStore {
     return this.#request(`get ${name} [${start}, ${end})`, options, async (signal) => {
       const command = new GetObjectCommand({ ...this.#at(name), Range: `bytes=${start}-${end - 1}` });
       const output = await this.#connector.client.send(command, { abortSignal: signal });
-      // A server may send more than was asked for, or ignore the range.
+      // A server may send more than the requested range, or ignore the range.
       const isPart = output.$metadata.httpStatusCode === 206;
       const first = isPart ? Number(/^bytes (\d+)-/.exec(output.ContentRange ?? '')?.[1] ?? NaN) : 0;
       if (!(first <= start)) {
@@ -236,16 +240,16 @@ export class S3Store implements ObjectStore {
         isFull = objects.length === limit;
         if (isFull) break;
         last = name;
-        // Others may keep other things in the bucket, such as the empty `folder/` of a console.
+        // Skip keys that are not valid object names, such as the empty `folder/` markers that a web console creates.
         if (name > after && isName(name)) {
           objects.push({ name, sizeBytes: sizeBytes ?? 0, modifiedMs: modified?.getTime() ?? 0 });
         }
       }
       const next = page.NextContinuationToken;
-      // Ceph tells a token at the end, too, which may be empty.
+      // Ceph also returns a continuation token, possibly empty, on the last page.
       const isEnd = !(page.IsTruncated ?? Boolean(next));
       if (isFull || last > after || isEnd) return { objects, next: isFull || !isEnd ? last : undefined };
-      // There is more, but nothing yet to go on from by name.
+      // There are more pages, but no name past `after` to resume from yet, so follow the server's token.
       if (!next || next === token) {
         const message = `list ${prefix} (${this.description}): the response is truncated but has no continuation token`;
         throw new ObjectStoreError('transient', message);
@@ -254,7 +258,7 @@ export class S3Store implements ObjectStore {
     }
   }
 
-  /** One answer, which is of our bucket and prefix, and has all the names that it counts. */
+  /** Fetches one page, and verifies its bucket, prefix and key count. */
   async #listPage(
     prefix: string,
     after: string,
@@ -276,7 +280,7 @@ export class S3Store implements ObjectStore {
       const contents = (output.Contents ?? []).map((object) => ({ ...object, Key: decode(object.Key ?? '') }));
       const prefixSent = this.#prefix + prefix;
       const { Name: bucket = this.#bucket, Prefix: prefixTold = '', KeyCount: count = 0 } = output;
-      // The name of an access point stands for the bucket's.
+      // With an access point alias, the response may name the underlying bucket.
       const isOurs =
         (bucket === this.#bucket || this.#bucket.endsWith('-s3alias')) && decode(prefixTold) === prefixSent;
       if (isOurs && contents.every(({ Key: key }) => key.startsWith(prefixSent)) && count <= contents.length) {
@@ -311,7 +315,7 @@ export class S3Store implements ObjectStore {
     });
   }
 
-  /** Multipart uploads. A server that cannot list them leaves no choice but its own rules for them. */
+  /** Aborts stale multipart uploads. If the server cannot list uploads, cleanup is left to its own expiry rules. */
   async removeUnfinished(olderThanMs: number, options: CallOptions = {}): Promise<number> {
     const what = `abort stale uploads (${this.description})`;
     return withDeadline(what, options, Infinity, (signal) =>
@@ -332,7 +336,8 @@ export class S3Store implements ObjectStore {
       const Objects = names.map((name) => ({ Key: this.#prefix + name }));
       const command = new DeleteObjectsCommand({ Bucket: this.#bucket, Delete: { Objects } });
       const output = await this.#connector.client.send(command, { abortSignal: attemptSignal });
-      // The batch is one answer, but each object has its own fate. Repeating those that are gone does no harm.
+      // The response reports an outcome for each object. Retrying the whole batch is safe, because deletion is
+      // idempotent.
       for (const { Key: key, Code: code = 'InternalError', Message: message } of output.Errors ?? []) {
         const kind = kindOfS3Error(code, 0);
         if (kind !== 'not-found') throw new ObjectStoreError(kind, `delete ${key}: ${code}: ${message}`);
@@ -341,8 +346,8 @@ export class S3Store implements ObjectStore {
   }
 
   /**
-   * Asks for the stored checksum by the header itself: the client's own parameter would also make it compute the checksum, a second time and
-   * in a slower way, and report a difference as an untyped error.
+   * Requests the stored checksum by setting the header directly. The SDK's own parameter would make the SDK compute the
+   * checksum again, more slowly, and report a mismatch as an untyped error.
    */
   async #getWithChecksum(name: string, signal: AbortSignal): Promise<GetObjectCommandOutput> {
     const command = new GetObjectCommand(this.#at(name));
@@ -407,7 +412,7 @@ function bodyOf(output: GetObjectCommandOutput): Readable {
   return output.Body as Readable;
 }
 
-/** Bytes `[start, end)` of the body, or what there is of them. */
+/** Reads the bytes `[start, end)` of the body, or fewer if the body is shorter. */
 async function readBody(
   output: GetObjectCommandOutput,
   signal: AbortSignal,
