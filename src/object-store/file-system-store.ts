@@ -256,7 +256,7 @@ export class FileSystemStore implements ObjectStore {
       const removePartial = (): Promise<void> => unlink(partial).catch(() => {});
       let isCrash = false;
       const atStep = (step: PutStep): void => {
-        isCrash = true; // a simulated crash skips the cleanup
+        isCrash = true; // If the hook throws to simulate a crash, the temporary file is left behind.
         this.#atStep(step, name);
         isCrash = false;
       };
@@ -320,7 +320,7 @@ export class FileSystemStore implements ObjectStore {
       if (!isMade && this.#durableFolders.has(at)) break;
       way.push(at);
     }
-    // Add the root and its parents, if they were just created.
+    // Also fsync the root and its parents, if they were just created.
     for (let at = this.#root; first !== undefined && at.startsWith(first); at = dirname(at)) way.push(at);
     return way;
   }
@@ -369,7 +369,7 @@ export class FileSystemStore implements ObjectStore {
     const names = (entries ?? []).map(sortName).sort((a, b) => (a < b ? -1 : 1));
     for (const entry of names) {
       const name = folder + entry;
-      if (name.startsWith('.')) continue; // skip .partial
+      if (name.startsWith('.')) continue; // Skip the `.partial` directory.
       if (!entry.endsWith('/')) {
         if (name > after && name.startsWith(prefix)) yield name;
       } else if ((name.startsWith(prefix) || prefix.startsWith(name)) && (name > after || after.startsWith(name))) {

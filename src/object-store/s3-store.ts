@@ -425,7 +425,7 @@ async function readBody(
   for await (const chunk of body as AsyncIterable<Buffer>) {
     if (at + chunk.length > start) chunks.push(chunk.subarray(Math.max(0, start - at), end - at));
     at += chunk.length;
-    if (at >= end) break; // destroys the body
+    if (at >= end) break; // Leaving the loop destroys the body stream.
   }
   return Buffer.concat(chunks);
 }
