@@ -51,7 +51,9 @@ export interface RemoteOptions {
   readonly storedWaitMs?: number;
   /** The transfer limits, which all projects of a pageserver share. */
   readonly transfers?: Transfers;
-  /** No object is deleted before it resolves: the previous pageserver may still be reading. */
+  /**
+   * Objects are deleted only after this promise resolves, because the previous pageserver may still be reading them.
+   */
   readonly mayDelete?: Promise<unknown> | undefined;
   readonly onStep?: OnStep;
 }
@@ -100,7 +102,7 @@ export class Remote implements Remotes {
   readonly #transfers: Transfers;
   readonly #deletions: DeletionQueue;
   readonly #uploads = new WeakMap<UploadedTimeline, TimelineUpload>();
-  /** The changed timelines that need a pass, in FIFO order. */
+  /** The changed timelines that need an upload pass, in FIFO order. */
   readonly #waiting = new Set<TimelineUpload>();
   /** The timelines whose upload a caller is waiting for. Their passes use separate slots. */
   readonly #urgent = new Set<TimelineUpload>();
@@ -171,7 +173,10 @@ export class Remote implements Remotes {
     this.#pump();
   }
 
-  /** Call first for a newly created timeline. It records that the store has nothing of the timeline. */
+  /**
+   * Records that the object store has nothing of a newly created timeline. Call before any other method for that
+   * timeline.
+   */
   created(timeline: UploadedTimeline): void {
     this.#of(timeline).isNew();
   }
@@ -183,7 +188,7 @@ export class Remote implements Remotes {
   stored(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
     if (upload.isUpToDate) return Promise.resolve();
-    // An index uploaded now would supersede the tombstone.
+    // Reject a timeline that is being deleted, because a new index would supersede its tombstone.
     if (this.#deleting.has(upload)) return Promise.reject(beingDeleted(timeline));
     if (this.#isStale) return Promise.reject(this.#staleError());
     if (this.#stop.signal.aborted) return Promise.reject(this.#stop.signal.reason as Error);

@@ -101,7 +101,8 @@ export class PageService {
   private constructor(options: PageServiceOptions) {
     this.#options = options;
     this.#server = createRoleServer(options.identity, (socket) => {
-      if (!this.#server.listening) return void socket.destroy(); // The TLS handshake completed after `close`.
+      // Drop a connection whose TLS handshake completed after `close`.
+      if (!this.#server.listening) return void socket.destroy();
       const connection = new PageConnection(socket, this.#options, this.#memory, this.#turns);
       this.#connections.add(connection);
       socket.once('close', () => this.#connections.delete(connection));
@@ -187,7 +188,7 @@ class PageConnection {
         { err: error, client: this.#socket.remoteAddress },
         'page connection closed after a protocol error',
       );
-      // The reason may be a version mismatch, which the shim should log.
+      // Send the error to the client, so that the shim can log a protocol version mismatch.
       const { message } = toStrataError(error);
       if (this.#timeline === undefined) this.#socket.write(encodeHelloReply({ kind: 'refused', message }));
       this.#socket.destroy();
@@ -412,6 +413,6 @@ function isScan(timeline: Timeline, request: PageRequest): boolean {
     const { count, lsn } = request;
     return count > PIECE_PAGES && timeline.isVisible(lsn) && timeline.isScan(request, count, lsn);
   } catch {
-    return false; // The read on the main thread hits the same error, and handles it.
+    return false; // Leave the request to the main thread, whose read hits the same error and handles it.
   }
 }

@@ -107,7 +107,7 @@ export class Repairs {
    */
   async #fetch(timeline: Timeline, damage: LayerDamagedError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
-    if (layer === undefined) return true; // The layer has already been replaced.
+    if (layer === undefined) return true; // A layer that has already been replaced needs no download.
     const { log } = this.#options;
     const remote = this.#options.remote?.of(timeline);
     const { timelineId } = timeline;
@@ -115,7 +115,8 @@ export class Repairs {
     try {
       if (remote === undefined || !(await how(remote, timeline, layer, damage, this.#options.piecesFromBytes)))
         return false;
-      if (!isAbsent) await checkLayer(damage.file); // The layer may have been uploaded with the same corruption.
+      // Verify the download, because the layer may have been uploaded with the same corruption.
+      if (!isAbsent) await checkLayer(damage.file);
     } catch (error) {
       if (timeline.isDetached || (isAbsent && isObjectError(error, 'transient'))) throw error;
       log.error({ timelineId, file: damage.file, err: error }, 'could not fetch the layer from the object store');
@@ -189,7 +190,7 @@ export class Repairs {
   async #rebuild(file: string, fetchOnce: FetchOnce, signal: AbortSignal): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(file)));
     const damaged = timeline.index.layers.find((layer) => layerPath(timeline.directory, layer) === file);
-    if (damaged === undefined) return; // The layer has already been replaced.
+    if (damaged === undefined) return; // A layer that has already been replaced needs no rebuild.
     const run = deltaRuns(timeline.index.layers).find((each) => each.layers.includes(damaged));
     if (run === undefined)
       throw new StrataError('internal', `${file} is an image layer, which cannot be rebuilt from WAL`);
