@@ -76,11 +76,14 @@ export interface ProposerEvents {
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const RETAINED_BYTES = 8 * 1024 * 1024;
 /**
- * The length of a pause: the interval for checking whether a round of appends is late. It is also how long a new commit
- * LSN waits for WAL that could carry it.
+ * The period of the pause timer, which checks whether a round of appends is late. It is also how long a new commit LSN
+ * waits for WAL that could carry it.
  */
 const PAUSE_MS = 5;
-/** If a round has taken this long when a pause ends, held-back WAL is sent without waiting for the round. */
+/**
+ * If a round of appends has taken this long when the pause timer fires, the WAL is also sent to the safekeepers from
+ * which it was held back.
+ */
 const LATE_ROUND_MS = 2;
 /** How long WAL is held back from non-eager safekeepers while more WAL keeps arriving. */
 const HOLD_BACK_MS = 20;
@@ -146,9 +149,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   #roundBeganAtMs = 0;
   /** The LSN that a quorum must write before the next round of appends can begin. */
   #roundEndLsn: Lsn = 0;
-  /** The time at which held-back WAL was last sent. */
+  /** The time at which held-back WAL was last sent to the non-eager safekeepers. */
   #heldBackAtMs = 0;
-  /** The value of `endLsn` when the last pause ended. */
+  /** The value of `endLsn` when the pause timer last fired. */
   #pauseEndLsn: Lsn = 0;
   #full = false;
   #feedback: { readonly ingestedLsn: Lsn; readonly remoteLsn: Lsn } | undefined;
@@ -344,7 +347,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
           this.#peers[action.peer]!.reconnect(action.reason);
           break;
         case 'stream':
-          this.#pump(); // Pump all peers, because another peer may have been waiting for this one as a recovery source.
+          // Send to all peers, because another peer may have been waiting for this one as a recovery source.
+          this.#pump();
           break;
         case 'leading': {
           const startLsn = formatLsn(action.startLsn);
@@ -417,20 +421,23 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return new EagerPeers(this.#active.length, Number.parseInt(this.#options.timeline.timelineId.slice(-4), 16));
   }
 
-  /** During a membership change, all peers are eager. */
+  /** Returns true if the peer gets small appends immediately. During a membership change, all peers do. */
   #isEager(index: number): boolean {
     return this.#state.configuration.newMembers !== undefined || this.#eager.has(this.#active.indexOf(index));
   }
 
   /**
-   * An eager peer may get a small append when a round begins. It may also join the current round late, if it was still
-   * busy with the previous round when other peers completed that round's quorum.
+   * Returns true if the peer may get a small append now. An eager peer may at the start of a round of appends. It may
+   * also join the current round late, if other peers completed the previous round's quorum while it was still busy.
    */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
   }
 
-  /** Schedules one pump for all input that arrives from Postgres and the safekeepers in this event loop iteration. */
+  /**
+   * Schedules sending to the peers once for all input that arrives from Postgres and the safekeepers in this event loop
+   * iteration.
+   */
   #schedulePump(): void {
     if (this.#pumpScheduled) return;
     this.#pumpScheduled = true;
