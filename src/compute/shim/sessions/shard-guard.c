@@ -55,7 +55,7 @@ static ExecutorStart_hook_type next_executor;
 static object_access_hook_type next_object;
 static ProcessUtility_hook_type next_utility;
 
-/* The function strata_shards.change_quietly, which moves and deletes the rows of other shards. */
+/* Returns true inside strata_shards.change_quietly, which moves and deletes the rows of other shards. */
 static bool is_maintaining(void)
 {
 	Oid user;
