@@ -1,11 +1,13 @@
 /**
- * What owners of projects may do by grants, on top of their roles (createOwnerGroup): settings and functions that Postgres keeps for superusers, though they reach nothing but the project's
- * own databases. What Postgres has no grant for is the shim's (shim/privileges/owner.c).
+ * Privileges that project owners get through grants, in addition to their roles (`createOwnerGroup`). They cover
+ * settings and functions that Postgres reserves for superusers but that affect only the project's own databases. The
+ * shim provides what Postgres cannot grant (shim/privileges/owner.c).
  *
- * None of the settings names a file or a library, none changes what is written to WAL or how, and none hides from the platform what goes on.
+ * None of the settings names a file or a library, changes what is written to WAL or how, or hides activity from the
+ * platform.
  *
- * A cluster keeps which of these rights it has, as a setting of the owners' group that means nothing to Postgres. One with fewer, of an older version or a branch of its past, gets
- * the rest at its next start.
+ * A cluster records its revision of these privileges in a custom setting of the owners' group. A cluster with an older
+ * revision, from an earlier release or a point-in-time branch, gets the missing privileges at its next start.
  */
 import { type Client, DatabaseError } from 'pg';
 import { RIGHTS_REVISION } from '../../api/control.ts';
@@ -18,7 +20,7 @@ import { createNodesView } from '../pgdata/compute-nodes.ts';
 
 const MARK = `strata.rights=${RIGHTS_REVISION}`;
 
-/** Those that a version does not have are left out. */
+/** Settings that owners may change. Those that a Postgres version lacks are skipped. */
 const SETTINGS = [
   'commit_delay',
   'compute_query_id',
@@ -50,7 +52,7 @@ const SETTINGS = [
   'track_wal_io_timing',
 ];
 
-/** Of libraries, which need not be loaded for the grant. */
+/** Library settings that owners may change. The grant does not require the library to be loaded. */
 const LIBRARY_SETTINGS = [
   'auto_explain.log_analyze',
   'auto_explain.log_buffers',
@@ -89,10 +91,15 @@ const FUNCTIONS = [
 
 const DATABASES_AT_ONCE = 8;
 
-/** A session of the platform's superuser that finds nobody's functions before Postgres' own. */
+/**
+ * Opens a session of the platform's superuser, with a search path in which user functions cannot shadow built-in ones.
+ */
 export type Connect = (database: string) => Promise<Client>;
 
-/** `client` is in ADMIN_DATABASE. One look when the cluster has them all. */
+/**
+ * Grants any missing owner privileges. `client` must be connected to ADMIN_DATABASE. Costs one query if the cluster is
+ * up to date.
+ */
 export async function grantOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   const marked = await client.query(
     'SELECT FROM pg_db_role_setting JOIN pg_roles AS r ON r.oid = setrole WHERE rolname = $1 AND $2 = ANY (setconfig)',
@@ -104,7 +111,10 @@ export async function grantOwnerRights(client: Client, connect: Connect, pgVersi
   await renewOwnerRights(client, connect, pgVersion);
 }
 
-/** Ignores the mark, which a major upgrade keeps although it loses some of the privileges. */
+/**
+ * Grants all owner privileges regardless of the recorded revision. A major upgrade keeps the revision but loses some of
+ * the privileges.
+ */
 export async function renewOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);
   const known = await client.query<{ name: string }>('SELECT name FROM pg_settings WHERE name = ANY ($1)', [SETTINGS]);
@@ -114,7 +124,7 @@ export async function renewOwnerRights(client: Client, connect: Connect, pgVersi
     ...(pgVersion >= 19 ? LIBRARY_SETTINGS_19 : []),
   ].join(', ');
   await client.query(`GRANT SET ON PARAMETER ${settings} TO ${OWNER_GROUP}`);
-  // New databases are copies of template0 too, which lets nobody in.
+  // New databases can be copies of template0, so it needs the grants too. It normally accepts no connections.
   const databases = await client.query<{ name: string }>(
     `SELECT datname AS name FROM pg_database WHERE (datallowconn AND datconnlimit <> -2) OR datname = 'template0'`,
   );
@@ -130,10 +140,11 @@ export async function renewOwnerRights(client: Client, connect: Connect, pgVersi
   await client.query(`ALTER ROLE ${OWNER_GROUP} SET ${MARK.replace('=', ' = ')}`);
 }
 
-/** What GRANT would do, and as if initdb had said it: a dump does not repeat it. */
+/** Grants EXECUTE on the functions and records the grants as initial privileges, so that dumps omit them. */
 async function grantFunctions(connect: Connect, database: string): Promise<void> {
   const client = await connect(database).catch((error: unknown) => {
-    if (error instanceof DatabaseError) return undefined; // Nobody can connect to it: a locale is missing, for example.
+    // The database accepts no connections, for example because its locale is missing.
+    if (error instanceof DatabaseError) return undefined;
     throw error;
   });
   if (client === undefined) return;
