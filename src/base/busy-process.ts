@@ -8,11 +8,11 @@ const TICK_MS = 10;
 export function isBusy(pid: number | undefined): boolean {
   if (pid === undefined) return false;
   const status = readProc(`${pid}/stat`);
-  const state = status[status.lastIndexOf(')') + 2]; // The name before it may contain anything.
+  const state = status[status.lastIndexOf(')') + 2]; // The process name before the state may contain any character.
   return state === 'R' || state === 'D' || childrenOf(pid).some(isBusy);
 }
 
-/** The children of the main thread. Empty if the process has ended. */
+/** Returns the children of the process's main thread, or an empty list if the process has exited. */
 export function childrenOf(pid: number): readonly number[] {
   return readProc(`${pid}/task/${pid}/children`).split(/\s+/).filter(Boolean).map(Number);
 }

@@ -9,10 +9,10 @@ import timers from 'node:timers';
 import { StrataError } from './errors.ts';
 
 export interface TimeLimit {
-  /** The subject of the message, for example `starting Postgres`. */
+  /** The subject of the error message, for example `starting Postgres`. */
   readonly step: string;
   readonly limitMs: number;
-  /** Whether the operation continues, and the next step. */
+  /** The end of the error message: whether the operation continues, and what the user should do. */
   readonly outcome: string;
   /** Called at each check. True restarts the limit. No further call is made while a promise is pending. */
   readonly isProgressing?: () => boolean | Promise<boolean>;
@@ -20,7 +20,7 @@ export interface TimeLimit {
 
 const CHECKS_MIN = 4;
 const PROGRESS_CHECK_MS = 2_000;
-/** The library runs in users' tests, which may install fake timers later. */
+/** Capture the real timers, because the library runs in users' tests, which may install fake timers later. */
 const { setInterval, clearInterval } = timers;
 
 /** Calls `onExpired` at most once, with a `timeout` error. Returns the function that ends the limit. */
@@ -42,20 +42,20 @@ export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSig
   }
 }
 
-/** As `AbortSignal.timeout`, with the `timeout` error as its reason. */
+/** Like `AbortSignal.timeout`, with the `timeout` error as its reason. */
 export function timeLimitSignal(limit: TimeLimit): AbortSignal {
   const expiry = new AbortController();
   startChecks(limit, (error) => expiry.abort(error)).unref();
   return expiry.signal;
 }
 
-/** For `isProgressing`: whether `read` returns another value than the last time. */
+/** Returns an `isProgressing` function that reports whether `read` returns a different value than last time. */
 export function hasChanged(read: () => unknown): () => boolean {
   let last = read();
   return () => last !== (last = read());
 }
 
-/** For an answer that the caller can do without. Rejects with `unavailable` when it is late. The work continues. */
+/** Limits the wait for an optional result. Rejects with `unavailable` on timeout, while the work continues. */
 export async function within<T>(timeoutMs: number, work: Promise<T>, step = 'the request'): Promise<T> {
   const late = Promise.withResolvers<never>();
   const timer = setTimeout(

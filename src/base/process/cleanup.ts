@@ -1,6 +1,9 @@
 import { startTimeLimit } from '../time-limit.ts';
 
-/** Longer than any step's own limits, and shorter than the systemd unit's `TimeoutStopSec`. */
+/**
+ * The timeout of a shutdown step: longer than any step's own limits, and shorter than the systemd unit's
+ * `TimeoutStopSec`.
+ */
 const STEP_TIMEOUT_MS = 90_000;
 
 type Step = () => void | Promise<void>;
