@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { childrenOf, isBusy, isStarved } from './busy-process.ts';
 
-test('a program is busy while its child computes, and not when the child is stopped or all have ended', async (t) => {
+test('isBusy is true while a child process runs, and false once it is stopped or has exited', async (t) => {
   const { pid, stdout } = spawn('sh', ['-c', 'sh -c "echo; while :; do :; done"; :'], { detached: true });
   t.after(() => process.kill(-pid!, 'SIGKILL'));
   await once(stdout, 'data');

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Cleanup } from './cleanup.ts';
 
-test('shutdown goes on in reverse order after a step that fails and a step that never finishes', async () => {
+test('shutdown continues in reverse order after a step fails or hangs', async () => {
   const events: string[] = [];
   const cleanup = new Cleanup(10);
   cleanup.add(() => void events.push('first registered'));
