@@ -1,9 +1,11 @@
 /**
- * Makes in a fresh cluster what another has, but for rows: roles with their passwords and memberships, databases with their properties, and what pg_dump writes of
- * each. Both are the platform's own copies, so nobody changes anything meanwhile. Subscriptions are left out: they would bring rows.
- * A major upgrade by dump and restore copies the data too, and the subscriptions in a disabled state.
+ * Copies a cluster's schema into a fresh cluster: roles with their passwords and memberships, databases with their
+ * properties, and each database's pg_dump output. Both clusters are private to the platform, so nothing changes
+ * concurrently. Subscriptions are omitted, because they would bring in rows. A major upgrade by dump and restore copies
+ * the data too, and the subscriptions in a disabled state.
  *
- * Functions of users run as soon as something is made that has them: in a partition's bounds, for example. So all but what only says whose something is, or for whom, is made with users' rights.
+ * Creating an object can run user functions, for example in a partition's bounds. Statements therefore run with users'
+ * privileges, except for those that only set owners or grant access.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import { StrataError } from '../base/errors.ts';
@@ -25,7 +27,10 @@ import { dumpDatabase, dumpSchema } from './database-schema.ts';
 const BEGINNING_MAX = 200;
 /** pg_dump writes this for every server, although Postgres before 17 lacks the setting. */
 const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
-/** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
+/**
+ * Statements that run as the superuser. They execute no user code, and may need privileges that users no longer have: a
+ * table's owner may have lost the right to create tables in its schema.
+ */
 const IS_FOR_SUPERUSER = new RegExp(
   '^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|' +
     '(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|' +
@@ -62,7 +67,7 @@ export async function copySchema(from: Compute, to: Compute, rights: UsersRights
   );
 }
 
-/** The template has a role and a database for a project to begin with. */
+/** Drops the role and the database that the template provides for new projects. */
 async function empty(client: Client): Promise<void> {
   const { rows } = await client.query<{ kind: string; name: string }>(
     `SELECT 'DATABASE' AS kind, datname AS name FROM pg_database WHERE oid >= $1
@@ -78,7 +83,7 @@ interface Role {
   readonly verifier: string | null;
   readonly valid_until: string | null;
   readonly comment: string | null;
-  /** `name=value`, in all databases. */
+  /** The role's settings for all databases, as `name=value`. */
   readonly settings: readonly string[];
 }
 
@@ -106,7 +111,7 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     if (verifier !== null) await here.query(`ALTER ${role} PASSWORD ${escapeLiteral(verifier)}`);
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
   }
-  // It marks an imported cluster as adopted.
+  // The owner group's comment marks an imported cluster as adopted.
   const group = await there.query<{ sql: string }>(
     `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql
        FROM pg_roles WHERE rolname = $1`,
@@ -115,7 +120,7 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
   for (const { sql } of group.rows) await here.query(sql);
   await copyMemberships(there, here);
   await copyParameterPrivileges(there, here);
-  // A setting can name another role.
+  // Apply settings after all roles exist, because a setting can name another role.
   for (const { name, settings } of roles) {
     for (const config of settings) {
       const setting = settingStatement(`ROLE ${escapeIdentifier(name)}`, config);
@@ -129,7 +134,7 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
 
 interface Database {
   readonly name: string;
-  /** Null: the platform's. */
+  /** The database's owner, or null if the platform's role owns it. */
   readonly owner: string | null;
 }
 
@@ -176,7 +181,7 @@ async function copyDatabase(
   const extensions = await withSession(from, name, readExtensionOwners);
   await withSession(to, name, (client) => restoreOwners(client, extensions));
   await copyDatabasePrivileges(sourceAdmin, admin, name);
-  // At the end, as settings might keep us out.
+  // Apply the database's properties last, because its settings might block the copy's own connections.
   const made = await withSession(to, name, propertiesOf);
   const [refused] = await execute(admin, differentStatements(properties, made, name));
   if (refused === undefined) return;
@@ -193,7 +198,7 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // The dump writes large objects in a transaction of its own, which has the role from its BEGIN on.
+  // The dump writes large objects in its own transaction, which already has the right role from its BEGIN.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;
