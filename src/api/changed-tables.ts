@@ -1,6 +1,6 @@
 /**
- * What changed in a branch, table by table: the answers of `GET …/changes`, which know relations by their files, with the names that the branch's catalogs have for
- * these. For the command line and the console.
+ * Summarizes a branch's changes by table, for the command line and the console. It combines the responses of `GET
+ * …/changes`, which identify relations by file number, with the names from the branch's catalogs.
  */
 import type { CatalogNames, NamedRelation } from '../postgres/relation-names.ts';
 import type { BlockChanges, ForkChange } from './v2/diffs.ts';
@@ -9,24 +9,27 @@ export interface ChangedFiles {
   readonly fromLsn: string;
   readonly toLsn: string;
   readonly files: readonly FileChange[];
-  /** Pages that say which transactions committed. */
+  /** The number of changed transaction status pages. */
   readonly statusPages: number;
   readonly indexBlocksRead: number;
 }
 
-/** All forks of one file number. */
+/** The changes to all forks of one file number. */
 export interface FileChange {
   readonly tablespaceOid: number;
   readonly databaseOid: number;
   readonly relfilenode: number;
   mainPages: number;
   mapPages: number;
-  /** Of the main fork, in pages; null: not there; undefined: not changed. */
+  /**
+   * The main fork's size in pages, before and after. Null means that it does not exist, and undefined that its size is
+   * unchanged.
+   */
   before: number | null | undefined;
   after: number | null | undefined;
 }
 
-/** A line of the answer: a table with what belongs to it, or a file that no table has. */
+/** One line of the summary: a table with its indexes and TOAST data, or a file that belongs to no table. */
 export interface TableChange {
   readonly database: string;
   readonly name: string;
@@ -39,9 +42,9 @@ export interface TableChange {
   maps: number;
   before: number | null | undefined;
   after: number | null | undefined;
-  /** Of the table itself. */
+  /** Notes about the table itself. */
   readonly notes: Set<string>;
-  /** Of what belongs to it. */
+  /** Notes about the table's indexes and TOAST data. */
   readonly partNotes: Set<string>;
 }
 
@@ -64,12 +67,15 @@ export async function readChangedFiles(
   }
 }
 
-/** What the branch has dropped may still be there in another. A file that is younger may have the number of another one there. */
+/**
+ * Returns the files that the branch has dropped, whose names another branch may still know. Files created within the
+ * window are excluded, because their numbers may mean something else there.
+ */
 export function goneFiles(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): FileChange[] {
   return files.filter((file) => file.before !== null && names?.find(file) === undefined);
 }
 
-/** `own`, and for files that are gone what another branch calls them. */
+/** Looks names up in `own`, and falls back to another branch's names for dropped files. */
 export function withOldNames(
   own: CatalogNames<FileChange> | undefined,
   others: CatalogNames<FileChange>,
@@ -83,7 +89,10 @@ export function withOldNames(
   };
 }
 
-/** Makes a connection string read the branch's state at an LSN, whose catalogs name the files that are gone since. */
+/**
+ * Makes a connection string read the branch's state at an LSN, whose catalogs still name the files that were dropped
+ * later.
+ */
 export function uriAtLsn(uri: string, lsn: string | undefined): string {
   if (lsn === undefined) return uri;
   const option = encodeURIComponent(`neon_lsn:${lsn}`);
@@ -93,7 +102,7 @@ export function uriAtLsn(uri: string, lsn: string | undefined): string {
     : `${uri}${uri.includes('?') ? '&' : '?'}options=${option}`;
 }
 
-/** Those with the most changed pages first. */
+/** Groups the changed files by table, with the most changed pages first. */
 export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): TableChange[] {
   const tables = new Map<string, TableChange>();
   for (const file of files) {
@@ -125,7 +134,7 @@ export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileC
   return [...tables.values()].sort((a, b) => b.pages - a.pages || a.name.localeCompare(b.name));
 }
 
-/** What belongs to a table comes and goes with it. */
+/** Returns the table's own notes if it has any, because its indexes and TOAST data are created and dropped with it. */
 export function notesOf({ notes, partNotes }: TableChange): string[] {
   // A rewrite drops the table's previous file.
   return [...(notes.size > 0 ? notes : partNotes)].filter((note) => note !== 'dropped' || !notes.has('rewritten'));
@@ -166,7 +175,7 @@ function addFile(table: TableChange, file: FileChange, named: NamedRelation | un
   if (before === null) notes.add(`${what}${named?.isRewritten === true ? 'rewritten' : 'new'}`);
   else if (after === null && named?.wasReplaced !== true) notes.add(`${what}dropped`);
   if (role !== 'heap') return;
-  // A table that was rewritten has two files: the old one is its size before, the new one its size after.
+  // A rewritten table has two files. The old one gives its size before, and the new one its size after.
   if (before !== undefined && before !== null) table.before = before;
   else if (table.before === undefined) table.before = before;
   if (after !== undefined && after !== null) table.after = after;

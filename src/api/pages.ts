@@ -65,10 +65,13 @@ export interface PageHello {
 
 export interface PageRange extends RelationForkKey {
   readonly lsn: Lsn;
-  /** First block, counted in the whole fork. */
+  /** The first block, numbered from the start of the fork. */
   readonly blk: number;
   readonly count: number;
-  /** The transactions for which the pages get hint bits (pageserver/serve/hint-bits.ts). Absent: exact pages. */
+  /**
+   * Selects the transactions for which the pages get hint bits (pageserver/serve/hint-bits.ts). If absent, no hints are
+   * added.
+   */
   readonly hints?: 'old' | 'all';
 }
 
@@ -76,7 +79,7 @@ export interface PageRequest extends PageRange {
   readonly requestId: number;
 }
 
-/** Something decoded from the start of a buffer, and how many bytes it took. */
+/** A value decoded from the start of a buffer, and the number of bytes that it occupied. */
 export interface Decoded<T> {
   readonly value: T;
   readonly bytes: number;
@@ -101,7 +104,9 @@ export function encodePageHello(hello: PageHello): Buffer {
   return bytes;
 }
 
-/** Undefined while bytes are missing. Throws `bad-request` for anything that is not a hello of a supported version. */
+/**
+ * Returns undefined if the hello is incomplete. Throws `bad-request` for anything but a hello of a supported version.
+ */
 export function decodePageHello(bytes: Buffer): Decoded<PageHello> | undefined {
   if (bytes.length < HELLO_HEADER_BYTES) return undefined;
   if (bytes.readUInt32LE(0) !== PAGE_PROTOCOL_MAGIC)
@@ -127,7 +132,7 @@ export function encodeHelloReply(reply: HelloReply): Buffer {
   return Buffer.concat([header, message]);
 }
 
-/** Undefined while bytes are missing. */
+/** Returns undefined if the reply is incomplete. */
 export function decodeHelloReply(bytes: Buffer): Decoded<HelloReply> | undefined {
   if (bytes.length < HELLO_REPLY_HEADER_BYTES) return undefined;
   const end = HELLO_REPLY_HEADER_BYTES + checkedMessageLength(bytes.readUInt32LE(4));
@@ -155,8 +160,8 @@ export function encodePageRequest(request: PageRequest): Buffer {
 }
 
 /**
- * The request at `offset`, or undefined while bytes are missing; it takes PAGE_REQUEST_BYTES. Throws `bad-request` when it is none: the stream is
- * of no use from there on.
+ * Decodes the PAGE_REQUEST_BYTES at `offset`, or returns undefined if they are incomplete. Throws `bad-request` for an
+ * invalid request, after which the stream is unusable.
  */
 export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | undefined {
   if (bytes.length - offset < PAGE_REQUEST_BYTES) return undefined;
@@ -186,7 +191,7 @@ export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | 
   return request;
 }
 
-/** What goes before `pagesBytes` bytes of pages. */
+/** Encodes the response header that precedes `pagesBytes` bytes of pages. */
 export function encodePagesHeader(requestId: number, pagesBytes: number): Buffer {
   return encodeResponseHeader(requestId, STATUS_OK, pagesBytes);
 }
@@ -196,7 +201,10 @@ export function encodePageError(requestId: number, message: string): Buffer {
   return Buffer.concat([encodeResponseHeader(requestId, STATUS_ERROR, text.length), text]);
 }
 
-/** The response at the start of the buffer, or undefined while bytes are missing. Its pages share memory with the buffer. */
+/**
+ * Decodes the response at the start of the buffer, or returns undefined if it is incomplete. Its pages share memory
+ * with the buffer.
+ */
 export function decodePageResponse(bytes: Buffer): Decoded<PageResponse> | undefined {
   const total = pageResponseBytes(bytes);
   if (total === undefined || bytes.length < total) return undefined;
@@ -206,7 +214,7 @@ export function decodePageResponse(bytes: Buffer): Decoded<PageResponse> | undef
   return { value: { kind: 'error', requestId, message: body.toString('utf8') }, bytes: total };
 }
 
-/** Size of the response that begins the buffer, or undefined when not even its header is there. */
+/** Returns the size of the response at the start of the buffer, or undefined if its header is incomplete. */
 function pageResponseBytes(bytes: Buffer): number | undefined {
   if (bytes.length < PAGE_RESPONSE_HEADER_BYTES) return undefined;
   const length = bytes.readUInt32LE(8);
@@ -238,7 +246,7 @@ function checkedMessageLength(length: number): number {
 export interface PageClientOptions extends PageHello {
   readonly host: string;
   readonly port: number;
-  /** For connecting, and for each answer. */
+  /** The timeout for connecting, and for each response. */
   readonly timeoutMs?: number;
 }
 
@@ -251,7 +259,10 @@ interface Waiting {
   readonly reject: (error: StrataError) => void;
 }
 
-/** A client of the page protocol, for tests and tools. One connection; when it is lost every call fails as `unavailable`. */
+/**
+ * A page protocol client for tests and tools. It has one connection. Once that is lost, every call fails as
+ * `unavailable`.
+ */
 export class PageClient {
   readonly #socket: Socket;
   readonly #waiting: Waiting[] = [];
@@ -273,7 +284,7 @@ export class PageClient {
     socket.on('close', () => this.#lose('the connection was closed'));
   }
 
-  /** Throws `unauthorized` when the pageserver refuses the hello, `unavailable` when it cannot be reached. */
+  /** Throws `unauthorized` if the pageserver rejects the hello, and `unavailable` if it is unreachable. */
   static async connect(options: PageClientOptions): Promise<PageClient> {
     const client = new PageClient(connect(options.port, options.host), options.timeoutMs ?? DEFAULT_TIMEOUT_MS);
     const welcomed = new Promise<void>((resolve, reject) => (client.#welcomed = { resolve, reject }));
@@ -282,7 +293,10 @@ export class PageClient {
     return client;
   }
 
-  /** The pages, `count` × 8192 bytes. Throws `internal` with the pageserver's words when it answers with an error. */
+  /**
+   * Returns `count` × 8192 bytes of pages. Throws `internal` with the pageserver's message if it responds with an
+   * error.
+   */
   async getPages(range: PageRange): Promise<Buffer> {
     if (this.#lost !== undefined) throw this.#lost;
     const requestId = (this.#lastRequestId = (this.#lastRequestId + 1) >>> 0);

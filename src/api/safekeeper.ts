@@ -1,12 +1,13 @@
 /**
- * The safekeeper as other services see it: a client for each use of a connection. The bytes are in safekeeper-protocol.ts.
+ * Clients for the safekeeper, one for each kind of connection. The wire format is in safekeeper-protocol.ts.
  *
- *   SafekeeperClient   status, list, create and delete timelines
- *   readWal            a timeline's WAL from an LSN on, following the commit LSN
- *   watchCommits       the commit LSNs of all timelines, as they move
- *   SafekeeperConnection   frames, for who speaks the protocol itself (the proposer)
+ *   SafekeeperClient       status, list, create and delete timelines
+ *   readWal                a timeline's WAL from an LSN on, following the commit LSN
+ *   watchCommits           the commit LSNs of all timelines, as they advance
+ *   SafekeeperConnection   raw frames, for the proposer
  *
- * Nothing here connects anew: a stream that ends rejects with `unavailable` and the caller starts another one from where it got to.
+ * Streams do not reconnect. A stream that ends rejects with `unavailable`, and the caller starts another from its last
+ * position.
  */
 import { connect, type OnReadOpts, type Socket } from 'node:net';
 import { errorTable, type ErrorCode, StrataError } from '../base/errors.ts';
@@ -45,26 +46,26 @@ export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk 
 const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
 const RECEIVE_BYTES = 16 * 1024;
-/** What is smaller is joined by copying: that costs less than a write of several buffers. */
+/** Smaller writes are concatenated, which is cheaper than a write with several buffers. */
 const JOINED_BYTES_MAX = 4 * 1024;
-/** Frames that a stream's consumer has not taken yet; beyond it the socket is paused. */
+/** The socket is paused when this many frames are waiting for the stream's consumer. */
 const MAX_QUEUED_FRAMES = 16;
 const PING = encodeFrame(FRAME.ping);
 
 export interface SafekeeperAddress {
   readonly host: string;
   readonly port: number;
-  /** Of a Unix socket, for who is on the same machine: it takes half of TCP's processor time. */
+  /** A Unix socket for clients on the same machine. It needs half the CPU time of TCP. */
   readonly socketPath?: string;
-  /** If present, no reply of another safekeeper is accepted. In a cluster, a new disk can take over an address. */
+  /** If present, a safekeeper with another node ID is rejected. In a cluster, a new disk can take over an address. */
   readonly nodeId?: number;
 }
 
-/** What must be known to start a timeline's log. */
+/** The information needed to create a timeline's WAL on a safekeeper. */
 export interface TimelineIdentity {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** Where the branch begins: its ancestor's LSN, the end of a whole record. */
+  /** The LSN at which the branch begins in its ancestor, which is the end of a complete record. */
   readonly startLsn: Lsn;
   readonly pgVersion: number;
   /** Postgres' system identifier, a u64 in decimal. */
@@ -76,70 +77,81 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   readonly generation: number;
   readonly configuration: Configuration;
   readonly lastLogTerm: number;
-  /** Of what is flushed. */
+  /** The term history of the flushed WAL. */
   readonly history: TermHistory;
   readonly flushLsn: Lsn;
   readonly commitLsn: Lsn;
-  /** The first byte that is on its disk; what is before is in the object store, if anywhere. */
+  /** The LSN of the first byte on the safekeeper's disk. Earlier WAL is in the object store, if anywhere. */
   readonly localStartLsn: Lsn;
-  /** What is before was seen in the object store. */
+  /** WAL before this LSN has been seen in the object store. */
   readonly offloadedLsn: Lsn;
-  /** False: the log was lost and given anew, and is not complete yet; or damaged. */
+  /** False if the log is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
-  /** Of who is no voter: from where on it is one. What is before was perhaps acknowledged by the log that was here. */
+  /**
+   * For a non-voter, the position that its log must reach before it votes again. The lost log may have acknowledged WAL
+   * up to there.
+   */
   readonly votesFrom?: LogPosition;
-  /** A proposer whose log this is, is connected. */
+  /** True if a proposer that leads this log is connected. */
   readonly hasLeader: boolean;
-  /** Proposers that are connected now. */
+  /** The number of connected proposers. */
   readonly proposerCount: number;
 }
 
-/** A safekeeper that has a log's WAL up to there. */
+/** A safekeeper that has a timeline's WAL up to `endLsn`. */
 export interface WalSource {
   readonly nodeId: number;
   readonly address: SafekeeperAddress;
   readonly endLsn: Lsn;
 }
 
-/** A log whose committed WAL is to be looked at, and mended from these: each has it up to where it knows it to be committed. */
+/**
+ * Requests that a timeline's committed WAL be checked, and repaired from `sources`. Each source has the WAL up to its
+ * own commit LSN.
+ */
 export interface MendRequest {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly sources: readonly WalSource[];
 }
 
-/** A log that was lost with a quorum of its disks, as it is to be again. */
+/** Describes how to rebuild a timeline's WAL that was lost with a quorum of its disks. */
 export interface RebuildRequest {
   readonly timeline: TimelineIdentity;
-  /** Its first byte: the timeline's start, or later when what is before is nowhere. */
+  /** The LSN of the log's first byte: the timeline's start, or later if the earlier WAL no longer exists. */
   readonly logStartLsn: Lsn;
-  /** The state of its acceptor; its commitLsn is the end of a record, and of the log unless it is copied. */
+  /** The acceptor's new state. Its commitLsn is the end of a record and, unless `copy` is set, the end of the log. */
   readonly state: AcceptorState;
   /**
-   * The log is copied, from logStartLsn to endLsn, both ends of records, from these, the one that has most of it first; where that is damaged, from the others and
-   * the object store. May be the safekeeper itself. Without it the log's last segment is in the object store.
+   * Copies the WAL from `logStartLsn` to `endLsn`, both ends of records. It tries the source with the most WAL first.
+   * Corrupt parts come from the other sources and the object store. A source may be the safekeeper itself. Without
+   * `copy`, the log's last segment must be in the object store.
    */
   readonly copy?: { readonly endLsn: Lsn; readonly sources: readonly WalSource[] };
-  /** A log that is there is put aside; otherwise it is refused. */
+  /** If true, an existing log is moved aside. Otherwise, an existing log makes the request fail. */
   readonly replace: boolean;
 }
 
 export interface SafekeeperEndpoint {
   readonly address: SafekeeperAddress;
   readonly token: Token;
-  /** When a silent safekeeper is given up; the defaults of base/net/pings.ts when absent. */
+  /** When to treat an unresponsive safekeeper as lost. Defaults to the values in base/net/pings.ts. */
   readonly pings?: PingOptions;
 }
 
 export interface ReadWalOptions extends SafekeeperEndpoint, ReadRequest {
   readonly signal?: AbortSignal;
-  /** Is given what tells the safekeeper that somebody waits for the WAL before an LSN; otherwise what is new comes several times a second. */
+  /**
+   * Called on connect with a function that requests the WAL before an LSN without delay. Otherwise, new WAL arrives in
+   * batches, several times a second.
+   */
   readonly onConnected?: (hurry: (lsn: Lsn) => void) => void;
 }
 
 /**
- * Reads WAL from `fromLsn` up to the commit LSN and follows it. Each chunk begins where the one before ended; a chunk without bytes only
- * brings a newer commit LSN. Ends by the signal; rejects with `not-found`, `bad-request` (before the timeline's start), `unavailable`.
+ * Reads WAL from `fromLsn` up to the commit LSN, and then follows the commit LSN. Each chunk begins where the previous
+ * one ended. An empty chunk only carries a newer commit LSN. Ends when the signal is aborted. Rejects with `not-found`,
+ * `unavailable`, or `bad-request` if `fromLsn` precedes the timeline's start.
  */
 export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk, void, void> {
   const { tenantId, timelineId, fromLsn, term, isRebuild, onConnected, signal } = options;
@@ -160,13 +172,14 @@ export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk
 
 export interface WatchCommitsOptions extends SafekeeperEndpoint {
   readonly signal?: AbortSignal;
-  /** For a pageserver: is given, once connected, what tells the safekeeper how far it has got. */
+  /** For a pageserver: called on connect with a function that reports its progress to the safekeeper. */
   readonly onConnected?: (tell: (entries: readonly PageserverFeedback[]) => void) => void;
 }
 
 /**
- * All timelines of the safekeeper first (possibly in several batches, possibly an empty one), then each that moved, coalesced. A commit LSN
- * may be lower than one seen before the safekeeper restarted: the consumer keeps the highest.
+ * Yields all timelines of the safekeeper first, in one or more batches that may be empty. Then yields the timelines
+ * that advance, with updates coalesced. After a safekeeper restart, a commit LSN may be lower than one seen before, so
+ * the consumer must keep the highest.
  */
 export async function* watchCommits(options: WatchCommitsOptions): AsyncGenerator<TimelineProgress[], void, void> {
   const { onConnected, signal } = options;
@@ -178,7 +191,7 @@ export async function* watchCommits(options: WatchCommitsOptions): AsyncGenerato
   }
 }
 
-/** Calls to one safekeeper, over one connection made when first needed and made anew after a loss. */
+/** An RPC client for one safekeeper. It opens its connection on first use, and again after a loss. */
 export class SafekeeperClient {
   readonly #endpoint: SafekeeperEndpoint;
   readonly #pending = new Map<number, { resolve(result: unknown): void; reject(error: Error): void }>();
@@ -194,7 +207,9 @@ export class SafekeeperClient {
     return (await this.#call('status', { tenantId, timelineId })) as SafekeeperTimelineStatus;
   }
 
-  /** Where a log that is given anew may begin: the end of a record before which everybody has what he needs. */
+  /**
+   * Returns the LSN at which a recreated log may begin: the end of a record before which no reader needs WAL from it.
+   */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
   }
@@ -204,12 +219,18 @@ export class SafekeeperClient {
     return (await this.#call('oldestWalLsn', { tenantId, timelineId })) as Lsn;
   }
 
-  /** Durable when it resolves. Rejects with `conflict` when the safekeeper has the log and is not told to replace it. */
+  /**
+   * Rebuilds a timeline's WAL, which is durable when this resolves. Rejects with `conflict` if the safekeeper has the
+   * log and `replace` is not set.
+   */
   async rebuildTimeline(rebuild: RebuildRequest): Promise<void> {
     await this.#call('rebuildTimeline', rebuild, { hasOwnLimit: true });
   }
 
-  /** Has the committed WAL on its disk looked at, record by record; how many places were damaged, and are mended. Rejects when nobody has what is damaged. */
+  /**
+   * Checks each record of the committed WAL on the safekeeper's disk. Returns the number of corrupt places that it
+   * repaired. Rejects if no source has an intact copy.
+   */
   async mendWal(request: MendRequest): Promise<number> {
     return (await this.#call('mendWal', request, { hasOwnLimit: true })) as number;
   }
@@ -218,7 +239,7 @@ export class SafekeeperClient {
     return (await this.#call('walStatus', {})) as TimelineWalStatus[];
   }
 
-  /** Has all WAL that is on its disk brought to the object store again, where that does not have it any more. */
+  /** Uploads again the WAL on the safekeeper's disk that the object store no longer has. */
   async offloadAgain(tenantId: string, timelineId: string): Promise<void> {
     await this.#call('offloadAgain', { tenantId, timelineId });
   }
@@ -227,22 +248,34 @@ export class SafekeeperClient {
     return (await this.#call('list', {})) as TimelineProgress[];
   }
 
-  /** Durable when it resolves. Repeatable with the same identity. For a timeline that was never used; proposers make theirs themselves. */
+  /**
+   * Durably creates the log of a timeline that was never used. Idempotent for the same identity. Proposers create their
+   * own logs.
+   */
   async createTimeline(timeline: TimelineIdentity): Promise<void> {
     await this.#call('createTimeline', timeline);
   }
 
-  /** Durable when it resolves; the id can never be used again. Repeatable; deleting what never was leaves a tombstone too. */
+  /**
+   * Durably deletes a timeline, whose ID can never be used again. Idempotent. Deleting an unknown timeline also leaves
+   * a tombstone.
+   */
   async deleteTimeline(tenantId: string, timelineId: string): Promise<void> {
     await this.#call('deleteTimeline', { tenantId, timelineId });
   }
 
-  /** Durable when it resolves: from then on the safekeeper makes no timeline under an older configuration. Tells its incarnation. */
+  /**
+   * Durably stores the configuration. From then on, the safekeeper creates no timeline under an older one. Returns the
+   * safekeeper's incarnation.
+   */
   async configure(configuration: Configuration): Promise<{ readonly incarnation: string }> {
     return (await this.#call('configure', { configuration })) as { incarnation: string };
   }
 
-  /** Gives it an empty log, if it has none. Rejects with `conflict` when it has been started anew since `incarnation`. */
+  /**
+   * Gives the safekeeper an empty log, unless it has one. Rejects with `conflict` if it has restarted since
+   * `incarnation`.
+   */
   async giveTimeline(timeline: TimelineIdentity, incarnation: string, state: AcceptorState): Promise<void> {
     await this.#call('giveTimeline', { timeline: greetingOf(timeline), incarnation, state } satisfies GiveRequest);
   }
@@ -307,13 +340,18 @@ export class SafekeeperClient {
 
 export interface ConnectionHandlers {
   onFrame(frame: Frame): void;
-  /** False: a frame is needed until `onFrame` returns and no longer, so that all are received into one buffer, which is cheaper. */
+  /**
+   * If false, a frame is valid only until `onFrame` returns. All frames are then received into one buffer, which is
+   * cheaper.
+   */
   readonly keepsFrames?: boolean;
-  /** Called once, whoever closed. */
+  /** Called once when the connection closes, whichever side closed it. */
   onClose(error: StrataError): void;
 }
 
-/** One connection, greeted with the token; writing may begin at once. */
+/**
+ * One connection to a safekeeper. The constructor sends the hello with the token, and writing may begin immediately.
+ */
 export class SafekeeperConnection {
   readonly #socket: Socket;
   readonly #handlers: ConnectionHandlers;
@@ -375,12 +413,12 @@ export class SafekeeperConnection {
     socket.write(encodeHello(currentToken(endpoint.token)));
   }
 
-  /** Bytes that wait in this process to be sent. */
+  /** The number of bytes queued in this process for sending. */
   get queuedBytes(): number {
     return this.#socket.writableLength;
   }
 
-  /** The parts leave as one write. */
+  /** Sends the parts in one write. */
   write(...parts: readonly Uint8Array[]): void {
     if (this.#closed) return;
     let bytes = 0;
@@ -394,7 +432,7 @@ export class SafekeeperConnection {
     this.#socket.uncork();
   }
 
-  /** Calls back once when all that was written has left this process. */
+  /** Calls back once, when all queued bytes have been passed to the kernel. */
   onceDrained(callback: () => void): void {
     this.#socket.once('drain', callback);
   }
@@ -411,10 +449,10 @@ export class SafekeeperConnection {
     this.#close(new StrataError('unavailable', `the connection to ${this.#name} was closed`));
   }
 
-  /** Sends what was written, then closes; resolves when that is done, or after the timeout. */
+  /** Sends the queued bytes, and then closes the connection. Resolves when it is closed, or after the timeout. */
   async end(timeoutMs: number): Promise<void> {
     if (this.#closed) return;
-    if (this.#socket.connecting) return this.close(); // A host that is cut off would take the whole timeout.
+    if (this.#socket.connecting) return this.close(); // An unreachable host would otherwise take the whole timeout.
     await new Promise<void>((resolve) => {
       const timer = setTimeout(resolve, timeoutMs);
       this.#socket.once('close', () => {
@@ -434,7 +472,7 @@ export class SafekeeperConnection {
   }
 }
 
-/** For net.connect: everything comes into this one buffer. */
+/** Returns `onread` options for net.connect that receive all data into this one buffer. */
 function receiveInto(buffer: Buffer, receive: (chunk: Buffer) => void): OnReadOpts {
   const callback = (bytes: number): boolean => {
     receive(buffer.subarray(0, bytes));
@@ -443,7 +481,7 @@ function receiveInto(buffer: Buffer, receive: (chunk: Buffer) => void): OnReadOp
   return { buffer, callback };
 }
 
-/** The frames that answer one opening frame, with a bound on those that wait to be taken. */
+/** Sends an opening frame, and yields the response frames, with backpressure. */
 async function* streamFrames(
   endpoint: SafekeeperEndpoint,
   opening: Buffer,
@@ -496,7 +534,7 @@ function toError(body: ErrorBody): StrataError {
   return new StrataError(code, body.message);
 }
 
-/** The greeting of a proposer for this timeline. */
+/** Returns a proposer's greeting for this timeline. */
 export function greetingOf(timeline: TimelineIdentity): Greeting {
   const { tenantId, timelineId, startLsn, pgVersion, systemId } = timeline;
   return { tenantId, timelineId, startLsn, pgVersion, systemId };

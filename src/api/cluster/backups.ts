@@ -1,4 +1,4 @@
-/** The backup of a cluster. Control serves the parts, and the command line writes them to a directory. */
+/** The backup of a cluster. The control plane serves the parts, and the command line writes them to a directory. */
 import type { BackupAdmin } from '../backups.ts';
 import type { ApiClient, RequestArguments, RequestTimeout } from '../client/api-client.ts';
 import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse, BackupShards } from '../v2/backups.ts';
@@ -15,7 +15,7 @@ export interface ClusterBackupSource {
 }
 
 export interface ServedBackups extends BackupAdmin {
-  /** Absent on one machine. */
+  /** The source of a cluster's backup. Absent on a single machine. */
   readonly source?: ClusterBackupSource;
 }
 

@@ -9,45 +9,51 @@ export const SHARD_GUARDS_VERSION = 7;
 
 export interface ComputeShards {
   /**
-   * Checks the schema against the declaration, and stores both in the database. Repeatable, and replaces an earlier
+   * Checks the schema against the declaration, and stores both in the database. Idempotent, and replaces an earlier
    * declaration. Throws `bad-request` with the problems of the schema. Resolves to the OID of the database.
    */
   install(endpointId: string, database: string, declaration: Declaration): Promise<number>;
-  /** Removes what `install` has stored. Repeatable. */
+  /** Removes the declaration and the schema that `install` stored. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
   /** On a shard: the lowest shard number whose sequence values are above the existing IDs. */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
-   * On a primary without prepared transactions, before its first client: upgrades what an earlier release has
-   * installed, and completes an undo into this shard.
+   * Runs on a primary without prepared transactions, before its first client connects. Upgrades the sharding objects
+   * that an earlier release installed, and completes the undo of a split into this shard.
    */
   finishStart(endpointId: string): Promise<void>;
   /** On a primary: reads all reference tables, after the commits that the home shard has decided. */
   referenceCopies(endpointId: string): Promise<ReferenceCopies>;
   /**
    * Gives a primary or a replica its current layout, and opens all its buckets. This ends a `drain`, and rolls back a
-   * transaction that `run` has left open. A compute that is not running is success.
+   * transaction that `run` has left open. Succeeds if the compute is not running.
    */
   assign(endpointId: string, spec: ShardSpec): Promise<void>;
   /**
    * Stops admitting transactions to the buckets from `first` on, and waits until the running ones and all prepared
    * transactions have ended. Every commit for these buckets is then flushed. Single reads continue if `allowsReads`.
-   * Resolves to an empty list, or after the timeout to descriptions of what it has waited for. The buckets stay closed
-   * in both cases, until `assign` or a restart.
+   * Resolves to an empty list, or after the timeout to descriptions of the blocking transactions. The buckets stay
+   * closed in both cases, until `assign` or a restart.
    */
   drain(endpointId: string, version: number, drain: Drain): Promise<readonly string[]>;
-  /** Runs a step in the compute's one work session. Steps of one compute must not overlap. */
+  /** Runs a step in the compute's single work session. Steps of one compute must not overlap. */
   run<Name extends keyof ShardSteps>(
     endpointId: string,
     version: number,
     step: Name,
     ...args: Parameters<ShardSteps[Name]>
   ): Promise<ReturnType<ShardSteps[Name]>>;
-  /** The names of the router's prepared transactions that are at least this old. It does not count as activity. */
+  /**
+   * Lists the router's prepared transactions that are older than `olderThanMs`. The call does not count as compute
+   * activity.
+   */
   prepared(endpointId: string, olderThanMs: number): Promise<readonly string[]>;
-  /** On the home shard: how the transaction with this name has ended. */
+  /** On the home shard: returns the outcome of the two-phase commit `name`. */
   decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'>;
-  /** A prepared transaction that has ended meanwhile is success. It waits until the shard's clock is past `afterUs`. */
+  /**
+   * Commits or rolls back a prepared transaction, and succeeds if it has already ended. Waits until the shard's clock
+   * is past `afterUs`.
+   */
   finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
   /**
    * On the home shard: makes the change in the transaction that decides the commit `name`. `prepareOthers` resolves to
@@ -59,13 +65,19 @@ export interface ComputeShards {
     change: SharedChange,
     prepareOthers: () => Promise<number>,
   ): Promise<number>;
-  /** On another shard: makes the change in a prepared transaction. Resolves to the shard's clock afterwards. */
+  /**
+   * On a shard other than the home shard: makes the change in a prepared transaction. Resolves to the shard's clock
+   * afterwards.
+   */
   prepareChange(endpointId: string, name: string, change: SharedChange): Promise<number>;
   /** On the home shard: no two-phase commit is decided while `work` runs. */
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
-  /** Of a primary or a replica. It does not count as activity. */
+  /** Returns the usage of a primary or a replica. The call does not count as compute activity. */
   usage(endpointId: string): Promise<ShardUsage>;
-  /** For the router. `knownSchemaId` is that of the stored schema that it has from this shard: 0 for none, and null if it wants only the layout. */
+  /**
+   * Returns the layout and the stored schema for the router. `knownSchemaId` identifies the schema that the router has
+   * cached from this shard: 0 for none, or null to request only the layout.
+   */
   state(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
 }
 
@@ -85,48 +97,68 @@ export interface Drain {
 }
 
 export interface ReferenceCopies {
-  /** Changes with each transaction that may have written a reference table. It is read before the tables. */
+  /**
+   * A token that changes with each transaction that may have written a reference table. It is read before the tables.
+   */
   readonly turn: string;
-  /** By the qualified name of the table. */
+  /** The checksum of each reference table, by qualified name. */
   readonly checksums: Readonly<Record<string, string>>;
 }
 
 export interface ShardUsage {
-  /** The shard has no rows of other buckets. */
+  /** True if the shard has no rows in buckets that it does not own. */
   readonly isClean: boolean;
-  /** Since the statistics of the database were reset. */
+  /** The number of transactions since the statistics of the database were reset. */
   readonly transactions: number;
 }
 
 /** Rows that `readMoved` has returned, for `writeMoved`. Opaque to the control plane. */
 export interface MovedRows {
   readonly rows: string;
-  /** Nothing more was there at that moment. */
+  /** True if no more rows were pending at the time of the read. */
   readonly isLast: boolean;
 }
 
-/** Each takes at most about a second, except for `beginMove` and `endMove`, which wait briefly for table locks. */
+/**
+ * The steps of moving buckets and of maintenance. Each takes at most about a second, except for `beginMove` and
+ * `endMove`, which wait briefly for table locks.
+ */
 export interface ShardSteps {
   /** On a new shard, before it serves: moves its sequences to the block of this shard number (2 for `s2`). */
   adopt(number: number): void;
   /** Deletes a batch of rows that the shard does not own, and ends an abandoned move. True when none are left. */
   clean(): boolean;
-  /** On a clean target: it will get rows of these buckets, which follow its own. Returns the move's token. */
+  /**
+   * On a clean target shard: prepares to receive the rows of `buckets`, which follow its own range. Returns the move's
+   * token.
+   */
   expectMove(buckets: BucketRange): string;
   /** On the source: begins to record changes, and takes the snapshot that `readMoved` copies. */
   beginMove(): void;
   /** On the source: the next rows of the snapshot and, after those, the next recorded changes. */
   readMoved(): MovedRows;
-  /** On the target. Throws `conflict` if DDL or a cleanup has interrupted the move. */
+  /**
+   * On the target shard: writes rows from `readMoved`. Throws `conflict` if DDL or a cleanup has interrupted the move.
+   */
   writeMoved(token: string, rows: string): void;
-  /** On the source, after a move that has failed: stops recording changes. Repeatable, and cheap without a move. */
+  /**
+   * On the source shard, after a failed move: stops recording changes. Idempotent, and cheap if no move is in progress.
+   */
   endMove(): void;
   /** On a primary or a replica: whether a statement of a client is running. */
   hasStatements(): boolean;
-  /** On the home shard: a batch of the names of committed transactions. Empty while there are few. */
+  /**
+   * On the home shard: returns a batch of names of committed two-phase transactions. Empty until enough have
+   * accumulated.
+   */
   listDecisions(): readonly string[];
-  /** On another shard: its prepared transactions. The end of all earlier ones is durable, and precedes `clockUs`. */
+  /**
+   * On a shard other than the home shard: lists its prepared transactions. All earlier ones ended durably before
+   * `clockUs`.
+   */
   listUnfinished(): { readonly names: readonly string[]; readonly clockUs: number };
-  /** On the home shard, once its clock is past `afterUs`. Does nothing during `holdingCommits`. */
+  /**
+   * On the home shard: deletes commit decisions once its clock is past `afterUs`. Does nothing during `holdingCommits`.
+   */
   deleteDecisions(names: readonly string[], afterUs: number): void;
 }

@@ -8,7 +8,7 @@ import { anyObject, count, cursorPagination, flag, integer, text, time } from '.
 const keyFields = { id: count, name: text, created_at: time };
 const optionalKeyFields = {
   last_used_at: time,
-  /** Absent for the scope `all`. Not in Neon's API. */
+  /** The API key's scope. Absent for the scope `all`. Not in Neon's API. */
   scope: enumOf('metrics', 'read'),
   project_id: text,
 };
@@ -19,7 +19,7 @@ const apiKey = record(
 );
 export type ApiKey = Static<typeof apiKey>;
 
-/** The only response that contains the secret. */
+/** The only response that contains the API key's secret. */
 const apiKeyCreated = record({ ...keyFields, key: text, created_by: text }, optionalKeyFields);
 
 const apiKeyRevoked = record(

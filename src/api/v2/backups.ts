@@ -52,7 +52,7 @@ export type BackupIndexes = Static<typeof indexes>;
 
 const head = record({ lsn });
 
-/** A shorter part is the last one of its object. */
+/** Objects are downloaded in parts of this size. A shorter part is the last one of its object. */
 export const OBJECT_PART_BYTES = 8 * 1024 * 1024;
 
 const matching = (pattern: string, description: string) => ({ type: 'string', pattern, description }) as const;
@@ -69,7 +69,7 @@ export const backupRoutes = {
   },
   'GET /backups/:id': { summary: 'Get the status of the latest backup', response },
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
-  // These two use POST, so that the audit log records them.
+  // These two read-only routes use POST, so that the audit log records them.
   'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
   'POST /backup_source/metadata': {
     summary: 'Copy the metadata of a cluster for a backup',

@@ -1,4 +1,4 @@
-/** Functions on responses that the CLI and the console share. This file builds no schemas, so they can load it. */
+/** Helpers for API responses that the CLI and the console share. This file builds no schemas, so both can load it. */
 import type { Branch } from './branches.ts';
 import type { Operation } from './operations.ts';
 
@@ -19,7 +19,10 @@ export function countRows(counts: RowCounts): number {
   return counts.inserted_rows + counts.updated_rows + counts.deleted_rows;
 }
 
-/** The branch of an operation. `names`: the current names of the visible branches, by ID. Operations of earlier releases have no label. */
+/**
+ * Returns the display name of an operation's branch. `names` has the current names of the visible branches, by ID.
+ * Operations of earlier releases have no label.
+ */
 export function describeBranch(
   { branch_id: id, branch_label: label }: Operation,
   names: ReadonlyMap<string, string>,

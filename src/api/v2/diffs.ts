@@ -23,7 +23,7 @@ const tableDifference = record(
     key: list(text),
     ...rowCountFields,
     notes: list(text),
-    /** At most as many as the request asked for. */
+    /** The changed rows, limited to the number that the request asked for. */
     rows: list(changedRow),
   },
   { read_whole: described(text, 'Why the whole table was read instead of only its changed pages') },
@@ -62,7 +62,7 @@ const objectDifference = record(
     /** The parent object is in the same schema. */
     on: described(record({ kind: text, name: text }, { column: text }), 'The object that this object is part of'),
     former_name: text,
-    /** Absent if the schema is unchanged. */
+    /** The schema that the object was moved from. Absent if the schema is unchanged. */
     former_schema_name: text,
     before: described(
       attributes,
@@ -94,7 +94,7 @@ const forkChange = record(
   { tablespace_oid: count, database_oid: count, relfilenode: count, fork: text, changed_blocks: count },
   {
     ranges: described(list(list(count)), 'Ranges of changed blocks as [start, end], where end is exclusive'),
-    /** Both are absent if the size is unchanged. */
+    /** Both block counts are absent if the fork's size is unchanged. */
     blocks_before: orNull(count),
     blocks_after: orNull(count),
   },

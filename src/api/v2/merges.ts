@@ -29,7 +29,7 @@ import { count, flag, lsn, neonObject, text, time } from './values.ts';
 
 const side = enumOf('ours', 'theirs');
 
-/** Exactly one of the two fields. */
+/** A conflict resolution, which has exactly one of `take` and `value`. */
 const settlement = typed<Settlement | null>(
   nullable(
     object({ take: side, value: nullable(text) }, undefined, {
@@ -91,7 +91,7 @@ export type WarningAnswer = Static<typeof warning>;
 
 const mergeResponse = record(
   {
-    /** The merge base. With several databases, that of the first. */
+    /** The LSN of the merge base. With several databases, this is the merge base of the first database. */
     base_lsn: lsn,
     source_lsn: lsn,
     /** The target's head before the merge. */
@@ -166,7 +166,7 @@ const resolutions = map(settlement);
 const mergeRequest = exactObject(
   {
     source_branch_id: id,
-    /** Without it, all databases are merged together. */
+    /** The database to merge. By default, all databases are merged together. */
     db_name: shortText,
     preview: flag,
     rows: described(
@@ -175,16 +175,19 @@ const mergeRequest = exactObject(
     ),
     /** The side that wins where both changed a value. */
     prefer: side,
-    /** Keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */
+    /** Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */
     rules: map(enumOf(...MERGE_RULES)),
     default_rules: described(
       map(enumOf(...MERGE_RULES)),
       'Like rules, which override them. A default rule that matches nothing is reported in notes instead of rejected.',
     ),
-    /** Keyed by conflict ID. Resolutions, including those of a preview, are stored until the merge completes. */
+    /**
+     * Conflict resolutions, keyed by conflict ID. They are stored until the merge completes, even if sent with a
+     * preview.
+     */
     resolve: resolutions,
     settle: formerNameOf('resolve', resolutions),
-    /** Merge only these rows, and no schema changes. */
+    /** Cherry-pick: merge only these rows, and no schema changes. */
     cherry_pick: cherryPick,
     pick: formerNameOf('cherry_pick', cherryPick),
     /** Revert the last merge of the source into this branch, and keep later writes. */

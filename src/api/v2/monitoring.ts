@@ -62,7 +62,7 @@ const logList = record({ logs: list(text) });
 
 const finding = record(
   {
-    /** For example `branch main of project shop`. */
+    /** The subject of the finding, for example `branch main of project shop`. */
     about: text,
     problem: text,
     is_mended: flag,

@@ -35,7 +35,7 @@ const fields = {
   name: text,
   provisioner: text,
   default_endpoint_settings: endpointSettings,
-  /** Stored as the client sent them, so there may be other fields. */
+  /** Project settings are stored as the client sent them, so there may be other fields. */
   settings: object({
     allowed_ips: object({ ips: list(text), protected_branches_only: flag }),
     preload_libraries: object({ enabled_libraries: list(text) }),

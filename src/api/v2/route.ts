@@ -1,7 +1,7 @@
 /** The definition of one route. Each resource's file has a table of them, keyed by method and path below /api/v2. */
 import type { TSchema } from 'typebox';
 
-/** Each scope includes the ones before it. */
+/** Each API key scope includes the scopes listed before it. */
 export const API_KEY_SCOPES = ['metrics', 'read', 'all'] as const;
 export type ApiKeyScope = (typeof API_KEY_SCOPES)[number];
 
@@ -21,7 +21,7 @@ export interface Route {
   readonly hasBinaryBody?: true;
   /** The status of a successful response; 200 by default. */
   readonly status?: number;
-  /** Of the response; `application/json` by default. */
+  /** The content type of the response; `application/json` by default. */
   readonly contentType?: string;
   /** Types and documents the response. The server does not use it to validate or serialize. */
   readonly response: TSchema;

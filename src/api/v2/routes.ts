@@ -47,7 +47,7 @@ export const ROUTES = {
 
 type Routes = typeof ROUTES;
 
-/** For example `GET /projects/:project`. */
+/** A route's method and path, for example `GET /projects/:project`. */
 export type RouteName = keyof Routes;
 
 /** The names of the routes whose definition has this part. */

@@ -31,7 +31,7 @@ const scheduleItem = object(
     /** The day of the month, or of the week with Monday as 1. */
     day: { type: 'integer', minimum: 1, maximum: 31 } as const,
     month: { type: 'integer', minimum: 1, maximum: 12 } as const,
-    /** Without it, the snapshots never expire. */
+    /** How long scheduled snapshots are retained. By default, they never expire. */
     retention_seconds: { type: 'integer', minimum: 3600 } as const,
   },
   ['frequency'],
