@@ -198,7 +198,7 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // The dump writes large objects in its own transaction, which already has the right role from its BEGIN.
+  // The dump writes large objects in its own transaction, whose role was already set when its BEGIN ran.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;
