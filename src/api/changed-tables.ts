@@ -68,8 +68,8 @@ export async function readChangedFiles(
 }
 
 /**
- * Returns the files that the branch has dropped, whose names another branch may still know. Files created within the
- * window are excluded, because their numbers may mean something else there.
+ * Returns the relation files that the branch has dropped. Another branch's catalogs may still have their names. Files
+ * created within the change window are excluded, because their numbers may identify other relations in that branch.
  */
 export function goneFiles(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): FileChange[] {
   return files.filter((file) => file.before !== null && names?.find(file) === undefined);

@@ -132,7 +132,7 @@ export function encodeHelloReply(reply: HelloReply): Buffer {
   return Buffer.concat([header, message]);
 }
 
-/** Returns undefined if the reply is incomplete. */
+/** Decodes the reply to a hello. Returns undefined if the reply is incomplete. */
 export function decodeHelloReply(bytes: Buffer): Decoded<HelloReply> | undefined {
   if (bytes.length < HELLO_REPLY_HEADER_BYTES) return undefined;
   const end = HELLO_REPLY_HEADER_BYTES + checkedMessageLength(bytes.readUInt32LE(4));
@@ -284,7 +284,9 @@ export class PageClient {
     socket.on('close', () => this.#lose('the connection was closed'));
   }
 
-  /** Throws `unauthorized` if the pageserver rejects the hello, and `unavailable` if it is unreachable. */
+  /**
+   * Connects to the pageserver. Throws `unauthorized` if it rejects the hello, and `unavailable` if it is unreachable.
+   */
   static async connect(options: PageClientOptions): Promise<PageClient> {
     const client = new PageClient(connect(options.port, options.host), options.timeoutMs ?? DEFAULT_TIMEOUT_MS);
     const welcomed = new Promise<void>((resolve, reject) => (client.#welcomed = { resolve, reject }));

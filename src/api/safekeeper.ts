@@ -88,8 +88,8 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   /** False if the log is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
   /**
-   * For a non-voter, the position that its log must reach before it votes again. The lost log may have acknowledged WAL
-   * up to there.
+   * For a non-voter, the position that its log must reach before it votes again. The safekeeper may have acknowledged
+   * WAL up to this position before it lost its log.
    */
   readonly votesFrom?: LogPosition;
   /** True if a proposer that leads this log is connected. */
@@ -202,13 +202,14 @@ export class SafekeeperClient {
     this.#endpoint = endpoint;
   }
 
-  /** Rejects with `not-found` for a timeline that this safekeeper does not have. */
+  /** Returns a timeline's status. Rejects with `not-found` if this safekeeper does not have the timeline. */
   async status(tenantId: string, timelineId: string): Promise<SafekeeperTimelineStatus> {
     return (await this.#call('status', { tenantId, timelineId })) as SafekeeperTimelineStatus;
   }
 
   /**
-   * Returns the LSN at which a recreated log may begin: the end of a record before which no reader needs WAL from it.
+   * Returns the LSN at which a recreated log may begin. It is the end of a record, and no reader needs earlier WAL from
+   * that log.
    */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
@@ -452,7 +453,8 @@ export class SafekeeperConnection {
   /** Sends the queued bytes, and then closes the connection. Resolves when it is closed, or after the timeout. */
   async end(timeoutMs: number): Promise<void> {
     if (this.#closed) return;
-    if (this.#socket.connecting) return this.close(); // An unreachable host would otherwise take the whole timeout.
+    // Close at once while still connecting, because an unreachable host would take the whole timeout.
+    if (this.#socket.connecting) return this.close();
     await new Promise<void>((resolve) => {
       const timer = setTimeout(resolve, timeoutMs);
       this.#socket.once('close', () => {

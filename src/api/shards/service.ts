@@ -15,14 +15,14 @@ export interface ComputeShards {
   install(endpointId: string, database: string, declaration: Declaration): Promise<number>;
   /** Removes the declaration and the schema that `install` stored. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
-  /** On a shard: the lowest shard number whose sequence values are above the existing IDs. */
+  /** Returns the lowest shard number from which on all shards' ranges of sequence values are unused. */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
    * Runs on a primary without prepared transactions, before its first client connects. Upgrades the sharding objects
    * that an earlier release installed, and completes the undo of a split into this shard.
    */
   finishStart(endpointId: string): Promise<void>;
-  /** On a primary: reads all reference tables, after the commits that the home shard has decided. */
+  /** Reads the checksums of a primary's reference tables, after the two-phase commits in progress have finished. */
   referenceCopies(endpointId: string): Promise<ReferenceCopies>;
   /**
    * Gives a primary or a replica its current layout, and opens all its buckets. This ends a `drain`, and rolls back a
@@ -56,8 +56,9 @@ export interface ComputeShards {
    */
   finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
   /**
-   * On the home shard: makes the change in the transaction that decides the commit `name`. `prepareOthers` resolves to
-   * the latest result of `prepareChange`. Resolves to the shard's clock after the commit, in microseconds.
+   * On the home shard: makes a catalog change in the transaction that decides the two-phase commit `name`.
+   * `prepareOthers` prepares the change on the other shards, and resolves to the latest of their clocks. Resolves to
+   * the home shard's clock after the commit, in microseconds.
    */
   commitChange(
     endpointId: string,
@@ -124,9 +125,15 @@ export interface MovedRows {
  * `endMove`, which wait briefly for table locks.
  */
 export interface ShardSteps {
-  /** On a new shard, before it serves: moves its sequences to the block of this shard number (2 for `s2`). */
+  /**
+   * Moves a new shard's sequences to the range of values for this shard number (2 for `s2`). Runs before the shard
+   * serves clients.
+   */
   adopt(number: number): void;
-  /** Deletes a batch of rows that the shard does not own, and ends an abandoned move. True when none are left. */
+  /**
+   * Deletes a batch of rows that the shard does not own, and ends any abandoned bucket move. Returns true when no such
+   * rows are left.
+   */
   clean(): boolean;
   /**
    * On a clean target shard: prepares to receive the rows of `buckets`, which follow its own range. Returns the move's

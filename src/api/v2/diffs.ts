@@ -50,7 +50,7 @@ const attributes = typed<Attributes>(anyObject);
 
 const objectDifference = record(
   {
-    /** A renamed object may also have changed. */
+    /** The kind of change. A `renamed` object may have other changes too. */
     change: enumOf('added', 'removed', 'changed', 'renamed'),
     /** For example `table`, `column`, `materialized_view` or `grant`. */
     kind: text,
@@ -59,7 +59,7 @@ const objectDifference = record(
   },
   {
     schema_name: text,
-    /** The parent object is in the same schema. */
+    /** The parent object, which is in the same schema. */
     on: described(record({ kind: text, name: text }, { column: text }), 'The object that this object is part of'),
     former_name: text,
     /** The schema that the object was moved from. Absent if the schema is unchanged. */

@@ -43,7 +43,7 @@ const dataImportRequest = object(
     /** An absolute path on the pageserver's machine. */
     data_directory: { type: 'string', pattern: '^/', maxLength: 4096 } as const,
     name: displayName,
-    /** The project's owner. An existing role of the cluster gets a new password. */
+    /** The role that owns the project. If the imported cluster already has this role, it gets a new password. */
     role_name: identifier,
     /** Keep the project if the imported cluster does not start. */
     keep: flag,

@@ -51,7 +51,7 @@ export function exactObject<Fields extends TProperties, Required extends keyof F
   return object(properties, required, { additionalProperties: false });
 }
 
-/** An object in a response. It always has the first fields, may have the second, and has no others. */
+/** An object in a response. It has all fields of `always`, may have those of `sometimes`, and has no others. */
 export function record<Always extends TProperties, Sometimes extends TProperties = Record<never, never>>(
   always: Always,
   sometimes?: Sometimes,
@@ -108,7 +108,7 @@ export function typed<Type>(schema: TSchema): TUnsafe<Type> {
   return declared(schema);
 }
 
-/** TypeBox's marker fields exist only in its types here. */
+/** Casts plain JSON Schema to a TypeBox type. TypeBox's marker fields do not exist at run time. */
 function declared<Declared extends TSchema>(schema: TSchema): Declared {
   return schema as Declared;
 }

@@ -58,7 +58,7 @@ const optionalFields = {
   compute_last_active_at: time,
   deleted_at: time,
   recoverable_until: time,
-  /** An import is still loading data into the project. Not in Neon's API. */
+  /** True while an import is still loading data into the project. Not in Neon's API. */
   incomplete: flag,
 };
 
