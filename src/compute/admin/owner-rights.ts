@@ -143,7 +143,7 @@ export async function renewOwnerRights(client: Client, connect: Connect, pgVersi
 /** Grants EXECUTE on the functions and records the grants as initial privileges, so that dumps omit them. */
 async function grantFunctions(connect: Connect, database: string): Promise<void> {
   const client = await connect(database).catch((error: unknown) => {
-    // The database accepts no connections, for example because its locale is missing.
+    // Skip a database that rejects the connection, for example because its locale is missing.
     if (error instanceof DatabaseError) return undefined;
     throw error;
   });
