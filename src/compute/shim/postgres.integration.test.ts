@@ -167,7 +167,7 @@ test('the platform can prefetch pages, and other roles cannot', async () => {
       `select sum(aid) from accounts where ctid = any ('{${blocks.map((block) => `"(${block},1)"`).join()}}')`,
     );
   const blocks = Array.from({ length: 100 }, (_, at) => 5 + at * 9);
-  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // loads the catalog pages that the statement needs
+  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // Load the catalog pages that the statement needs.
   const asked = server.requestCount + blocks.length;
   await client.query(`LOAD 'strata: fetch ${file} ${blocks.flatMap((block) => [block, block + 1]).join(' ')}'`);
   assert.equal(server.requestCount, asked);
@@ -479,7 +479,7 @@ test("without the shim, Postgres rejects a compute's data directory and changes 
   writeFileSync(cut, readFileSync(shim).subarray(0, 30_000), { mode: 0o755 });
   const foreign = join(root, 'foreign.so');
   const bytes = readFileSync(shim);
-  bytes.writeUInt16LE(183, 18); // e_machine: AArch64
+  bytes.writeUInt16LE(183, 18); // set the ELF header's e_machine to AArch64
   writeFileSync(foreign, bytes, { mode: 0o755 });
   const before = stateOf(dataDir);
   const environments: Record<string, Record<string, string>> = {

@@ -449,7 +449,7 @@ PRIVATE_NAME(STATEMENT_TABLE, "Prepared Queries")
 PRIVATE_NAME(SEQUENCE_TABLE, "Sequence values")
 SINCE(16, PRIVATE_NAME(SETTING_TABLE, "GUC hash table"))
 
-/* This structure is private to Postgres' commands/sequence.c. */
+/* SeqTableData is private to Postgres' commands/sequence.c. */
 UNCHECKED(WHOLE_STRUCT(SeqTableData,
 	FIELD(Oid, relid)
 	FIELD(Oid, filenumber)
@@ -497,14 +497,14 @@ STRUCT(config_generic,
 	FIELD(Oid, srole)
 	FIELD(Oid, reset_srole)
 	FIELD(void *, stack))
-/* Links the settings whose source is not the default. */
+/* The list link of the settings whose source is not the default. */
 SINCE(16, OFFSET(config_generic, dlist_node, nondef_link, BY_MAJOR(0, 88, 88, 88, 96)))
 /* These offsets count from the start of the setting's config_generic. */
 OFFSET(config_bool, GucBoolCheckHook, check_hook, BY_MAJOR(128, 160, 160, 160, 168))
 OFFSET(config_real, double *, variable, BY_MAJOR(112, 144, 144, 144, 152))
 OFFSET(config_real, GucRealCheckHook, check_hook, BY_MAJOR(144, 176, 176, 176, 184))
 
-/* This structure is private to Postgres' utils/misc/guc.c, from 16 on. */
+/* GUCHashEntry exists from Postgres 16 on, and is private to utils/misc/guc.c. */
 UNCHECKED(STRUCT(GUCHashEntry,
 	FIELD(const char *, gucname)
 	FIELD(config_generic *, gucvar)))
@@ -578,7 +578,7 @@ SINCE(19, STRUCT(ReplOriginXactState,
 
 /* --- Shared buffers and files: storage/buf_internals.h, common/relpath.h, access/slru.h --- */
 
-/* Strata's own formats use these numbers too (format.h). */
+/* Strata's own formats use the same block size and fork numbers (format.h). */
 ASSUME(BLCKSZ == 8192 && MAIN_FORKNUM == 0 && FSM_FORKNUM == 1 && VISIBILITYMAP_FORKNUM == 2 && INIT_FORKNUM == 3)
 CONSTANT(SLRU_PAGES_PER_SEGMENT, 32)
 

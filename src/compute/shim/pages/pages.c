@@ -536,7 +536,7 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 {
 	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
 	if (missing == MISSING_FROM_BASE && end > entry->base_blocks)
-		end = entry->base_blocks; /* The file has grown since the base was made. */
+		end = entry->base_blocks; /* The base lacks the blocks by which the file has grown since the base was made. */
 	enum wire_result result = WIRE_OK;
 	while (result == WIRE_OK && ring_length == MAX_ASKED)
 		result = receive_prefetched(deadline_ms);
@@ -566,7 +566,10 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
-		/* The run is also short when a scan meets the scattered pages of earlier reads. */
+		/*
+		 * Fetch a whole chunk only if the run of missing pages is short and the chunk is densely cached. That also happens
+		 * when a scan meets the scattered pages of earlier reads.
+		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) && is_chunk_dense(entry, block, missing)) {
 			/* If the block is still missing afterwards, it is fetched below, where errors are reported. */
 			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
@@ -644,7 +647,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		uint32_t block = first_wanted(entry, first, end, &absent);
 		if (block == end) {
 			if (!pages_all_readable(entry, first, end))
-				continue; /* some of the pages have been evicted again */
+				continue; /* Retry, because some of the pages have been evicted again. */
 			errno = saved;
 			return 0;
 		}

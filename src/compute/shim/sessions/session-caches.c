@@ -129,7 +129,8 @@ static void discard_expressions(void)
 			bytes_add(&indexes, &entry->reloid, sizeof entry->reloid);
 	for (size_t i = 0; i < indexes.length / sizeof(Oid); i++)
 		RelationCacheInvalidateEntry(((Oid *)indexes.data)[i]);
-	CallSyscacheCallbacks(CONSTROID, 0); /* The type cache has the planned constraints of domains. */
+	/* Invalidate the type cache too, because it has the planned constraints of domains. */
+	CallSyscacheCallbacks(CONSTROID, 0);
 	may_have_folded_expression = false;
 }
 
@@ -157,7 +158,7 @@ static void note_making(void)
 		return;
 	if (state == INHERITED)
 		discard();
-	/* An enclosing statement may still be making its plan under the old conditions. */
+	/* Mark the caches as mixed, because an enclosing statement may still be making its plan under the old settings. */
 	state = MIXED;
 }
 
@@ -189,7 +190,10 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 {
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
-	/* The planner also calls stable functions, but only for its estimates. */
+	/*
+	 * Only immutable functions are folded into a plan. The planner also calls stable functions, but only for its
+	 * estimates.
+	 */
 	if (access != OAT_FUNCTION_EXECUTE || object < FirstNormalObjectId ||
 	    func_volatile(object) != PROVOLATILE_IMMUTABLE || is_in_library(object))
 		return;

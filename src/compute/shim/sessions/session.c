@@ -147,7 +147,7 @@ static void restore(const char *payload, size_t length, bool is_whole)
 	size_t settings_length = sent_length == 0 ? initial_settings.length : sent_length;
 	if (is_whole)
 		stop_idle_timer();
-	/* The settings of a pinned client may have been too large to report. */
+	/* Always restore the settings after a pinned client, whose settings may have been too large to report. */
 	if ((is_whole && pins_clear()) || !bytes_equal(&known_settings, settings, settings_length)) {
 		settings_restore(settings, settings_length);
 		settings_save(&known_settings);

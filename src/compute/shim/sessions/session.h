@@ -50,7 +50,7 @@ bool settings_affect_parsing(void);
  * that only a user's function can put into a plan.
  */
 void settings_describe(struct bytes *to, bool is_all);
-/* Returns NULL while the SET clause of a function replaces the search path. */
+/* Returns the client's search path, or NULL while the SET clause of a function replaces it. */
 const char *settings_client_search_path(void);
 /* Replaces the check hook of a boolean setting, and returns the previous hook. */
 GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check);
@@ -59,7 +59,10 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 
 void caches_open(void);
 void caches_before_message(char type);
-/* Called after the next client's settings have been restored. */
+/*
+ * Tells the plan and function caches that the client has changed. Called after the next client's settings have been
+ * restored.
+ */
 void caches_change_client(void);
 
 /* --- session-functions.c --- */
@@ -85,7 +88,7 @@ enum pin {
 	PIN_SEED,
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
-	/* A pin of this kind or a later one retires the backend, which can then never serve another client. */
+	/* A pin of kind PIN_LOAD or later retires the backend, which can then never serve another client. */
 	PIN_LOAD,
 	PIN_LIBRARY,
 	PIN_ISN,
@@ -126,7 +129,7 @@ void shard_check_schema(void);
 void guard_load(bool is_home_shard);
 /* Called for every session of a shard, before the settings of the role and the client are applied. */
 void guard_define_setting(void);
-/* Called for the router's sessions only. */
+/* Starts guarding a session. Called only for the router's sessions. */
 void guard_open(void);
 void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
@@ -153,7 +156,7 @@ void keys_open(void);
 
 void forward_open(void);
 void forward_before_message(char type, const char *body);
-/* Call when no transaction is open and the pool knows the session's state. */
+/* Resets the state of write forwarding. Call when no transaction is open and the pool knows the session's state. */
 void forward_reset(void);
 
 #endif

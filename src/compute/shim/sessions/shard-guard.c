@@ -81,7 +81,7 @@ static const char *show_buckets(void)
 static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
-	/* If this table does not exist, the guard triggers have not been installed in the database yet. */
+	/* Without the table `revision_2`, the guard triggers have not been installed in the database yet. */
 	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 || get_rel_namespace(relation) == own_schema)
 		return UNGUARDED;
 	char kind = get_rel_relkind(relation);
@@ -126,7 +126,7 @@ static struct classified classify(Oid relation)
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
 		return *known;
-	/* The catalog lookup itself can process cache invalidations. */
+	/* Read the cache generation before the catalog lookup, which can itself process invalidations. */
 	struct classified found = {.relation = relation, .generation = generation};
 	found.class = find_class(relation);
 	found.key_column = found.class == SHARDED ? find_key_column(relation) : 0;
@@ -177,11 +177,13 @@ static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 		       "Use the sharded table in a statement of its own.");
 	if (is_of_foreign_key || has_home_data())
 		return;
-	/* Each shard has the rows that the script of an extension has inserted. */
+	/*
+	 * An extension's table may be read on any shard, because each shard has the rows that the extension's script inserted.
+	 */
 	if (class == UNSHARDED || (class == OF_EXTENSION && writes))
 		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",
 		       relation, "Shard the table, or use it in a statement of its own.");
-	/* Outside triggers, this is the write that the router repeats on each shard. */
+	/* Outside triggers, a write to a reference table can be the one that the router repeats on each shard. */
 	if (class == REFERENCE && writes && (allowed == ONE_KEY || (int)pg_trigger_depth(NULL) > 0))
 		reject("ST-S007: a function writes reference table %s.%s on only one shard", relation,
 		       "Write the reference table in a statement of its own.");
@@ -205,7 +207,7 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 	return next_check == NULL || next_check(range_table, second, third);
 }
 
-/* Only foreign keys run a query through SPI without its triggers (utils/adt/ri_triggers.c). */
+/* Detects the queries of foreign keys. Only they run through SPI without firing triggers (utils/adt/ri_triggers.c). */
 static void on_executor(void *query, int flags)
 {
 	bool skips_triggers = (flags & EXEC_FLAG_SKIP_TRIGGERS()) != 0;
@@ -214,7 +216,10 @@ static void on_executor(void *query, int flags)
 	next_executor(query, flags);
 }
 
-/* The only CALL that the router accepts is that of strata_shards.declare. */
+/*
+ * Rejects DDL inside functions. A top-level CALL counts as DDL, because the router accepts only that of
+ * strata_shards.declare.
+ */
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
 {

@@ -6,7 +6,7 @@
  */
 #include "postgres.h"
 
-/* These features would need the headers of other libraries. The shim uses nothing that depends on them. */
+/* GSS, ICU and OpenSSL would need the headers of other libraries. The shim uses nothing that depends on them. */
 #undef ENABLE_GSS
 #undef USE_ICU
 #undef USE_OPENSSL
