@@ -29,7 +29,10 @@ export function startTimeLimit(limit: TimeLimit, onExpired: (error: StrataError)
   return () => clearInterval(timer);
 }
 
-/** `work` must end when its signal is aborted. If it then fails, this rejects with the `timeout` error. */
+/**
+ * Runs `work` under a time limit. `work` must end when its signal is aborted. If it then fails, this rejects with the
+ * `timeout` error.
+ */
 export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const expiry = new AbortController();
   const end = startTimeLimit(limit, (error) => expiry.abort(error));
