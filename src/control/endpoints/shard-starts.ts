@@ -1,7 +1,4 @@
-/**
- * Prepares a compute of a sharded branch between its start and its first client, and notifies the other shards that
- * must know of the start.
- */
+/** Prepares a compute of a sharded branch between its start and its first client, and tracks these starts. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec } from '../../api/control.ts';

@@ -1,7 +1,8 @@
 /**
- * The HTTP server: keys, request ids, errors and limits of the API, which is under /api/v2; GET /health says whether the platform is ready.
+ * The HTTP server. It handles authentication, request IDs, errors and limits for the API under /api/v2. `GET /health`
+ * reports whether the platform is ready.
  *
- * Errors have Neon's body {request_id, code, message}. A request before the platform is ready is answered 503.
+ * Errors have Neon's body {request_id, code, message}. API requests get status 503 until the platform is ready.
  */
 import { AjvCompiler } from '@fastify/ajv-compiler';
 import fastify, { type FastifyError, type FastifyInstance, type FastifyReply, type FastifyRequest } from 'fastify';
@@ -47,42 +48,42 @@ import { registerNodes } from '../admin-routes/node-routes.ts';
 import { registerSafekeepers } from '../admin-routes/safekeeper-routes.ts';
 import { registerTools } from '../admin-routes/tool-routes.ts';
 
-/** It keeps one compiler for the same options. */
+/** `AjvCompiler` caches one validator compiler per set of options. */
 const compiler = AjvCompiler();
 const BODY_LIMIT_BYTES = 1024 * 1024;
 const REQUEST_TIMEOUT_MS = 60_000;
-/** The log tells of requests that take longer. */
+/** Requests that take longer than this are logged. */
 const SLOW_REQUEST_MS = 100;
 
 export interface ApiServerOptions {
   readonly control: Control;
-  /** Without it there are no routes for the safekeepers. */
+  /** If absent, the safekeeper routes are not registered. */
   readonly safekeepers?: SafekeeperAdmin;
-  /** Without it there are no routes for backups. */
+  /** If absent, the backup routes are not registered. */
   readonly backups?: BackupAdmin;
-  /** Without it a database is imported by the command line alone. */
+  /** If absent, databases can be imported only with the CLI. */
   readonly databaseImports?: DatabaseImportAdmin;
-  /** Without it nobody counts what is used. */
+  /** If absent, the API reports no consumption. */
   readonly consumption?: Consumption;
-  /** Without it there is no `/metrics`. */
+  /** If absent, `/metrics` is not served. */
   readonly metrics?: ReadMetrics;
-  /** Without it nobody can ask how things were. */
+  /** If absent, the API serves no metric history. */
   readonly history?: MetricHistory;
-  /** Without it there are no routes for logs. */
+  /** If absent, the log routes are not registered. */
   readonly logs?: LogSource;
-  /** Absent on one machine. */
+  /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
-  /** Absent on one machine. */
+  /** Gives the CLI's tools access to a cluster's storage. Absent on a single machine. */
   readonly tools?: StorageTools;
-  /** Without it there is no console. */
+  /** If absent, the web console is not served. */
   readonly consoleLinks?: ConsoleLinks;
-  /** In a cluster: resolves when the proxies and agents know the changes so far. */
+  /** In a cluster, resolves when the proxies and agents have received all changes so far. */
   readonly published?: () => Promise<void> | undefined;
-  /** Asked at each request. */
+  /** Returns whether the platform is ready. Called for each request. */
   readonly isReady: () => boolean;
 }
 
-/** Not listening yet: `await server.listen({ host, port })`. */
+/** Creates the API server. The caller starts it with `await server.listen({ host, port })`. */
 export function createApiServer(options: ApiServerOptions): FastifyInstance {
   const { control, consoleLinks, isReady } = options;
   const { disk } = control.context;
@@ -90,7 +91,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     bodyLimit: BODY_LIMIT_BYTES,
     requestTimeout: REQUEST_TIMEOUT_MS,
     forceCloseConnections: true,
-    // The built-in responses for these three cases lack the API's error format.
+    // Override Fastify's built-in responses for these three cases, which lack the API's error format.
     return503OnClosing: false,
     http: { requireHostHeader: false },
     frameworkErrors: (error, request, reply: FastifyReply) => {
@@ -119,7 +120,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     const path = request.url.split('?')[0];
     return sendError(
       control,
-      // Neon's clients go on without a service when its route's answer has these words.
+      // Neon's clients recognize this wording, and continue without the service.
       new StrataError('not-found', `${request.method} ${path} is not available: Strata does not provide this service`),
       request,
       reply,
@@ -135,7 +136,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
   server.register(
     async (api) => {
       api.addHook('onRequest', async (request) => {
-        // The nodes show what a starting cluster waits for.
+        // `/nodes` is served during startup, because it shows what a starting cluster is waiting for.
         if (!isReady() && request.routeOptions.url !== '/api/v2/nodes') {
           throw new StrataError('unavailable', 'the platform is starting: try again in a moment');
         }
@@ -144,7 +145,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       });
       api.addHook('preHandler', async (request) => assertRepresentable(request));
       api.addHook('onSend', (request, _reply, _payload, done) => {
-        // A connection that follows the response must meet the change, for example of allowed_ips.
+        // Delay the response until the change is published, so that the client's next connection sees it, for example a
+        // new `allowed_ips`.
         const published = request.method === 'GET' ? undefined : options.published?.();
         if (published === undefined) done();
         else void published.finally(done);
@@ -185,7 +187,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
   return server;
 }
 
-/** A schema is compiled when the first request needs it: those of all routes took a third of a second of each start. */
+/** Compiles a route's schema on its first request. Compiling all schemas eagerly added 0.3 s to each start. */
 const compileWhenAsked: typeof compiler = (schemas, options) => (route) => {
   let validate: Validate | undefined;
   const validateLater: Validate = (value) => {
@@ -195,13 +197,13 @@ const compileWhenAsked: typeof compiler = (schemas, options) => (route) => {
   return validateLater as ReturnType<ReturnType<typeof compiler>>;
 };
 
-/** The answer has the request's id, and so have all logs. */
+/** Adds the request ID to the response and to all related log lines, and logs slow requests. */
 function followRequests(server: FastifyInstance, control: Control): void {
   server.addHook('onRequest', (request, reply, done) => {
     reply.header('x-request-id', request.id);
     done();
   });
-  // Reading a body forgets whose it was.
+  // Set the request context after the body is read, because reading it loses the async context.
   server.addHook('preHandler', (request, _reply, done) => inRequest(request.id, done));
   server.addHook('onResponse', (request, reply, done) => {
     const tookMs = Math.round(reply.elapsedTime);
@@ -223,7 +225,7 @@ function rejectWhileClosing(server: FastifyInstance): void {
   });
 }
 
-/** Bodies are JSON. Where there is none, clients send any content type (axios says it is a form). */
+/** Parses request bodies as JSON. An empty body may have any content type; axios, for example, declares a form. */
 function readBodies(server: FastifyInstance): void {
   server.removeAllContentTypeParsers();
   server.addContentTypeParser('*', { parseAs: 'string' }, (request, text, done) => {
@@ -238,7 +240,7 @@ function readBodies(server: FastifyInstance): void {
       assertShallow(body);
     } catch (error) {
       if (error instanceof StrataError) return done(error);
-      // The parser's message quotes the body, which may hold anything.
+      // Omit the parser's message, because it quotes the body, which may contain secrets.
       return done(new StrataError('bad-request', 'the body is not valid JSON', { cause: error }));
     }
     done(null, body);
@@ -257,7 +259,10 @@ function sendError(control: Control, thrown: FastifyError | StrataError, request
   return reply.code(status).send({ request_id: request.id, code: publicCode(error.code), message: error.message });
 }
 
-/** Fastify's own refusals (body too large, unknown content type, …) carry a status below 500. */
+/**
+ * Converts an error for the response. Fastify's own errors with a status below 500, such as an oversized body, become
+ * `bad-request`.
+ */
 function asStrataError(thrown: FastifyError | StrataError): StrataError {
   if (thrown instanceof StrataError) return thrown;
   if (thrown.statusCode !== undefined && thrown.statusCode < 500) return new StrataError('bad-request', thrown.message);
@@ -278,7 +283,7 @@ interface InvalidValue {
   readonly parentSchema?: { readonly description?: string };
 }
 
-/** `project.pg_version must be integer, not "x"`. */
+/** Formats a validation error, such as `project.pg_version must be integer, not "x"`. */
 function describeInvalid(error: InvalidValue | undefined, part: string): string {
   if (error === undefined) return `the ${part} is not valid`;
   const path = (error.instancePath ?? '').slice(1).replaceAll('/', '.');

@@ -1,4 +1,7 @@
-/** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
+/**
+ * Merges the changes that a source branch made since the merge base into a target branch. Also previews and undoes
+ * merges.
+ */
 import type { CommitPoint, MergeConflictKind, MergeEnd, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -40,7 +43,7 @@ const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([
   'delete_update',
 ]);
 
-/** A merge failed, and a fast-forward is possible. */
+/** Thrown when a merge failed but a fast-forward is possible. */
 export class FastForwardPossible extends StrataError {
   constructor(cause: StrataError, { branch }: MergedPair) {
     super(cause.code, `${cause.message}; ${branch.name} has no changes of its own, so a fast-forward is possible`, {
@@ -73,7 +76,8 @@ export async function mergeBranch(
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations } = parts.context;
   const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
-  // One that is begun while another ends would bring the same once more, in the other direction too.
+  // Serialize a project's merges. A merge that overlapped another, even in the opposite direction, would apply the same
+  // changes again.
   const work = () => parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), options));
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, refusalOf(merged));
@@ -85,7 +89,7 @@ export function countConflicts({ databases }: BranchMerge): number {
   return databases.reduce((sum, each) => sum + each.conflicts.length, 0);
 }
 
-/** Of one with conflicts. */
+/** Returns the error message for a merge that has conflicts. */
 export function refusalOf(merged: BranchMerge): string {
   const count = countConflicts(merged);
   return (
@@ -95,7 +99,7 @@ export function refusalOf(merged: BranchMerge): string {
   );
 }
 
-/** Of what was settled in this request. */
+/** Returns a note for each resolution in the request that matched no conflict. */
 export function notesOnUnknown({ databases }: BranchMerge, settle: MergeOptions['settle'] = {}): string[] {
   const met = new Set(databases.flatMap(({ settledIds = [] }) => settledIds));
   return Object.entries(settle)
@@ -103,7 +107,7 @@ export function notesOnUnknown({ databases }: BranchMerge, settle: MergeOptions[
     .map(([id]) => `conflict ${id} was not found: the id of a conflict changes when its values change`);
 }
 
-/** A branch that is restored goes on as another timeline, for which nothing was compared. */
+/** Throws if either branch was restored during the merge. It then has a new timeline, which was not compared. */
 function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
   for (const branch of [pair.source, pair.branch]) {
     if (branches.refuseReplaced(branch).timeline_id === branch.timeline_id) continue;
@@ -142,7 +146,10 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
   return { ...merged, canFastForward: !conflicts.some(({ kind }) => TARGET_CHANGED.has(kind)) && (await isPossible()) };
 }
 
-/** Whether the changes could not be merged. A fast-forward is no answer to an outage, a newer write or a wrong option. */
+/**
+ * Returns true if the error means that the changes could not be merged. A fast-forward is not suggested for an outage,
+ * a newer write or an invalid option.
+ */
 function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeOptions): error is StrataError {
   if (!(error instanceof StrataError) || error instanceof MovedOn || maxWaitMs !== undefined) return false;
   const hasResolutions = Object.keys({ ...rules, ...settle }).length > 0;
@@ -163,7 +170,10 @@ async function mergePreserving(parts: MergeParts, pair: MergedPair, options: Mer
   }
 }
 
-/** `willCommit`: from then on the branch may have changed, whatever fails. */
+/**
+ * Runs or previews a merge. `willCommit` is called just before the commit; after that, the target may have changed even
+ * if the merge throws.
+ */
 async function merge(
   parts: MergeParts,
   pair: MergedPair,
@@ -187,7 +197,7 @@ async function merge(
   };
   const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
     parts.endpoints.lifecycle.withCompute(written, ({ id }) => use(id));
-  // A preview is the merge itself, elsewhere.
+  // A preview runs the real merge on a copy of the target.
   const withCopy = <T>(use: (endpointId: string) => Promise<T>, isUnchanged: (result: T) => boolean): Promise<T> =>
     parts.pastBranches.use(
       branch.project_id,
@@ -254,20 +264,23 @@ async function merge(
   });
 }
 
-/** After a preview: changes of a schema are not, where Postgres wants one of them committed before the others. */
+/**
+ * Returns true if a preview left its copy unchanged. Schema changes may persist, because Postgres requires some of them
+ * to be committed before others.
+ */
 function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   return outcomes.every(
     ({ statements, conflicts }) => statements.length === 0 && conflicts.every(({ kind }) => kind !== 'schema'),
   );
 }
 
-/** Of databases with the same base and the same other side. */
+/** The databases that share the same merge base and source point, with their comparison. */
 interface ComparedGroup {
   readonly group: readonly MergePoints[];
   readonly compared: ComparedBranches;
 }
 
-/** All of them at the same time. */
+/** Opens the comparisons of all groups, and calls `use` while all of them are open. */
 function withGroups<T>(
   parts: MergeParts,
   projectId: string,
@@ -277,7 +290,7 @@ function withGroups<T>(
 ): Promise<T> {
   if (group === undefined) return use(before);
   const { base, changed } = group[0]!.points;
-  // One point of the source is merged, and is the next base in all databases.
+  // All databases merge the same source LSN, which becomes their next merge base.
   const lsn = changed.lsn ?? (before[0] && formatLsn(before[0].compared.lsn));
   const points = { base, changed: { ...changed, lsn } };
   return withComparedBranches(parts, projectId, points, (compared) =>
@@ -285,7 +298,7 @@ function withGroups<T>(
   );
 }
 
-/** Whether those are committed at whose commit the platform died. */
+/** Resolves the merges whose commit a crash interrupted: records each one that committed, and discards the others. */
 async function recordStarted({ endpoints, context }: MergeParts, branch: BranchRow): Promise<void> {
   const { state, merger } = context;
   const started = startedMerges(state, branch);
@@ -302,7 +315,10 @@ async function recordStarted({ endpoints, context }: MergeParts, branch: BranchR
   });
 }
 
-/** None where the WAL is gone, as in a backup: the merge is recorded all the same. */
+/**
+ * Finds the commit positions of a merge. Returns an empty map if the WAL is unavailable, as in a backup, and the merge
+ * is still recorded.
+ */
 async function commitsOf(
   { storage }: ControlContext,
   { into_timeline_id: timelineId, commitsLsn: lsn, xids = [] }: MergeRecord,
@@ -312,7 +328,7 @@ async function commitsOf(
   return storage.findCommits({ timelineId, lsn }, changing).catch(() => new Map());
 }
 
-/** Of one that both have, or of all. */
+/** Returns the databases to merge: the requested one, or all databases of both branches. */
 async function mergedDatabases(
   { endpoints, catalog }: MergeParts,
   { source, branch }: MergedPair,
@@ -362,7 +378,7 @@ function findUndoable(
   throw new StrataError('not-found', `there is no recorded merge of ${source.name} into ${branch.name} to undo`);
 }
 
-/** From what the branch was after the merge to what it was before: to that, too, it can be brought by a merge. */
+/** Expresses an undo as a merge. The base is the target's state after the merge, and the source is its state before. */
 function undoingPoints({ context: { state } }: MergeParts, pair: MergedPair, merge: UndoableMerge): MergePoints {
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };

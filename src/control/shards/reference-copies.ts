@@ -10,7 +10,7 @@ import type { ShardParts } from './shard-parts.ts';
 
 type Parts = Pick<ShardParts, 'context' | 'endpoints'>;
 
-/** A write during the comparison makes it start again. */
+/** A write during the comparison of reference tables causes a retry, up to this many attempts. */
 const ATTEMPTS = 3;
 
 export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {
@@ -18,7 +18,8 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   if (clusterVersionObstacle(parts.context.state, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.state)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
-      // The other errors come from a compute that has stopped meanwhile, or from a migration that is running.
+      // Report only conflicts. Other errors come from a compute that has stopped meanwhile, or from a running
+      // migration.
       const { code, message } = toStrataError(error);
       return code === 'conflict' ? [{ problem: `could not compare its reference tables: ${message}` }] : [];
     });

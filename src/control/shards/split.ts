@@ -1,8 +1,8 @@
 /**
- * Splits a shard: a branch of it takes the upper half of its buckets (docs/internals/sharding.md).
+ * Splits a shard: a new branch of the shard takes the upper half of its buckets (docs/internals/sharding.md).
  *
- * Only the transaction that stores the layout has a lasting effect. A crash before it leaves a shard that no layout
- * names, which `sweepShards` removes, and closed buckets, which the monitor opens.
+ * Only the transaction that stores the layout has a lasting effect. A crash before it leaves a shard that is in no
+ * layout, which `sweepShards` removes, and closed buckets, which the shard monitor reopens.
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { timeLimitSignal } from '../../base/time-limit.ts';
@@ -31,16 +31,18 @@ import {
   withAwakeShard,
 } from './shard-parts.ts';
 
-/** Each number has a block of sequence values. */
+/** The highest shard number. Each shard number has its own block of sequence values. */
 const SHARD_NUMBER_MAX = 1024;
-/** A start can wait much longer for memory, and the writes wait with it. */
+/**
+ * The timeout for the new shard's start. A start could wait much longer for memory, and writes are blocked meanwhile.
+ */
 const START_TIMEOUT_MS = 10_000;
 /** A start that is merely slow may take longer, but the writes fail after 60 seconds (proxy/router/shards.ts). */
 const PAUSE_MAX_MS = 50_000;
 
 interface Split extends ShardedBranch {
   readonly index: number;
-  /** The first bucket that moves. */
+  /** The first bucket that moves to the new shard. */
   readonly middle: number;
   readonly source: AwakeShard;
 }
@@ -63,7 +65,7 @@ export async function splitShard(
     const attempt = async (): Promise<Switched | Blocked> => {
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, split, row));
-      // Its timeline begins at a point that is outdated as soon as the buckets are open again.
+      // Discard the new shard once it has a timeline: its branch point is stale as soon as the buckets reopen.
       if ('blockers' in result && parts.context.state.byId('branches', row.id)?.state !== 'init') {
         added = undefined;
         discard(parts, row);
@@ -90,7 +92,7 @@ function rejectUnsplittable({ home, layout }: ShardedBranch, { name, first, end 
   throw new StrataError('conflict', message);
 }
 
-/** The rows are written before the pause. The branch point is set during it. */
+/** Inserts the new shard's metadata rows before writes are paused. The branch point is set during the pause. */
 function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout, source }: Split): BranchRow {
   const { state, now } = context;
   return state.transaction(() => {
@@ -110,7 +112,7 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
   });
 }
 
-/** Writes to the moving buckets wait while this runs. */
+/** Makes one attempt to move the buckets to the new shard. Writes to those buckets are blocked while this runs. */
 async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): Promise<Switched | Blocked> {
   const { state, storage, computeShards, now } = parts.context;
   const { home, layout, source, middle: first } = split;
@@ -158,7 +160,9 @@ function shardsAfter({ layout, index, middle }: Split, added: BranchRow): Shard[
   return layout.shards.toSpliced(index, 1, { ...source, end: middle }, upper);
 }
 
-/** A commit that has reported an error may still have stored the layout. */
+/**
+ * Removes the new shard unless a layout includes it: a commit that reported an error may still have stored the layout.
+ */
 function discard({ context: { state }, branches }: ShardParts, { id }: BranchRow): void {
   const row = state.byId('branches', id);
   if (row !== undefined && isShard(row) && !isInLayout(state, row))
