@@ -1,11 +1,14 @@
 /**
- * Brings into a database what another changed since a base, in one transaction, which it leaves open: first the schema, then rows. Each row that theirs changed is
- * looked at as it is in the target now; ours' other rows are not read.
+ * Merges the source's changes since the base into one database of the target: first the schema, then the rows. It uses
+ * one transaction and leaves it open. Each row that the source changed is compared with its current state in the
+ * target, whose other rows are not read.
  *
- * The session has the role of a replica: triggers do not fire, as what they did is in theirs' rows, and no foreign key takes ours' rows along. Postgres judges
- * everything but foreign keys and deferrable constraints, which are looked at afterwards (constraints.ts).
+ * The session runs with `session_replication_role = replica`. Triggers do not fire, because the source's rows already
+ * include their effects, and foreign keys do not cascade. Postgres enforces all constraints except foreign keys and
+ * deferrable ones, which are checked afterwards (constraints.ts).
  *
- * The base and theirs are copies that nobody else uses: they get the names that things have in the end, and are rolled back.
+ * The base and the source are private copies. Their objects are renamed to the final names, and the changes are rolled
+ * back.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, DatabaseError } from 'pg';
@@ -50,11 +53,11 @@ import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-cha
 import { verifySchema } from './verify/verify-schema.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
-/** Of two that wait for each other it is the merge that gives way: it looks first. */
+/** A short deadlock timeout makes the merge detect a deadlock first, so it is aborted rather than the client. */
 const GIVING_WAY = 'SET LOCAL deadlock_timeout = 10';
 const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY};
   SET LOCAL check_function_bodies = off; ${COMPARING}`;
-/** Some rows of a table are found by its index, whatever its statistics say. */
+/** Forces nested loop joins, so that a batch of rows is looked up by index whatever the table's statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
 const UNDEFINED_OBJECT = '42704';
@@ -64,7 +67,10 @@ const BASE_UNSURE =
   'if a branch has since reverted such a change, for example by deleting a merged row, ' +
   'the merge does not detect it';
 
-/** Of `SchemaStep.alone`, what is committed: it stays when the merge begins again. */
+/**
+ * The statements of `SchemaStep.alone` that are already committed, with their notes. They persist when the merge
+ * retries.
+ */
 export interface DoneAlone {
   readonly statements: string[];
   readonly notes: string[];
@@ -88,7 +94,7 @@ class Merger {
   readonly #merge: AskedMerge;
   readonly #rights: UsersRights | undefined;
   readonly #alone: DoneAlone;
-  /** Of ours. */
+  /** Switches the role of the target's session. */
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
   #renames: Omit<AlignedNames, 'conflicts'> = { statements: [], reverse: [], replaced: [] };
@@ -102,7 +108,7 @@ class Merger {
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
   readonly #conversions = new Conversions();
   #unmerged: UnmergedChanges | undefined;
-  /** `PairOptions.own` */
+  /** The target's tables before the merge (`PairOptions.own`). */
   #own: ReadonlyMap<string, Table> = new Map();
 
   constructor(
@@ -135,7 +141,7 @@ class Merger {
       throw new StrataError('bad-request', 'cannot merge rows because the database encoding is SQL_ASCII');
     }
     const clients = [this.#base, this.#theirs, this.#ours];
-    // Casts, checks and views are to give what they give for the target's clients.
+    // Use the target's time zone, so that casts, checks and views give the same results as for its clients.
     await Promise.all(
       clients.map((client) => client.query(`${AS_REPLICA}; SET LOCAL TimeZone = ${literal(timeZone)}`)),
     );
@@ -153,7 +159,7 @@ class Merger {
       return this.#runAlone(this.#step.alone);
     }
     const isAll = this.#merge.pick === undefined;
-    // What can be read now is: from the first write on, others may be waiting.
+    // Read as much as possible now, because clients may be blocked from the first write on.
     const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const readCounterparts = await this.#counterpartsReader();
     const known = this.#step.before.length + after.length === 0 ? await readCounterparts?.() : undefined;
@@ -187,7 +193,7 @@ class Merger {
       const last = mayLackProperties ? await propertyStatements(this.#ours, this.#step.properties, done) : [];
       if (last.length > 0) await this.#execute(last, false);
       after.push(...last);
-      // So that all is told at once.
+      // Check the constraints even after row conflicts, so that all conflicts are reported at once.
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
@@ -239,7 +245,10 @@ class Merger {
     return [...first, ...this.#step.before, ...after, ...this.#derived.statements];
   }
 
-  /** The statements expect the indexes that were dropped for the rows, and can make derived data stale again. */
+  /**
+   * Runs the statements that follow the rows. They need the indexes that were dropped for the rows, and can make
+   * derived data stale again.
+   */
   async #executeAfterRows(statements: readonly string[], tables: readonly MergedTable[]): Promise<void> {
     if (this.#isClean) await this.#derived.rebuild(tables);
     if (this.#isClean) await this.#execute(statements, false);
@@ -248,7 +257,7 @@ class Merger {
     if (this.#derived.statements.length > 0) await this.#scope?.refresh();
   }
 
-  /** Whether exactly these statements gave the expected schema on a copy of the target. */
+  /** Returns true if a rehearsal with exactly these statements gave the expected schema on a copy of the target. */
   #isVerified(after: readonly string[]): boolean {
     return isDeepStrictEqual(this.#statements(after), this.#merge.verifiedStatements);
   }
@@ -258,7 +267,10 @@ class Merger {
     await this.#role?.takeBack();
   }
 
-  /** New roles and labels of enums, which harm nobody when the merge stops after all; then everything from the beginning. They are written for the names that things get. */
+  /**
+   * Commits new roles and enum labels in a separate transaction, and then restarts the merge. They are harmless if the
+   * merge fails later. The statements use the aligned names, so the renames are applied around them.
+   */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
     const reverse = [...this.#pendingLabels.map(({ reverse }) => reverse), ...this.#renames.reverse];
@@ -287,7 +299,7 @@ class Merger {
     return this.#conflicts.all.length === 0;
   }
 
-  /** Says what is to be done, and gives the tables of the base and of theirs. */
+  /** Plans the schema changes, and returns the tables of the base and of the source. */
   async #mergeSchema(
     databaseOids: readonly [number, number],
     roles: readonly (MergeRole | undefined)[],
@@ -295,7 +307,7 @@ class Merger {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
-    // Before names are aligned, which changes both.
+    // Check this before the names are aligned, which writes to the catalogs of both databases.
     const written = this.#scope === undefined ? writtenFiles(comparison, databaseOids) : [];
     const mayBeSame = comparison.isBase && this.#scope?.hasCatalogChanges !== true;
     const isSame = isPicked || (mayBeSame && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
@@ -307,12 +319,12 @@ class Merger {
     };
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
-    // Each of the other sides may have told the same.
+    // The base, the source and the target may each report the same conflict.
     for (const conflict of conflicts) this.#conflicts.addOnce(conflict);
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
-      // A table by itself names its own columns.
+      // Align the names again, because a detached partition now has its own column names.
       const own = await alignNames(sides, lineage);
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
@@ -327,7 +339,7 @@ class Merger {
       this.#hasNewLabels = await hasNewLabels(sides);
       this.#editedTables = await findEditedRows(sides, tables, roles[0], this.#conflicts);
     }
-    // What users have put there cannot change what comes from there.
+    // Make the base and the source read-only, so that user code cannot change the data being merged.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean && !isSame) {
@@ -341,7 +353,7 @@ class Merger {
       const pairs = pairTables(...tables, options).pairs.filter(
         ({ table }) => this.#merge.pick?.some((each) => isNamed(table, each.table)) !== false,
       );
-      // Storage takes its time to say which rows differ: that is before a statement locks their tables.
+      // Fetch the changed row positions from storage now, because that is slow and the statements will lock the tables.
       if (this.#step.before.length > 0)
         for (const { changed } of pairs.flatMap(({ after }) => after.parts)) await changed?.();
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
@@ -351,7 +363,10 @@ class Merger {
     return tables;
   }
 
-  /** Each by itself, so that each that cannot be done is told. */
+  /**
+   * Runs the statements one at a time, so that each failure is reported as a conflict. With `isFirstLast`, stops at the
+   * first.
+   */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
     await this.#role?.actForAllAlone();
     for (const statement of statements) {
@@ -366,7 +381,7 @@ class Merger {
       const cause = detail === undefined ? message : `${message}: ${detail}`;
       const why =
         kind === 'cast' ? conflictMessage('castFailed', cause, statement) : { message: `${cause}: ${statement}` };
-      // After a conflict, something that is missing is its consequence.
+      // After a conflict, a missing object is probably a consequence of it and is not reported.
       if (code !== UNDEFINED_OBJECT || this.#isClean) {
         this.#conflicts.add({ kind, schema, table, ...why });
       }
@@ -376,7 +391,7 @@ class Merger {
     if (statements.length > 0) await this.#scope?.refresh();
   }
 
-  /** As the owner of its table or domain, if it runs a user's function. */
+  /** Runs a statement. If it needs a user function, retries it as the owner of its table or domain. */
   async #attempt(statement: string): Promise<DatabaseError | undefined> {
     if (isGrant(statement)) {
       await this.#role?.actAsGrantor(statement);
@@ -393,13 +408,16 @@ class Merger {
     return ownersError;
   }
 
-  /** Undefined: it is done. */
+  /** Runs a statement in a savepoint. Returns its error, or undefined on success. */
   #refusalOf(statement: string, withPath: WithPath = (work) => work()): Promise<DatabaseError | undefined> {
     const text = this.#step.withSecrets.get(statement) ?? statement;
     return attempt(this.#ours, () => withPath(() => this.#ours.query(text)));
   }
 
-  /** Of a merge that is to be recorded as the base of the next. */
+  /**
+   * Returns a function that reads the mapping of corresponding objects, if this merge will be recorded as the base of
+   * the next.
+   */
   async #counterpartsReader(): Promise<(() => Promise<Counterparts>) | undefined> {
     if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;
     const [theirs, complete] = await Promise.all([readNamed(this.#theirs), this.#scope?.readUnchanged()]);
@@ -423,7 +441,7 @@ class Merger {
   }
 }
 
-/** Of a database, as it is on both sides; undefined: nobody knows. */
+/** Returns the database's files that were written on either side, or undefined if they are unknown. */
 function writtenFiles(
   { changed }: RowMerge['comparison'],
   [before, after]: readonly [number, number],

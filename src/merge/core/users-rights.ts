@@ -1,10 +1,11 @@
 /**
- * The rights with which users' tables are read and written. The platform's sessions are a superuser's, and whatever users have put into their tables runs in them: functions in
- * constraints, defaults and, as soon as a statement is planned, in indexes. So the session acts as a role of users, and the shim keeps it from taking its own rights
- * back (compute/shim/privileges/role.c) until the end of the transaction: what users have left for the commit runs in
- * it too.
+ * Controls the privileges with which a merge reads and writes user tables. Strata's sessions are superuser sessions,
+ * and user code runs in them: functions in constraints, in defaults and, at planning time, in indexes. The session
+ * therefore switches to a user role. The shim (compute/shim/privileges/role.c) prevents it from regaining its own
+ * privileges until the transaction ends, which also covers deferred triggers.
  *
- * Who merges may do whatever any role of users may. Nobody is to gain that by what he has made: rows are written as the table's owner, and so is a schema changed where that runs functions.
+ * The merge itself has the privileges of all user roles. User code must not gain those, so rows are written as the
+ * table's owner. The same applies to schema changes that run functions.
  */
 import { randomBytes } from 'node:crypto';
 import type { Client } from 'pg';
@@ -15,37 +16,40 @@ import { isOnUsersObject } from './granted-object.ts';
 import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
-/** The same, and no function runs that users may have a hand in. */
+/** Like `KEEP`, but the shim also rejects calls to functions that users can influence. */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
-/** It would have run one. */
+/** The SQLSTATE with which the shim rejects a user function under `KEEP_ALONE`. */
 export const FUNCTION_REFUSED = '38003';
 const FREE = `LOAD 'strata: free role'`;
 const ROLE_PREFIX = 'strata_merge_';
-/** Users may give a role such a name too. `$1`: the platform's password. */
+/**
+ * Matches the roles that merges create. Users could choose such a name too, so the password must also equal Strata's
+ * marker, `$1`.
+ */
 const IS_MERGE_ROLE = `(rolname ~ '^${ROLE_PREFIX}[0-9a-f]{16}$' AND rolpassword IS NOT DISTINCT FROM $1)`;
-/** Who may do most in the project. */
+/** Selects the project's most privileged non-superuser owner role. */
 const OWNER = `SELECT rolname AS name FROM pg_catalog.pg_authid
   WHERE NOT rolsuper AND pg_catalog.pg_has_role(oid, $2, 'USAGE') AND rolname <> $2 AND NOT ${IS_MERGE_ROLE}
   ORDER BY rolbypassrls DESC, oid LIMIT 1`;
 /**
- * `$1` becomes a member of every role of users. GRANT would do that, and keep others from granting them until the end of the transaction: the other databases of the
- * same merge too.
+ * Makes `$1` a member of every user role, by writing the catalog directly. GRANT would lock those roles against other
+ * grants until the transaction ends, which would block the same merge in other databases.
  */
 const JOIN_USERS = `INSERT INTO pg_catalog.pg_auth_members
   SELECT COLUMNS FROM pg_catalog.pg_roles AS role, pg_catalog.pg_roles AS member
   WHERE member.rolname = $1 AND NOT role.rolsuper AND role.oid >= 16384 AND role.oid <> member.oid`;
-/** Those of merges that have ended, and the databases in which each has something. */
+/** Selects the roles that finished merges left behind, with the databases in which each has dependent objects. */
 const LEFT_ROLES = `SELECT rolname AS role,
     array_agg(DISTINCT datname::text) FILTER (WHERE datname IS NOT NULL) AS databases
   FROM pg_catalog.pg_authid AS role
     LEFT JOIN pg_catalog.pg_shdepend ON refclassid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND refobjid = role.oid
     LEFT JOIN pg_catalog.pg_database AS database ON database.oid = dbid
   WHERE ${IS_MERGE_ROLE} GROUP BY rolname`;
-/** Of pg_auth_members, as versions before 16 have them, and since. */
+/** The column values of a pg_auth_members row, before Postgres 16 and since. */
 const MEMBER = 'role.oid, member.oid, 10, false';
 const MEMBER_16 = `pg_nextoid('pg_auth_members', 'oid', 'pg_auth_members_oid_index'), ${MEMBER}, true, true`;
 
-/** What he has left himself without is lent to him. */
+/** A table's owner, and the privileges that it lacks on its own table. The merge grants those temporarily. */
 interface Owner {
   readonly name: string;
   readonly is_superuser: boolean;
@@ -65,8 +69,8 @@ const DOMAIN_OWNER = `SELECT rolname AS name, rolsuper AS is_superuser,
     '{}'::text[] AS lacks, false AS sees_some_rows
   FROM pg_type t JOIN pg_authid r ON r.oid = typowner WHERE t.oid = $1::regtype`;
 /**
- * Triggers that wait for the commit and fire for a replica, by table, as SET CONSTRAINTS has them. That knows them by schema and name alone: what has the name of one in
- * somebody else's table is left out.
+ * Selects the deferrable triggers that fire in replica mode, by table, in SET CONSTRAINTS syntax. That command
+ * identifies them only by schema and name, so a name that is shared with another owner's table is omitted.
  */
 const DEFERRED_TRIGGERS = `SELECT nspname AS schema, relname AS name,
     string_agg(format('%I.%I', nspname, conname), ', ') AS triggers
@@ -75,32 +79,40 @@ const DEFERRED_TRIGGERS = `SELECT nspname AS schema, relname AS name,
     WHERE tgdeferrable AND tgenabled IN ('A', 'R') AND NOT tgisinternal
     WINDOW named AS (PARTITION BY connamespace, conname)) AS found
   JOIN pg_namespace n ON n.oid = relnamespace WHERE has_one_owner GROUP BY nspname, relname ORDER BY 1, 2`;
-/** Has no rights to anybody's tables. */
+/** A built-in role that has no privileges on any user table. */
 const NOBODY = 'pg_checkpoint';
 
 export interface UsersRights {
-  /** To read everything. */
+  /** Switches the session to a role that can read all user tables. */
   forReading(client: Client): Promise<void>;
-  /** To do whatever any of the project's roles may do. */
+  /** Switches the session to a new role that has the privileges of all the project's roles. */
   forAll(client: Client): Promise<MergeRole>;
-  /** In sessions that act as others: what runs nothing that users have made. */
+  /** Runs `work` as superuser in sessions that act as another role. `work` must not run any user code. */
   asPlatform<T>(clients: readonly Client[], work: () => Promise<T>): Promise<T>;
-  /** One that may do so, to be used in several transactions before `dropRoles`. */
+  /**
+   * Creates a role with the privileges of all the project's roles. It can be used in several transactions until
+   * `dropRoles`.
+   */
   makeRole(client: Client): Promise<string>;
   /**
-   * After the commit, and what a crash has left of earlier merges: Postgres 18 runs a deferred trigger as the role that queued it, so until then that has to be there. `open`: a
-   * session of the platform.
+   * Drops the roles of this merge and of earlier ones that crashed. Call it after the commit, because Postgres 18 runs
+   * a deferred trigger as the role that queued it. `open` opens a superuser session.
    */
   dropRoles(open: (database?: string) => Promise<Client>): Promise<void>;
 }
 
-/** Of one transaction. */
+/** Switches the role that one merge transaction acts as. */
 export interface MergeRole {
-  /** Until the next call. To one that a superuser owns, an extension's, nobody else can have added anything. */
+  /**
+   * Acts as the object's owner until the next call. A superuser's table belongs to an extension and has no user code,
+   * so the merge role is used for it.
+   */
   actAsOwnerOf(owned: Owned): Promise<void>;
-  /** As at first, and no function of users comes before Postgres' own. */
+  /** Acts as the merge role again, with a search path that has only built-in objects. */
   actForAll(): Promise<void>;
-  /** The same, for statements that change the schema: one that wants to run a function ends with FUNCTION_REFUSED. */
+  /**
+   * Like `actForAll()`, for schema changes. A statement that would run a user function fails with `FUNCTION_REFUSED`.
+   */
   actForAllAlone(): Promise<void>;
   /**
    * For one GRANT or REVOKE. A role with all memberships would act as any role that has a grant option, and the owner
@@ -109,17 +121,20 @@ export interface MergeRole {
   actAsGrantor(statement: string): Promise<void>;
   /** After `actForAll()`, has the effect of `actForAllAlone()` but keeps the search path. */
   refuseFunctions(): Promise<void>;
-  /** Before the commit: what was made belongs to the project's owner, and what users have left for the commit runs with users' rights. */
+  /**
+   * Call this before the commit. Reassigns the created objects to the project's owner, and runs deferred triggers with
+   * user privileges.
+   */
   takeBack(): Promise<void>;
 }
 
-/** Until the end of the transaction, which has to be open. `role`: as SQL has it. */
+/** Acts as `role`, a quoted SQL name, until the end of the current transaction. A transaction must be open. */
 export async function actAs(client: Client, role: string, keep = KEEP): Promise<void> {
   await client.query(`SET LOCAL ROLE ${role}`);
   await client.query(keep);
 }
 
-/** `rights`: undefined where the sessions are a superuser's all along. */
+/** Like `UsersRights.asPlatform`. `rights` is undefined if the sessions act as superuser throughout. */
 export function asPlatformWith<T>(
   rights: UsersRights | undefined,
   clients: readonly Client[],
@@ -144,14 +159,14 @@ async function asPlatform<T>(clients: readonly Client[], work: () => Promise<T>)
 
 class Acting implements MergeRole {
   readonly #client: Client;
-  /** That may do everything. */
+  /** The merge role, which has the privileges of all user roles. */
   readonly #role: string;
   readonly #ownerOfAll: (client: Client) => Promise<string>;
-  /** Whose owner acts; undefined: who may do everything. */
+  /** The table whose owner the session currently acts as. Undefined while it acts as the merge role. */
   #table: string | undefined;
-  /** Of all tables until now. */
+  /** The owners that the session has acted as so far. */
   readonly #owners = new Set<string>();
-  /** That were read or written; some may have been dropped since. */
+  /** The extension tables that were read or written. Some may have been dropped since. */
   readonly #tablesOfExtensions = new Set<string>();
   #endOfLoan: readonly string[] = [];
 
@@ -172,7 +187,7 @@ class Acting implements MergeRole {
       this.#tablesOfExtensions.add(table);
       return actAs(this.#client, this.#role);
     }
-    // What is new is the merge's own until it is given to somebody.
+    // A newly created table belongs to the merge role until it gets its owner, so user functions must not run on it.
     if (owner.name === this.#role) return actAs(this.#client, this.#role, KEEP_ALONE);
     await this.#lend(owner, table, quoteName(schema));
     this.#owners.add(quoteName(owner.name));
@@ -186,7 +201,7 @@ class Acting implements MergeRole {
       ...(owner.lacks_schema ? [`USAGE ON SCHEMA ${schema}`] : []),
     ];
     for (const right of lacks) await this.#client.query(`GRANT ${right} TO ${role}`);
-    // ALTER TABLE would do that, and wait for whoever reads the table.
+    // Update the catalog directly, because ALTER TABLE would wait for the table's readers.
     const forceRowSecurity = (isForced: boolean): string =>
       `UPDATE pg_class SET relforcerowsecurity = ${isForced} WHERE oid = ${literal(table)}::regclass`;
     if (owner.sees_some_rows) await this.#client.query(forceRowSecurity(false));
@@ -220,26 +235,29 @@ class Acting implements MergeRole {
   async takeBack(): Promise<void> {
     await this.#free();
     const [onlyOwner, ...others] = this.#owners;
-    // Up to Postgres 17 a deferred trigger runs as whoever acts when it is its turn.
+    // Run each table's deferred triggers as its owner. Up to Postgres 17, they run as whichever role is current when
+    // they fire.
     const { rows: tables } = await this.#client.query<Owned & { triggers: string }>(DEFERRED_TRIGGERS);
     for (const { triggers, ...table } of tables) {
       await this.actAsOwnerOf(table);
       await withOwnersPath(this.#client, table)(() => this.#client.query(`SET CONSTRAINTS ${triggers} IMMEDIATE`));
     }
     await this.#free();
-    // No trigger has told a library that keeps in memory what is in its table, as pg_cron its jobs. It reads that anew when the table itself has changed.
+    // Touch the extension tables' pg_class rows. Triggers did not fire, so a library that caches its table, such as
+    // pg_cron, reloads it only on this invalidation.
     if (this.#tablesOfExtensions.size > 0) {
       const tables = [...this.#tablesOfExtensions].map((table) => `to_regclass(${literal(table)})`).join(', ');
       await this.#client.query(`UPDATE pg_class SET relname = relname WHERE oid IN (${tables})`);
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // What these have left for later in their turn: nobody knows whose it is.
+    // Those triggers may have deferred more work, whose owner is unknown. With several owners, run it without
+    // privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : NOBODY);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }
 
-  /** The session is the superuser's again. */
+  /** Returns the session to superuser, and revokes the temporary grants. */
   async #free(): Promise<void> {
     await this.#client.query(FREE);
     await this.#client.query(`${OWN_PATH}; SET LOCAL ROLE none`);
@@ -249,7 +267,10 @@ class Acting implements MergeRole {
   }
 }
 
-/** `ownerGroup`: whose members own the project. `noPassword`: a verifier that no password fits; roles that have it are shown to nobody. */
+/**
+ * `ownerGroup` is the role whose members own the project. `noPassword` is a verifier that matches no password; roles
+ * that have it are hidden from users.
+ */
 export function usersRights(ownerGroup: string, noPassword: string): UsersRights {
   const owner = async (client: Client): Promise<string> => {
     const { rows } = await client.query<{ name: string }>(OWNER, [noPassword, ownerGroup]);

@@ -1,6 +1,6 @@
 /**
- * Roles that theirs has made are made in ours where something is to be theirs or granted to them. Each gets its name and its members, and nothing by which anybody could log in or
- * gain other rights than those that are merged.
+ * Creates a role of the source in the target if a merged object is owned by it or granted to it. The role gets only its
+ * name and its members. It cannot log in, and has no privileges beyond the merged ones.
  */
 import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -34,14 +34,17 @@ export function rolesIn(facts: FactBase): string[] {
   return facts.facts().flatMap(({ id }) => (id.kind === 'role' ? [id.name] : []));
 }
 
-/** That ours lacks. None where theirs has lost one too: it may be the same under another name, and a new role would get what is that one's. */
+/**
+ * Returns the source's new roles that the target lacks. Returns none if the source also lost a role: that may be a
+ * rename, and a new role would take over the old one's objects.
+ */
 export function newRoles({ base, theirs, ours }: Sides): string[] {
   const [was, is, here] = [base, theirs, ours].map((facts) => new Set(rolesIn(facts)));
   if ([...was!].some((name) => here!.has(name) && !is!.has(name))) return [];
   return [...is!].filter((name) => !was!.has(name) && !here!.has(name));
 }
 
-/** For a superuser, in one transaction. `present`: the roles of ours. */
+/** Returns SQL that creates the role, to run as superuser in one transaction. `present` lists the target's roles. */
 export async function creationOf(theirs: Client, role: string, present: readonly string[]): Promise<string> {
   const { rows } = await theirs.query<Membership>(MEMBERSHIPS, [role, present]);
   const byPair = Map.groupBy(inGrantOrder(rows), ({ member, grantor }) => JSON.stringify([member, grantor]));

@@ -1,32 +1,36 @@
 /**
- * What a merge does with each column of each system catalog, in all supported majors. A change in the source branch is
- * merged (applied, or a conflict), reported in a note (unmerged-changes.ts), or irrelevant. catalogs.integration.test.ts
- * compares this table with the catalogs of Postgres, and checks its claims against an oracle.
+ * Classifies each column of each system catalog, in all supported major versions. A change in the source branch is
+ * merged (applied, or a conflict), reported in a note (unmerged-changes.ts), or irrelevant.
+ * catalogs.integration.test.ts compares this table with the catalogs of Postgres, and checks its claims against an
+ * oracle.
  *
- * Column lists are separated by spaces. A column that is merged and also reported is merged except in the reported
- * rows. The column `oid` is always irrelevant: objects are compared by name.
+ * Column lists are separated by spaces. A column that is both merged and reported is merged except in the reported
+ * rows. The column `oid` is always irrelevant, because objects are compared by name.
  */
 
 export interface Catalog {
   /** The object that a row describes, as SQL for its catalog, oid and column number. By default, the row itself. */
   readonly object?: string;
-  /** Is about the cluster, so it can change while no catalog of the database does. */
+  /** Set for a cluster-wide catalog, which can change although no catalog of the database does. */
   readonly isShared?: true;
   readonly merged?: string;
   readonly reported?: readonly Reported[];
-  /** Reported by the code that merges the database itself (merge-database.ts, merge-databases.ts). */
+  /** The columns that the merge of the database's own properties reports (merge-database.ts, merge-databases.ts). */
   readonly reportedWithDatabase?: string;
-  /** Column lists by the reason. */
+  /** Lists of irrelevant columns, keyed by the reason. */
   readonly irrelevant?: Readonly<Record<string, string>>;
 }
 
 export interface Reported {
   readonly columns: string;
-  /** Selects the rows, as `t`, whose object is `o (class, id, part)`. It may also select rows that are merged. */
+  /**
+   * The condition that selects the reported rows. The row is `t`, and its object is `o (class, id, part)`. It may also
+   * select rows that are merged.
+   */
   readonly where: string;
-  /** What the columns are to users. Absent if the whole object is not merged. */
+  /** The user-facing name of what the columns describe. Absent if the whole object is not merged. */
   readonly aspect?: string;
-  /** The merge does apply a change after which the row is no longer selected. */
+  /** Set if the merge does apply a change after which the row no longer matches `where`. */
   readonly isResetMerged?: true;
   /** Stored data is computed with it, so a change that the target lacks is a conflict. */
   readonly isConflict?: true;
@@ -37,7 +41,7 @@ const IS_CREATED = 'o.id >= 16384';
 const IS_OWN = `${IS_CREATED} AND (o.class, o.id) NOT IN (${MEMBERS})
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = o.class AND objid = o.id AND deptype = 'i')`;
 const IS_THIS_DATABASE = '(SELECT oid FROM pg_database WHERE datname = current_database())';
-/** Each session of a merge has a temporary role (users-rights.ts). */
+/** Excludes the temporary role that each session of a merge has (users-rights.ts). */
 const isLasting = (role: string): string => `pg_get_userbyid(${role}) !~ '^strata_merge_[0-9a-f]{16}$'`;
 
 const of = (catalog: string, oid: string, part = '0'): string => `'${catalog}'::regclass, ${oid}, ${part}`;
@@ -167,7 +171,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       confupdtype confdeltype confmatchtype conislocal coninhcount connoinherit conkey confkey confdelsetcols conexclop
       conbin conenforced conperiod`,
     reported: [
-      // Since Postgres 18. The merge only sets and drops NOT NULL.
+      // NOT NULL constraints have their own rows since Postgres 18. The merge only sets and drops NOT NULL.
       whole(
         'conname convalidated connoinherit',
         `${IS_CREATED} AND contype = 'n' AND conrelid <> 0
@@ -202,7 +206,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   pg_default_acl: { merged: 'defaclrole defaclnamespace defaclobjtype defaclacl' },
   pg_depend: {
     object: 'classid, objid, objsubid',
-    // OWNED BY and DEPENDS ON EXTENSION. Other dependencies follow from definitions.
+    // Only OWNED BY and DEPENDS ON EXTENSION are merged directly. Other dependencies follow from definitions.
     merged: 'classid objid objsubid refclassid refobjid refobjsubid deptype',
     reported: [created('extension membership', 'refobjid', `refclassid = 'pg_extension'::regclass AND deptype = 'e'`)],
   },
@@ -325,7 +329,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   },
   pg_seclabel: {
     object: 'classoid, objoid, objsubid',
-    // pg-delta merges the labels of some kinds of objects. Those then have no note.
+    // pg-delta merges the security labels of some kinds of objects, which then get no note.
     reported: [aspect('security label', 'objoid classoid objsubid provider label', 'true')],
   },
   pg_sequence: {
@@ -385,7 +389,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   pg_tablespace: { isShared: true, reported: [whole('spcname spcowner spcacl spcoptions', 'true')] },
   pg_transform: { reported: [whole('trftype trflang trffromsql trftosql')] },
   pg_trigger: {
-    // The name of an internal trigger contains its oid.
+    // Identify an internal trigger by its constraint, because its name contains its OID.
     object: `CASE WHEN tgisinternal THEN 'pg_constraint'::regclass ELSE t.tableoid END,
       CASE WHEN tgisinternal THEN tgconstraint ELSE t.oid END, 0`,
     merged: `tgrelid tgname tgfoid tgtype tgenabled tgconstrrelid tgdeferrable tginitdeferred tgnargs tgattr tgargs
@@ -413,7 +417,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     merged: `typname typnamespace typowner typtype typnotnull typbasetype typtypmod typcollation
       typdefaultbin typdefault typacl`,
     reported: [
-      // Base types and shell types. In other types, these columns follow from the definition.
+      // Report these columns only for base types and shell types. In other types, they follow from the definition.
       whole(
         `typname typowner typlen typbyval typcategory typispreferred typisdefined typdelim typsubscript typelem typinput
           typoutput typreceive typsend typmodin typmodout typanalyze typalign typstorage typcollation typdefault

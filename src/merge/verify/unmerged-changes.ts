@@ -1,6 +1,7 @@
 /**
- * Notes on the catalog columns that a merge only reports (catalogs.ts). They are compared three ways, and then with the
- * target after the merge's statements. So a change that did arrive has no note, and one that the statements lost has.
+ * Builds notes on the catalog columns that a merge only reports (catalogs.ts). They are compared three ways, and then
+ * with the target after the merge's statements. A change that did reach the target therefore gets no note, and a value
+ * that the statements lost gets one.
  */
 import type { Client } from 'pg';
 import type { Conflicts } from '../core/conflicts.ts';
@@ -10,7 +11,7 @@ import { CATALOGS, type Reported } from './catalogs.ts';
 import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
 
 export interface UnmergedChanges {
-  /** For a merge that stopped at a conflict, which a missing object may have caused. */
+  /** The notes for a merge that stopped at a conflict, which an unmerged object may have caused. */
   readonly notesAfterConflict: readonly string[];
   /** Call it when all `statements` have run in the target. It may add conflicts. */
   notesAfter(statements: readonly string[], conflicts: Conflicts): Promise<string[]>;
@@ -33,7 +34,10 @@ const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
   reported.map((rule) => ({ ...rule, catalog })),
 );
 
-/** Call it when names are aligned, and before the first statement. `isSameSchema`: in the base and the source. */
+/**
+ * Call this after the names are aligned and before the first statement. `isSameSchema` says whether the base and the
+ * source have the same schema.
+ */
 export async function readUnmergedChanges(
   sides: MergedSides,
   rights: UsersRights | undefined,
@@ -106,7 +110,7 @@ function notesOn({ rule, base, theirs, ours }: Compared, result: CatalogValues, 
   });
 }
 
-/** Such a role has a note already (new-roles.ts). */
+/** Returns true for a role that the merge creates, which already has a note (new-roles.ts). */
 function isCreatedRole(object: string, statements: readonly string[]): boolean {
   if (!object.startsWith('role ')) return false;
   const name = object.slice('role '.length);
