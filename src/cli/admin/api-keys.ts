@@ -1,4 +1,4 @@
-/** `strata api-keys [list] | create | revoke`: who may call the API. */
+/** `strata api-keys [list] | create | revoke`: manages the keys that grant access to the API. */
 import { Command, Option } from 'commander';
 import type { ApiKey } from '../../api/v2/accounts.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
@@ -59,7 +59,7 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
       }
       const { api } = openPlatform(context, options);
       const asked = options.yes ? undefined : ask();
-      // Of one that is not there the API says so.
+      // An unknown ID skips the confirmation, and the DELETE request reports the error.
       const key = asked && (await api.request('GET /api_keys')).find((each) => String(each.id) === id);
       if (key) await confirm(`Revoke key ${id} (${key.name}) permanently?`, [key.name, id], asked, 'revoked');
       const revoked = await api.request('DELETE /api_keys/:key', { key: id });

@@ -1,4 +1,4 @@
-/** `strata audit`: who changed what by the API or the command line, and what the platform did by itself. */
+/** `strata audit`: shows the audit log, which records changes made through the API or CLI and automatic actions. */
 import type { Command } from 'commander';
 import { type CliContext, type ProjectOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { findProject } from '../client/entities.ts';

@@ -1,4 +1,7 @@
-/** `strata backup DIR`. A platform on one machine writes the backup itself. That of a cluster is pulled by this process. */
+/**
+ * `strata backup DIR`. A single-machine platform writes the backup itself. For a cluster, this process downloads the
+ * backup.
+ */
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';

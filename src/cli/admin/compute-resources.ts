@@ -6,7 +6,7 @@ import type { PlatformClient } from '../client/platform.ts';
 
 const TIMEOUT_MS = 3_000;
 
-/** Undefined if the platform does not answer, or runs an earlier version. */
+/** Returns undefined if the platform does not respond, or runs an earlier version without this route. */
 export async function readComputeResources(api: PlatformClient): Promise<ComputeResources | undefined> {
   try {
     return await api.request('GET /compute_resources', { timeoutMs: TIMEOUT_MS });

@@ -1,4 +1,4 @@
-/** `strata console`: the console in a browser. */
+/** `strata console`: prints a single-use sign-in link for the web console. */
 import type { Command } from 'commander';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 

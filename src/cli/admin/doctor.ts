@@ -1,4 +1,4 @@
-/** `strata doctor`: what is wrong with the platform, and what to do about it. */
+/** `strata doctor`: reports problems with the platform and how to fix them. */
 import { statfs } from 'node:fs/promises';
 import type { Command } from 'commander';
 import type { DoctorReport, Finding } from '../../api/v2/monitoring.ts';
@@ -10,7 +10,7 @@ import { probeServices } from './status.ts';
 import { listProjects } from '../client/entities.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
 
-/** With less left Postgres and storage soon cannot write. */
+/** Minimum free disk space. Below this, writes by Postgres and storage will soon fail. */
 const MIN_FREE_BYTES = 1e9;
 
 export function doctorCommand(context: CliContext, setExitCode: (code: number) => void): Command {
@@ -20,7 +20,7 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
       const platform = openPlatform(context, options);
       const { findings, notes } = await examine(platform, options.fix === true);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
-      // A control plane that does not answer is already among the findings.
+      // Ignore errors here: an unresponsive control plane is already among the findings.
       const { api, file } = platform;
       const versions =
         file === undefined ? [] : await postgresVersions(api, file, await listProjects(api).catch(() => []));
@@ -34,7 +34,9 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
     });
 }
 
-/** What is seen from here is told also when the control plane tells nothing. */
+/**
+ * Combines local checks with the control plane's findings. Local findings are reported even if the API request fails.
+ */
 async function examine(platform: SelectedPlatform, fix: boolean): Promise<DoctorReport> {
   const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
   try {

@@ -1,5 +1,6 @@
 /**
- * `strata logs`: the log files of the platform's processes and of each Postgres. They are read where they lie, so that a platform that does not start can be asked too.
+ * `strata logs`: prints the logs of the platform's processes and of each Postgres. Local log files are read directly,
+ * so the command works even if the platform cannot start.
  */
 import { existsSync, readdirSync } from 'node:fs';
 import { basename, join } from 'node:path';
@@ -38,7 +39,7 @@ export function logsCommand(context: CliContext): Command {
     });
 }
 
-/** The API formats the lines. */
+/** Prints the log of a remote platform. The server formats the lines. */
 async function printRemoteLog(
   context: CliContext,
   api: PlatformClient,
@@ -68,7 +69,7 @@ async function findLog(context: CliContext, wanted: string, options: LogsOptions
   throw new CliError(`endpoint ${id} has no log yet: it has never been started`);
 }
 
-/** `names`: the logs that exist, for the error. */
+/** `names` lists the available logs, for the error message. */
 async function endpointIdOf(
   context: CliContext,
   wanted: string,

@@ -1,4 +1,4 @@
-/** `strata safekeepers [list] | add | remove | replace | cancel | rebuild`: who keeps the WAL. */
+/** `strata safekeepers [list] | add | remove | replace | cancel | rebuild`: manages safekeeper membership. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { describeDamage } from '../../api/files/rebuilt-logs.ts';
@@ -79,7 +79,7 @@ export function safekeepersCommand(context: CliContext): Command {
     .addHelpText('after', '\nExample:\n  $ strata safekeepers replace 3');
 }
 
-/** Begins the change and follows it to its end. */
+/** Starts a membership change and waits until it ends. */
 async function change(context: CliContext, options: CommonOptions, wanted: MembershipChangeRequest): Promise<void> {
   const { api } = openPlatform(context, options);
   const { members } = await api.request('POST /safekeepers/change', { body: { change: wanted } });
@@ -133,7 +133,7 @@ async function rebuildWithout(
   if (failed.length > 0) throw new CliError('could not rebuild the WAL of every branch');
 }
 
-/** Says how far it is whenever that has changed, to people who watch. */
+/** Polls until the membership change ends, and prints the progress whenever it changes. */
 async function ended(
   context: CliContext,
   api: RunningPlatform['api'],

@@ -1,4 +1,4 @@
-/** `strata status`: what runs, where, and how much of it. */
+/** `strata status`: shows the platform's services, their addresses and their resource usage. */
 import { connect } from 'node:net';
 import type { Command } from 'commander';
 import type { ObjectStore } from '../../api/v2/storage.ts';
@@ -19,7 +19,10 @@ import { describeVersions, postgresVersions } from './postgres-versions.ts';
 
 const PAGESERVER = 'pageserver';
 const PROBE_TIMEOUT_MS = 1_000;
-/** One that hangs still takes connections. */
+/**
+ * Timeout for requests that reach the pageserver. A hung pageserver still accepts connections, so a TCP probe is not
+ * enough.
+ */
 const PAGESERVER_TIMEOUT_MS = 3_000;
 const SHOWN_REBUILT_LOGS = 5;
 const SHOWN_LAGS = 10;
@@ -29,10 +32,10 @@ const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   'disk-full': 'the disk is full',
 };
 
-/** What the WAL of the platform's branches waits for. */
+/** Reads how far ingest, upload and offload lag behind each branch's WAL. */
 export type WalLagTool = (platform: RunningPlatform) => Promise<WalLags>;
 
-/** Without `readWalLags` nothing is said of it. */
+/** Without `readWalLags`, the status omits WAL lag. */
 export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Command {
   return platformCommand('status', 'show the state of the platform, its addresses and its services', 'status').action(
     async (options: CommonOptions) => {
@@ -145,7 +148,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
   );
 }
 
-/** The part of the status that the API knows. */
+/** Shows the status of a remote platform, limited to what the API reports. */
 async function showRemoteStatus(context: CliContext, options: CommonOptions, api: PlatformClient): Promise<void> {
   const [health, { nodes }] = await Promise.all([api.health(), api.request('GET /nodes')]);
   const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
@@ -177,7 +180,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   );
 }
 
-/** Null while the platform is starting, and for releases before 0.4.0, which lack the route. */
+/** Returns null while the platform is starting, and for releases before 0.4.0, which lack the route. */
 async function readVersion(api: PlatformClient): Promise<string | null> {
   try {
     return (await api.request('GET /version')).version;
@@ -189,7 +192,7 @@ async function readVersion(api: PlatformClient): Promise<string | null> {
 
 type WalState = 'ok' | 'slowed' | 'stopped' | 'not offloaded' | 'refused' | 'damaged';
 
-/** The JSON output has the keys; the table has the values. */
+/** Display labels of the WAL states. JSON output uses the keys, and table output uses the labels. */
 const WAL_STATE_LABELS: Readonly<Record<WalState, string>> = {
   ok: 'ok',
   slowed: 'throttled',
@@ -199,7 +202,7 @@ const WAL_STATE_LABELS: Readonly<Record<WalState, string>> = {
   damaged: 'corrupt',
 };
 
-/** `slowed` and `stopped`: commits are, as storage lags. */
+/** `slowed` and `stopped` mean that backpressure throttles or blocks commits because storage is lagging. */
 function walState(lag: WalLag, { ingest, keep }: BackpressureLimits): WalState {
   const { notInPagesBytes = 0, notUploadedBytes = 0, isOffloadFailing, failures, damaged } = lag;
   if (failures.length > 0) return 'refused';
@@ -238,13 +241,13 @@ function describeLag(lag: WalLag, name: string, limits: BackpressureLimits, safe
   return `${name} is ${WAL_STATE_LABELS[state]}: ${sizes}${why}${next === undefined ? '' : `; ${next}`}`;
 }
 
-/** What a person should do about a log that is damaged. */
+/** Returns advice for the operator if the timeline's WAL is corrupt on any safekeeper. */
 function nextStep({ damaged }: WalLag, safekeeperCount: number): string | undefined {
   const ids = damaged.map(({ safekeeper }) => safekeeper);
   return ids.length === 0 ? undefined : lostLogAdvice(ids, safekeeperCount);
 }
 
-/** Undefined when there is nothing to be said of it. */
+/** Returns the object store's status, 'no answer' if the request fails, or undefined if the API reports no status. */
 async function readObjectStore(api: PlatformClient): Promise<ObjectStore | 'no answer' | undefined> {
   try {
     const { object_store } = await api.request('GET /object_store', { timeoutMs: PAGESERVER_TIMEOUT_MS });
@@ -255,7 +258,7 @@ async function readObjectStore(api: PlatformClient): Promise<ObjectStore | 'no a
   }
 }
 
-/** What an S3 server was found to do, or is said to, at the platform's start. */
+/** Capabilities of the S3 server, as detected or configured when the platform started. */
 interface ServerAbilities {
   readonly checksums: string;
   readonly conditional_puts: boolean;
@@ -285,7 +288,7 @@ function describeObjectStore(store: ObjectStore, server: ServerAbilities | undef
 export interface ServiceStatus {
   readonly name: string;
   readonly address: string;
-  /** It takes connections, and answers what is asked of it here. */
+  /** True if the service accepts connections and responds to the status requests. */
   readonly up: boolean;
 }
 

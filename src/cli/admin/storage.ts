@@ -1,4 +1,7 @@
-/** `strata storage`: what each branch takes on disk, what of it is its parent's, and what deleting it would free; and what deleted projects still take. */
+/**
+ * `strata storage`: shows each branch's disk usage, how much it shares with its parent, and how much deleting it would
+ * free. Also shows the space that deleted projects still use.
+ */
 import { type Command, Option } from 'commander';
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import type { BranchStorage } from '../../api/v2/storage.ts';
@@ -94,7 +97,7 @@ function labelOf({ label, kind, deleted, recoverable_until: until }: BranchStora
   return `${label} (deleted, ${until === undefined ? 'has child branches' : `recoverable until ${until}`})`;
 }
 
-/** A line for each. */
+/** Returns one line of output for each deleted project. */
 async function storageOfDeleted(api: PlatformClient): Promise<string[]> {
   const projects = await listDeletedProjects(api);
   return Promise.all(

@@ -1,8 +1,8 @@
 /**
- * `strata wal verify | dump | connection-string`: what WAL says, for people, and how others read it. The work is the caller's of the program; here are its
- * options and its output.
+ * Options and output of `strata wal verify | dump | connection-string`, which inspect WAL and give external tools
+ * access to it. The entry point injects the implementations.
  *
- * `dump` prints a record in a line, as pg_waldump does, or a JSON object in a line.
+ * `dump` prints one record per line, in pg_waldump's format or as JSON.
  */
 import { statSync } from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
@@ -41,7 +41,7 @@ export interface WalMismatch {
   readonly lsn: Lsn;
   readonly block?: { id: number; spc: number; db: number; rel: number; fork: number; blk: number };
   readonly reason: string;
-  /** In the page; expected and found are hex. */
+  /** Byte offset of the mismatch in the page. `expected` and `found` are in hex. */
   readonly offset?: number;
   readonly expected?: string;
   readonly found?: string;
@@ -73,12 +73,12 @@ export interface WalVerification extends WalCounts {
 }
 
 export interface DumpFilter {
-  /** The first record is the first that begins here or later. */
+  /** The dump starts with the first record that begins at or after this LSN. */
   readonly startLsn?: Lsn;
-  /** Records that end after this are left out. */
+  /** The dump omits records that end after this LSN. */
   readonly endLsn?: Lsn;
   readonly relation?: { readonly spc: number; readonly db: number; readonly rel: number };
-  /** As rmgrName gives it. */
+  /** Resource manager name, as returned by `rmgrName`. */
   readonly rmgr?: string;
   readonly limit?: number;
 }
@@ -86,13 +86,13 @@ export interface DumpFilter {
 export interface DumpedRecord {
   readonly rmgr: string;
   readonly type: string;
-  /** What the record says besides; may be empty. */
+  /** Details specific to the record type. May be empty. */
   readonly description: string;
   readonly lsn: Lsn;
   readonly endLsn: Lsn;
   readonly prevLsn: Lsn;
   readonly xid: number;
-  /** Without images. */
+  /** Size of the record, excluding full-page images. */
   readonly recordBytes: number;
   readonly totalBytes: number;
   readonly blocks: readonly {
@@ -110,13 +110,13 @@ export type DumpPlace =
   | { readonly kind: 'directory'; readonly path: string }
   | { readonly kind: 'branch'; readonly platform: SelectedPlatform; readonly timelineId: string };
 
-/** What the commands are made of. */
+/** Implementations of the `strata wal` subcommands. */
 export interface WalTools {
   readonly verify: (
     directory: string,
     options: { startLsn?: Lsn; endLsn?: Lsn; onProgress: (progress: WalProgress) => void },
   ) => Promise<WalVerification>;
-  /** Resolves to why there is nothing after the last record; undefined at an end that was asked for. */
+  /** Dumps records and resolves to the reason why reading stopped, or to undefined if it reached the requested end. */
   readonly dump: (
     place: DumpPlace,
     filter: DumpFilter,
@@ -248,7 +248,8 @@ async function findPlace(context: CliContext, place: string | undefined, options
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
   const { params, ...found } = await findBranchPlace(context, place, options);
-  // To ask for its head brings all that is committed into the log. WAL is looked at when things are broken, too.
+  // Requesting the branch's head flushes all committed WAL to the safekeepers. A failure is only a warning, because WAL
+  // must also be readable on a broken platform.
   await found.platform.api.request('GET /projects/:project/branches/:branch/point', params).catch((error: Error) => {
     context.printError(`the latest commits of the branch may be missing: ${error.message}`);
   });
@@ -270,7 +271,7 @@ async function findBranchPlace(context: CliContext, place: string | undefined, o
   return { kind: 'branch', platform, timelineId: branch.timeline_id, params: branchParams(branch) } as const;
 }
 
-/** A line for each safekeeper, 0600: libpq reads it only so. */
+/** Writes a libpq password file with one line per safekeeper. libpq requires mode 0600. */
 function writePassfile(path: string, { safekeepers, user, password }: WalConnection): void {
   const lines = safekeepers.map(({ host, port }) => `${host.replaceAll(':', '\\:')}:${port}:*:${user}:${password}\n`);
   try {
@@ -284,7 +285,10 @@ function writePassfile(path: string, { safekeepers, user, password }: WalConnect
   }
 }
 
-/** Keywords and values, as primary_conninfo and pg_receivewal --dbname take them: of several hosts the next is tried when one does not answer. */
+/**
+ * Builds a keyword/value connection string for `primary_conninfo` or `pg_receivewal --dbname`. It lists every
+ * safekeeper, so libpq tries the next host if one does not respond.
+ */
 function conninfo({ safekeepers, user, password }: WalConnection, passfile: string | undefined): string {
   const hosts = safekeepers.map(({ host }) => host).join(',');
   const ports = safekeepers.map(({ port }) => port).join(',');
@@ -382,7 +386,7 @@ function verificationJson(report: WalVerification): string {
   return JSON.stringify(value, undefined, 2);
 }
 
-/** As pg_waldump prints it (XLogDumpDisplayRecord, XLogRecGetBlockRefInfo). */
+/** Formats a record as pg_waldump does (XLogDumpDisplayRecord, XLogRecGetBlockRefInfo). */
 function recordLine(record: DumpedRecord): string {
   const { rmgr, type, description, recordBytes, totalBytes, xid, blocks } = record;
   const length = `len (rec/tot): ${String(recordBytes).padStart(6)}/${String(totalBytes).padStart(6)}`;

@@ -1,4 +1,4 @@
-/** When a branch expires, as people say it; `strata branches set-expiration`. */
+/** Branch expiration options, and `strata branches set-expiration`. */
 import { type Command, InvalidArgumentError } from 'commander';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
@@ -7,7 +7,7 @@ import { parseTime } from '../client/point.ts';
 
 export interface ExpiryOptions {
   readonly expiresAt?: string;
-  /** In milliseconds. */
+  /** Time until expiration, in milliseconds. */
   readonly expiresIn?: number;
 }
 
@@ -19,7 +19,7 @@ export function withExpiry(command: Command): Command {
     .option('--expires-in <time>', 'delete automatically after this duration, such as 90m, 36h or 7d', timeMs);
 }
 
-/** As the API takes it; undefined where nothing was said. */
+/** Returns the expiration time in the API's format, or undefined if neither option was given. */
 export function expiresAt(options: ExpiryOptions, context: CliContext): string | undefined {
   const { expiresAt: at, expiresIn: inMs } = options;
   if (at !== undefined && inMs !== undefined) {
@@ -37,7 +37,7 @@ export function setExpirationCommand(context: CliContext): Command {
     .argument('<branch>', 'name or ID of the branch')
     .option('--never', 'remove the expiration time')
     .action(async (wanted: string, options: ProjectOptions & ExpiryOptions & { readonly never?: true }) => {
-      // Neon's command line says never so.
+      // Neon's CLI uses `--expires-at null` for "never".
       const isNever = options.never === true || options.expiresAt === 'null';
       const time = isNever ? null : expiresAt(options, context);
       if (time === undefined)

@@ -1,4 +1,7 @@
-/** `strata branches create | at | list | rename | set-default`; the others are in branch-expiry.ts, changes.ts, deleted-branches.ts, restore-branch.ts and schema-diff.ts. */
+/**
+ * `strata branches create | at | list | rename | set-default`. The other subcommands are in branch-expiry.ts,
+ * changes.ts, deleted-branches.ts, restore-branch.ts and schema-diff.ts.
+ */
 import { Command } from 'commander';
 import type { DeletedBranch, UpgradeMethod } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
@@ -78,7 +81,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       };
       const created = await api.request('POST /projects/:project/branches', { project: project.id, body });
       const { branch } = created;
-      // A point of before the parent began is one of the parent's parent.
+      // If the requested point precedes the parent's branch point, the actual parent is an ancestor.
       const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;
       show(context, options, created, () =>
         formatFields([
@@ -106,7 +109,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const names = new Map(branches.map((branch) => [branch.id, branch.name]));
       const isAnyExpiring = branches.some((branch) => branch.expires_at !== undefined);
       const hasSeveralVersions = new Set(branches.map((branch) => branch.pg_version)).size > 1;
-      // The first one of a branch is the one that writes.
+      // Show the state of each branch's first endpoint, which is its read-write endpoint.
       const states = new Map(endpoints.toReversed().map((endpoint) => [endpoint.branch_id, endpoint.current_state]));
       show(context, options, branches, () =>
         formatTable(

@@ -1,6 +1,7 @@
 /**
- * `strata branches changes`: which tables changed, by how many pages, in a branch since it began, between two points of its history, or on both
- * sides since two branches parted. What changed comes from the platform's API, by file numbers; which tables those are, from the branch's catalogs.
+ * `strata branches changes`: shows which tables changed and by how many pages. The range is since the branch was
+ * created, between two points, or on both sides since two branches diverged. The API reports changes by file number,
+ * and the branch's catalogs map the files to tables.
  */
 import type { Command } from 'commander';
 import {
@@ -42,7 +43,7 @@ interface ChangesOptions extends ProjectOptions {
   readonly catalogs: boolean;
 }
 
-/** Of the window that is asked for. */
+/** One end of the requested change window. */
 interface AskedEnd {
   readonly end: 'from' | 'to';
   readonly point: AskedPoint;
@@ -142,7 +143,7 @@ async function readChanges(
   return { branch, ...(await readChangedFiles(readPage, progress)) };
 }
 
-/** Undefined when there are none to be had. */
+/** Looks up the relation names of the changed files. Returns undefined if no names are available. */
 async function namesFor(
   context: CliContext,
   scope: ProjectScope,
@@ -153,7 +154,7 @@ async function namesFor(
 ): Promise<CatalogNames<FileChange> | undefined> {
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
-  // Without a point-in-time compute, only an active opposite branch can name the files that are gone.
+  // Without a point-in-time compute, the names of dropped files can only come from the other branch, if it is active.
   const others =
     own !== undefined && mayWake
       ? await namesOf(context, scope, branch, gone, true, fromLsn)
@@ -161,7 +162,7 @@ async function namesFor(
   return others === undefined ? own : withOldNames(own, others, gone);
 }
 
-/** Every value as Postgres writes it. */
+/** Disables type parsing, so that every value stays in Postgres' text format. */
 const types = { getTypeParser: () => (value: string) => value };
 
 async function namesOf(

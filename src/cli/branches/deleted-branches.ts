@@ -59,7 +59,7 @@ export function recoverCommand(context: CliContext): Command {
     });
 }
 
-/** Their names are free: several may have had the same. */
+/** Finds a deleted branch by name or ID. Deletion frees a name, so several deleted branches can share one. */
 function findDeleted(branches: readonly DeletedBranch[], wanted: string): DeletedBranch {
   const [found, ...others] = branches.filter(({ id, name }) => id === wanted || name === wanted);
   const label = ({ id, name, recovery }: DeletedBranch) => `${name} (${id}, deleted at ${recovery.deleted_at})`;

@@ -22,7 +22,7 @@ interface SharedOptions extends ProjectOptions {
   readonly targetLsn?: string;
   readonly maxWait?: number;
   readonly preserveUnderName?: string;
-  /** False with --no-rules-file. */
+  /** Path of the rules file, or false with `--no-rules-file`. */
   readonly rulesFile?: string | false;
 }
 
@@ -148,12 +148,14 @@ function parseKey(text: string): string[] {
     const values = parseExactly(text);
     if (Array.isArray(values) && values.every((value) => typeof value !== 'object')) return values.map(String);
   } catch {
-    // It is none.
+    // The text is not valid JSON, so treat it as a comma-separated list.
   }
   return text.split(',');
 }
 
-/** Numbers are the texts that were written: JavaScript's own have 16 digits. */
+/**
+ * Parses JSON, but returns numbers as their source text, because JavaScript numbers have only 16 significant digits.
+ */
 function parseExactly(json: string): unknown {
   const asWritten = (_key: string, value: unknown, of?: { readonly source: string }): unknown =>
     typeof value === 'number' ? of!.source : value;
@@ -200,7 +202,7 @@ async function merge(
 ): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
   const resolve = Object.fromEntries(options.resolve.map(parseSettlement));
-  // In an undo, a rule such as `theirs` would discard later writes, so the file must be named.
+  // An undo uses a rules file only if it is named explicitly: a rule such as `theirs` would discard later writes.
   const { rulesFile: named = 'undo' in more ? false : undefined } = options;
   const file =
     named === false || 'fast_forward' in more ? undefined : readRulesFile(context.directory ?? process.cwd(), named);
@@ -231,7 +233,7 @@ async function merge(
     })
     .catch((error: unknown) => {
       if (!(error instanceof CliError)) throw error;
-      // The answer to a merge that did not happen has its conflicts.
+      // The error response of a rejected merge lists its conflicts.
       const refused = error.answer as Partial<MergeAnswer> | undefined;
       if (refused?.conflicts === undefined) {
         for (const note of fileNotes) context.printError(note);
@@ -253,7 +255,7 @@ async function merge(
   show(context, options, answer, () => textOf(answer, told));
 }
 
-/** Without a unit it is milliseconds, as Postgres' own timeouts are. */
+/** Parses a duration. The default unit is milliseconds, as for Postgres timeouts. */
 function parseWait(text: string): number {
   const [, count, unit = 'ms'] = /^(\d{1,9}(?:\.\d+)?) ?(ms|s|min)?$/i.exec(text.trim()) ?? [];
   const ms = Math.round(Number(count) * { ms: 1, s: 1000, min: 60_000 }[unit.toLowerCase() as 'ms']);

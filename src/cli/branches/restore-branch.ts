@@ -1,4 +1,7 @@
-/** `strata branches restore` and `reset`: a branch gets other data in place, and what it was before is kept as a branch. */
+/**
+ * `strata branches restore` and `reset`: replace a branch's data in place, and preserve its previous state as a backup
+ * branch.
+ */
 import type { Command } from 'commander';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
@@ -146,7 +149,7 @@ function sourceOf(
   text: string,
   at: string | undefined,
 ): Source {
-  // A branch's name may have an @ itself.
+  // A branch name may itself contain `@`, so try the whole text as a name first.
   const isWhole = branches.some(({ id, name }) => id === text || name === text);
   const end = isWhole ? -1 : text.lastIndexOf('@');
   const [name, inside] = end === -1 ? [text, undefined] : [text.slice(0, end), text.slice(end + 1)];

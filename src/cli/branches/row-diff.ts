@@ -1,4 +1,7 @@
-/** `strata branches diff`: the rows that a branch has and another, or itself of another time, has not, or has otherwise. */
+/**
+ * `strata branches diff`: shows the rows that differ between two branches, or between two points in one branch's
+ * history.
+ */
 import type { Command } from 'commander';
 import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
 import type { ApiClient, Query } from '../../api/client/api-client.ts';

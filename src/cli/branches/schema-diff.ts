@@ -1,4 +1,7 @@
-/** `strata branches schema-diff`: what a branch's databases have that another's, or its own of another time, have not. */
+/**
+ * `strata branches schema-diff`: shows the schema differences between two branches, or between two points in one
+ * branch's history.
+ */
 import type { Command } from 'commander';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';

@@ -1,4 +1,4 @@
-/** `strata branches upgrade`, and what `branches create --pg-version` shares with it. */
+/** `strata branches upgrade`, and the code that it shares with `branches create --pg-version`. */
 import { type Command, Option } from 'commander';
 import type { Branch, UpgradeMethod, UpgradeReport } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';

@@ -1,14 +1,17 @@
-/** What commands read of the past: a branch as it was at a point, which is a branch of its own for as long as it is read. */
+/** Point-in-time reads for commands: creates a temporary branch at the point, and deletes it afterwards. */
 import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { CliContext, ProjectScope } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
 import { parsePoint, type AskedPoint } from './point.ts';
 
-/** For when this program ends before it could delete the branch. */
+/** Expiration of a temporary branch, in case this process exits before deleting it. */
 const LIFETIME_MS = 24 * 60 * 60 * 1000;
 
-/** Without a point it is the branch itself. `readOnlyId`: with a point, an endpoint there that takes no writes, which would be gone with the branch. */
+/**
+ * Calls `use` with a temporary branch at `at`, or with the branch itself if `at` is undefined. For a temporary branch,
+ * `use` also gets the ID of a read-only endpoint, because any writes would be lost with the branch.
+ */
 export async function withBranchAt<T>(
   context: CliContext,
   scope: ProjectScope,
@@ -31,7 +34,7 @@ export async function withTemporaryBranch<T>(
   point: AskedPoint | undefined,
   use: (branchId: string, readOnlyId: string) => Promise<T>,
 ): Promise<T> {
-  // One that expires itself has no children that live longer.
+  // A child branch cannot expire later than its parent.
   const expiresMs = Math.min(context.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity);
   const created = await api.request('POST /projects/:project/branches', {
     project: project.id,

@@ -1,4 +1,4 @@
-/** Commands about what is in one branch: its databases and roles. */
+/** Shared options and lookup for commands that act on one branch's databases and roles. */
 import type { Command } from 'commander';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';

@@ -1,6 +1,6 @@
 /**
- * The project that commands are about when they name none: `strata use` writes it to `.strata-project` in the folder one stands in, and it counts there and
- * in the folders below. The file is JSON: the project's id, and its name for people.
+ * The default project for commands. `strata use` writes it to `.strata-project` in the working directory, and it
+ * applies there and in subdirectories. The file is JSON with the project's ID and, for display, its name.
  */
 import { readFileSync } from 'node:fs';
 import type { Project } from '../../api/v2/projects.ts';
@@ -13,11 +13,11 @@ export const CURRENT_PROJECT_FILE = '.strata-project';
 
 export interface CurrentProject {
   readonly project: Project;
-  /** What chose it; absent when it is the only one. */
+  /** The option, variable or file that selected the project. Absent if it was chosen as the only project. */
   readonly source?: string;
 }
 
-/** `named`, else STRATA_PROJECT, else what `strata use` chose, else the only one. */
+/** Selects the project from `named`, else STRATA_PROJECT, else the `strata use` file, else the only project. */
 export async function currentProject(
   { environment, directory = process.cwd() }: Surroundings,
   api: PlatformClient,

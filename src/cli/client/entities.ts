@@ -7,14 +7,14 @@ import { CliError } from '../../base/cli-error.ts';
 import type { PlatformClient } from './platform.ts';
 
 const PAGE_SIZE = 400;
-/** In an error's list of what there is. */
+/** Maximum number of names listed in a "not found" error. */
 const SHOWN_NAMES = 20;
 
 export function listProjects(api: PlatformClient): Promise<Project[]> {
   return allProjects(api);
 }
 
-/** Those that can be recovered. */
+/** Lists the deleted projects that can still be recovered. */
 export function listDeletedProjects(api: PlatformClient): Promise<DeletedProject[]> {
   return allProjects(api, { recoverable: true }) as Promise<DeletedProject[]>;
 }
@@ -29,12 +29,12 @@ async function allProjects(api: PlatformClient, filter?: Query<'GET /projects'>)
   }
 }
 
-/** In the order in which they were made. */
+/** Lists branches in creation order. */
 export function listBranches(api: PlatformClient, project: Project): Promise<Branch[]> {
   return allBranches(api, project);
 }
 
-/** Those that can be recovered. */
+/** Lists the deleted branches that can still be recovered. */
 export async function listDeletedBranches(api: PlatformClient, project: Project): Promise<DeletedBranch[]> {
   const branches = await allBranches(api, project, { include_deleted: true });
   return branches.filter((branch): branch is DeletedBranch => 'recovery' in branch);
@@ -61,7 +61,10 @@ export async function listEndpoints(api: PlatformClient, project: Project): Prom
   return (await api.request('GET /projects/:project/endpoints', { project: project.id })).endpoints;
 }
 
-/** By id or name; without either, the only one. `origin`: who names it, where that is not the command line. */
+/**
+ * Finds a project by ID or name. If `wanted` is undefined, returns the only project. `origin` names the source of
+ * `wanted` for error messages, if it is not the command line.
+ */
 export async function findProject(api: PlatformClient, wanted: string | undefined, origin?: string): Promise<Project> {
   const projects = await listProjects(api);
   if (wanted !== undefined) return chooseProject(projects, wanted, 'project', origin);
@@ -73,7 +76,7 @@ export async function findProject(api: PlatformClient, wanted: string | undefine
   throw new CliError(`there are several projects; ${how}: ${projects.map(label).join(', ')}`, 2);
 }
 
-/** By id or name. `kind`: what they are, for the message. */
+/** Picks a project from `projects` by ID or name. `kind` is the noun used in error messages. */
 export function chooseProject(projects: readonly Project[], wanted: string, kind: string, origin?: string): Project {
   const byId = projects.find((project) => project.id === wanted);
   if (byId !== undefined) return byId;
@@ -94,7 +97,7 @@ export function chooseProject(projects: readonly Project[], wanted: string, kind
   return named;
 }
 
-/** By id or name; without either, the default branch. */
+/** Finds a branch by ID or name. Returns the default branch if `wanted` is undefined. */
 export function findBranch(branches: readonly Branch[], wanted: string | undefined): Branch {
   const found = branches.find((branch) =>
     wanted === undefined ? branch.default : branch.id === wanted || branch.name === wanted,
@@ -111,7 +114,7 @@ export function findBranch(branches: readonly Branch[], wanted: string | undefin
   throw new CliError(`there is no branch ${quote(wanted)}${near} ${known}`, 1, { code: 'NOT_FOUND' });
 }
 
-/** `, did you mean "dev"?`, where one of the names is a few letters away. */
+/** Returns a suffix such as `, did you mean "dev"?` if one of `names` is within a small edit distance of `wanted`. */
 function nearest(wanted: string, names: readonly string[]): string {
   const limit = Math.min(3, Math.ceil(wanted.length / 3));
   const distances = names.map((name) => ({ name, distance: distanceOf(wanted.toLowerCase(), name.toLowerCase()) }));
@@ -119,7 +122,7 @@ function nearest(wanted: string, names: readonly string[]): string {
   return best === undefined ? '' : `, did you mean ${quote(best.name)}?`;
 }
 
-/** How many letters must be put in, taken out, changed or swapped with the next. */
+/** Edit distance, counting insertions, deletions, substitutions and transpositions of adjacent characters. */
 function distanceOf(from: string, to: string): number {
   const rows = [Array.from({ length: to.length + 1 }, (_, column) => column)];
   for (let row = 1; row <= from.length; row++) {
@@ -144,7 +147,7 @@ export function label(project: Project): string {
   return project.name === project.id ? project.id : `${project.id} (${project.name})`;
 }
 
-/** By timeline: `project/branch`. */
+/** Maps each timeline ID to a `project/branch` label. */
 export async function branchNames(api: PlatformClient): Promise<Map<string, string>> {
   const { timelines } = await api.request('GET /timelines');
   return new Map(timelines.map((each) => [each.timeline_id, `${each.project_name}/${each.label}`]));

@@ -1,6 +1,4 @@
-/**
- * Finds the running platform through its data directory and calls its API with the key kept there.
- */
+/** Finds the running platform through its data directory, and calls its API with the key stored there. */
 import { existsSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { text } from 'node:stream/consumers';
@@ -23,16 +21,18 @@ import { withTimeLimit } from '../../base/time-limit.ts';
 import { findUpwards } from './find-upwards.ts';
 import { type HttpAnswer, openRequest, sendRequest } from './http-request.ts';
 
-/** Without a `timeoutMs`, a request waits for as long as the platform answers questions about its progress. */
+/** A request without `timeoutMs` fails only after the platform has not responded to progress polls for this long. */
 const SILENCE_MS = 60_000;
-/** Between two notices that a request without progress messages is still running. */
+/** Interval between "still running" notices for a request that has no progress messages. */
 const NOTICE_INTERVAL_MS = 30_000;
 const DEFAULT_DATA_DIRECTORY = '.strata';
 
-/** What a command finds its platform and its project by, when no option names them. */
+/**
+ * The environment and working directory, from which a command finds its platform and project if no option names them.
+ */
 export interface Surroundings {
   readonly environment: NodeJS.ProcessEnv;
-  /** The working directory; by default that of this process. */
+  /** The working directory. Defaults to this process's working directory. */
   readonly directory?: string;
 }
 
@@ -46,13 +46,13 @@ export interface RunningPlatform {
 /** A platform or cluster that was selected by URL has only `api`. */
 export type SelectedPlatform = Pick<RunningPlatform, 'api'> & Partial<RunningPlatform>;
 
-/** `--data-dir`, else STRATA_API_URL, else the data directory that `findDataDirectory` finds. */
+/** Selects the platform from `--data-dir`, else STRATA_API_URL, else `findDataDirectory`. */
 export function selectPlatform(dataDir: string | undefined, surroundings: Surroundings): SelectedPlatform {
   const api = dataDir === undefined ? remoteApi(surroundings.environment) : undefined;
   return api === undefined ? findPlatform(findDataDirectory(dataDir, surroundings)) : { api };
 }
 
-/** Undefined unless STRATA_API_URL is set. */
+/** Returns a client for STRATA_API_URL, or undefined if that variable is not set. */
 export function remoteApi(environment: NodeJS.ProcessEnv): PlatformClient | undefined {
   const { STRATA_API_URL: text, STRATA_API_KEY: key } = environment;
   if (!text) return undefined;
@@ -72,13 +72,16 @@ export function isLocal(platform: SelectedPlatform): platform is RunningPlatform
   return platform.dataDirectory !== undefined && platform.file !== undefined;
 }
 
-/** Where to start a platform: `--data-dir`, else STRATA_DATA_DIR, else `.strata`. */
+/** Returns the data directory in which to start a platform: `--data-dir`, else STRATA_DATA_DIR, else `.strata`. */
 export function chooseDataDirectory(option: string | undefined, environment: NodeJS.ProcessEnv): string {
   if (option === '') throw new CliError('--data-dir must not be an empty string', 2);
   return option ?? (environment['STRATA_DATA_DIR'] || DEFAULT_DATA_DIRECTORY);
 }
 
-/** Where a platform is: as above, but `.strata` from the folders above too, else the one of this user that runs, wherever it is. */
+/**
+ * Finds an existing platform's data directory: `--data-dir`, else STRATA_DATA_DIR, else `.strata` in the working
+ * directory or an ancestor, else the directory of the user's only running platform.
+ */
 export function findDataDirectory(
   option: string | undefined,
   { directory = process.cwd(), environment }: Surroundings,
@@ -103,7 +106,10 @@ function runningPlatforms(environment: NodeJS.ProcessEnv): readonly string[] {
   });
 }
 
-/** Throws with what to do when the directory is not a platform's, or nothing runs there. */
+/**
+ * Returns the platform running in `directory`. Throws an error with a hint if it is not a data directory, or if the
+ * platform is stopped.
+ */
 export function findPlatform(directory: string): RunningPlatform {
   const dataDirectory = resolve(directory);
   if (!existsSync(dataDirectory)) {
@@ -140,7 +146,7 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
   /** Receives the progress of slow requests. */
   onProgress: (text: string) => void = () => {};
   readonly #key: string;
-  /** Undefined: the platform was selected by URL. */
+  /** Undefined if the platform was selected by URL. */
   readonly #dataDirectory: string | undefined;
 
   constructor(origin: string, key: string, dataDirectory: string | undefined) {
@@ -278,7 +284,10 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     }
   }
 
-  /** Any response shows that the platform is at work: 404 means only that it has no message. */
+  /**
+   * Returns a function that polls the request's progress. Any response shows that the platform is alive: a 404 only
+   * means that there is no progress message.
+   */
   #follow(id: string, name: string, signal: AbortSignal): () => Promise<boolean> {
     const startedMs = performance.now();
     let shownMs = startedMs;
@@ -298,7 +307,7 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
   }
 }
 
-/** Undefined for what is no JSON. */
+/** Returns undefined if `text` is not valid JSON. */
 function parsed<T>(text: string): T | null | undefined {
   try {
     return JSON.parse(text) as T;

@@ -1,4 +1,4 @@
-/** The storage of a cluster, through its API (api/v2/tools.ts). */
+/** Accesses a cluster's storage through its API (api/v2/tools.ts). */
 import assert from 'node:assert/strict';
 import { relayedPageserver, type WalStream } from '../../api/cluster/storage-tools.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
@@ -55,7 +55,7 @@ export function remotePageserver(api: PlatformClient): PageserverClient {
       return await api.request('POST /timelines/:timeline/lease', { timeline: timelineId, body });
     } catch (error) {
       if (!(error instanceof CliError)) throw error;
-      // The code decides whether the caller retries.
+      // Preserves the error code, which determines whether the caller retries.
       const code = (Object.keys(errorTable) as ErrorCode[]).find((each) => publicCode(each) === error.code);
       throw new StrataError(code ?? 'unavailable', error.message, { cause: error });
     }

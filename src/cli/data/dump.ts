@@ -1,4 +1,4 @@
-/** `strata dump`: a branch as pg_dump writes it, with a pg_dump that reads it whatever the machine has. */
+/** `strata dump`: dumps a branch with pg_dump. Uses the bundled pg_dump if the machine has no compatible one. */
 import { createWriteStream, rmSync } from 'node:fs';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
@@ -36,7 +36,7 @@ dump is consistent. A sharded database is read from a temporary branch.`,
   ],
 };
 
-/** `dumpArguments`: what stood after `--` on the command line. */
+/** `dumpArguments` are the arguments after `--` on the command line. */
 export function dumpCommand(context: CliContext, dumpArguments: readonly string[]): Command {
   return withTarget(projectCommand('dump', 'dump a database of a branch with pg_dump', HELP))
     .usage('[options] [branch] [-- pg_dump arguments]')
@@ -49,7 +49,7 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
     )
     .action(async (wanted: string | undefined, options: DumpOptions) => {
       const scope = await openProject(context, options);
-      // A branch that is made for the dump goes with it.
+      // Handle signals by aborting the dump, so that any temporary branch is still deleted.
       const interrupted = new AbortController();
       for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP']) {
         process.once(name, () => interrupted.abort(new CliError('interrupted')));
@@ -77,7 +77,8 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
         const shards = await scope.api.request('GET /projects/:project/branches/:branch/shards', params);
         const isSharded = shards.database === databaseOf(uri);
         if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
-        // Shards have no common snapshot, but nobody writes to a new branch.
+        // Shards have no common snapshot. Dump a new temporary branch, which has no writers and is therefore
+        // consistent.
         await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>
           dump(branch, await connectionUri(scope, copyId, options), true),
         );
@@ -95,13 +96,13 @@ function withScatter(uri: string): string {
   return url.href;
 }
 
-/** These need a cursor or a snapshot over all shards. */
+/** Rejects the pg_dump options that need a cursor or a snapshot across all shards. */
 function rejectUnroutable(dumpArguments: readonly string[]): void {
   const option = dumpArguments.find((each) => UNROUTABLE.test(each));
   if (option !== undefined) throw new CliError(`cannot dump a sharded database with ${option}: leave it out`, 2);
 }
 
-/** The file has its name only when it is whole. */
+/** Writes to a temporary file and renames it, so that `file` never holds a partial dump. */
 async function writeFile(file: string, dump: AsyncIterable<Buffer>): Promise<void> {
   const partial = `${file}.partial`;
   try {

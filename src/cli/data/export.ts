@@ -1,5 +1,6 @@
 /**
- * `strata export`: a vanilla data directory of a branch. The work is the caller's of the program; here are the command's options and output.
+ * Options and output of `strata export`, which writes a branch as a standard Postgres data directory. The entry point
+ * injects the implementation.
  */
 import type { Command } from 'commander';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
@@ -132,7 +133,7 @@ function askedPoint(context: CliContext, { lsn, at }: ExportOptions): AskedPoint
   return { kind: 'lsn', value: lsn };
 }
 
-/** It stands in pg_hba.conf. */
+/** Validates the superuser's name, which is written into pg_hba.conf. */
 function assertRoleName(name: string): void {
   if (name !== '' && Buffer.byteLength(name) <= 63 && !/["\u0000-\u001f]/.test(name) && !name.startsWith('pg_')) return;
   const rule =

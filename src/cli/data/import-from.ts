@@ -1,9 +1,9 @@
 /**
- * `strata import --from`: a dump, of a server that pg_dump reads meanwhile or of a file, into a new project or a branch. It flows from one to the other and is kept
- * nowhere; the source is only read.
+ * `strata import --from`: restores a dump file, or the pg_dump output of a running server, into a new project or an
+ * existing branch. The dump is streamed and never stored. The source is only read.
  *
- * Passwords are in no program's arguments, which other users of the machine can read. One in our own is taken out of the process' title as soon as it is
- * read (main.ts).
+ * Passwords are never passed as program arguments, which other users of the machine can read. main.ts removes a
+ * password in this process's own arguments from the process title as soon as it is read.
  */
 import { withClient } from '../projects/connect.ts';
 import { type CliContext, openPlatform } from '../client/context.ts';
@@ -89,7 +89,7 @@ async function copy(
   };
   signal.throwIfAborted();
   const restored = await withClient(target.uri, (client) => {
-    // Ends whatever the server is at.
+    // Closing the connection aborts the statement in progress.
     signal.addEventListener('abort', () => void client.end(), { once: true });
     return restore(client, readScript(script()), (table, tableCount) => advance({ table, tableCount }));
   }).catch((error: unknown) => {
@@ -106,7 +106,10 @@ function progressLine(source: ImportSource, { bytes, table, tableCount }: Progre
   return `${tableCount} of ${formatCount(source.tables, 'table')}, ${size}, ${speed}${current}`;
 }
 
-/** What to tell of a failure, after what was made for it is removed. The source was only read. */
+/**
+ * Cleans up after a failed import, and returns the error to report. Deletes a newly created project unless `--keep` is
+ * set.
+ */
 async function undone(
   platform: SelectedPlatform,
   options: ImportOptions,

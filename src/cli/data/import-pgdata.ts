@@ -1,4 +1,7 @@
-/** `strata import --pgdata`: the platform reads the directory; this begins it, follows it and tells what came of it. */
+/**
+ * `strata import --pgdata`: starts the import, polls its progress and reports the result. The platform reads the data
+ * directory.
+ */
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { DataImportResponse } from '../../api/v2/imports.ts';

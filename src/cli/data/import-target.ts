@@ -1,4 +1,4 @@
-/** Where `strata import --from` restores into: a new project, or a database of a branch. */
+/** The target of `strata import --from`: a new project, or a database of an existing branch. */
 import type { Client } from 'pg';
 import type { Project } from '../../api/v2/projects.ts';
 import { connectionUri, withClient } from '../projects/connect.ts';
@@ -20,7 +20,7 @@ import type { SelectedPlatform } from '../client/platform.ts';
 import type { RestoreError } from '../../pg-tools/restore-errors.ts';
 
 export interface Target {
-  /** With the Postgres version of the target branch. */
+  /** The project, with `pg_version` set to that of the target branch. */
   readonly project: Project;
   readonly isNew: boolean;
   readonly uri: string;
@@ -29,7 +29,7 @@ export interface Target {
   readonly notes: readonly string[];
 }
 
-/** What users made; members of extensions are not theirs. */
+/** Finds a few user-created objects, excluding members of extensions. */
 const CONTENT_QUERY = `
   SELECT name FROM (
     SELECT format('%I.%I', nspname, relname) AS name, 'pg_class'::regclass AS classid, c.oid FROM pg_class AS c
@@ -74,7 +74,7 @@ export async function openTarget(
       project: {
         name: options.name,
         pg_version: pgVersion,
-        // Should everything end meanwhile, nobody takes what is left for the whole.
+        // Mark the project as incomplete, so that a partial import is not mistaken for a finished one after a crash.
         ...(options.keep ? {} : { incomplete: true }),
         branch: { role_name: options.role, database_name: database },
       },
@@ -95,7 +95,7 @@ function targetOf(project: Project, uri: string, isNew: boolean, notes: readonly
   };
 }
 
-/** The source's own major when there is one, else the next above, else the newest. */
+/** Chooses the source's major version if it is available, else the next higher one, else the newest. */
 function chooseVersion(
   platform: SelectedPlatform,
   options: ImportOptions,
@@ -114,7 +114,7 @@ function chooseVersion(
   return { pgVersion, notes: [`the source is Postgres ${major}, but the project uses the older version ${pgVersion}`] };
 }
 
-/** A database that has something is only restored into when that is said. */
+/** Throws if an existing target database is not empty, unless `--into-nonempty` is set. */
 export async function assertEmpty(target: Target, options: ImportOptions): Promise<void> {
   if (target.isNew || options.intoNonempty) return;
   const content = await withClient(
@@ -131,15 +131,18 @@ export async function assertEmpty(target: Target, options: ImportOptions): Promi
 
 export interface TargetDatabase {
   readonly encoding: string;
-  /** How it differs from the source's, for people. */
+  /** Human-readable differences from the source database. */
   readonly notes: readonly string[];
-  /** What of the source's properties could not be made. */
+  /** Properties of the source database that could not be applied. */
   readonly refused: readonly RestoreError[];
-  /** When all is restored. */
+  /** Applies the remaining database properties. Call it after the restore has finished. */
   finish(): Promise<void>;
 }
 
-/** A new database is made as the source is; how one that exists differs is told. */
+/**
+ * Prepares the target database. A new database gets the source's properties. For an existing database, the differences
+ * are only reported.
+ */
 export async function openDatabase(source: ImportSource, target: Target): Promise<TargetDatabase> {
   const { database: name, isNew } = target;
   const connect = <T>(database: string, use: (client: Client) => Promise<T>): Promise<T> => {
@@ -164,7 +167,8 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
     const names = [...new Set(different.map(({ kind, name: of }) => (kind === 'SETTING' ? of : kind)))].join(', ');
     notes.push(`not applied to the existing database: ${names}; set them with ALTER DATABASE or GRANT if needed`);
   }
-  // Functions that are called meanwhile may need the settings. The others might keep us out, or keep the rows out.
+  // Apply settings before the restore, because functions that run during it may need them. Defer
+  // `default_transaction_read_only` and the other properties, which could block our connections or writes.
   const isEarly = ({ kind, name: of }: PropertyStatement): boolean =>
     kind === 'SETTING' && !of.startsWith('default_transaction_read_only');
   await make(different.filter(isEarly));

@@ -1,4 +1,7 @@
-/** Sends a stopped Postgres data directory to a cluster. The pageserver then checks it as it does on one machine. */
+/**
+ * Uploads a stopped Postgres data directory to a cluster. The pageserver then validates it as it does on a single
+ * machine.
+ */
 import { createReadStream, existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { UploadEntry } from '../../api/v2/tools.ts';
@@ -14,7 +17,10 @@ const PART_ENTRIES = 1_000;
 const NEEDED =
   /^(base|global|pg_(?!log$)[a-z_]+|PG_VERSION|postgresql(\.auto)?\.conf|backup_label|tablespace_map|\w+\.signal)$/;
 
-/** `use` gets the name by which the cluster knows the copy. The copy is discarded if anything fails. */
+/**
+ * Uploads the directory and calls `use` with the name of the uploaded copy in the cluster. The copy is discarded if
+ * anything fails.
+ */
 export async function withUpload<T>(
   api: PlatformClient,
   directory: string,
@@ -33,7 +39,7 @@ export async function withUpload<T>(
     }
     return await use(upload.data_directory);
   } catch (error) {
-    await api.request('DELETE /uploads/:id', { id: upload.id }).catch(() => {}); // It also expires.
+    await api.request('DELETE /uploads/:id', { id: upload.id }).catch(() => {}); // An abandoned upload also expires.
     if (error instanceof CliError) throw error;
     throw new CliError(`could not read ${directory}: ${(error as Error).message}`, 1, { cause: error });
   }

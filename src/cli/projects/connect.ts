@@ -19,8 +19,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { parsePoint, POINT_FORMS } from '../client/point.ts';
 import { parameterOfVariable } from '../../pg-tools/source/connection-parameters.ts';
 
-/** A branch may have to wake first. */
-/** As long as the proxy waits for a wake. */
+/** Allows time for a suspended endpoint to wake. Equals the proxy's wake timeout. */
 const CONNECT_TIMEOUT_MS = 600_000;
 const LOOPBACK = '127.0.0.1';
 
@@ -49,13 +48,14 @@ export function connectionStringCommand(context: CliContext): Command {
   command.option('--at <point>', `connect read-only to a past state of the branch: ${POINT_FORMS}`);
   return withTarget(command).action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
     const point = options.at === undefined ? undefined : parsePoint(options.at, context);
-    // An address of its own leads to the endpoint as it is, before anybody reads what else a client says in TLS.
+    // Use the shared host for a point in time. An endpoint's own address routes to the current state before the proxy
+    // can read the startup options, which TLS encrypts.
     const scope = await openProject(context, options);
     const sharedHost = async (): Promise<string> =>
       scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
     const host = options.host ?? (point === undefined ? undefined : await sharedHost());
     const present = await connectionUri(scope, wanted, { ...options, host });
-    const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? ''); // A space would end the option.
+    const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? ''); // A space would end the startup option.
     const uri =
       point === undefined ? present : present.replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);
     if (point?.shownTime !== undefined) context.printError(`as of ${point.shownTime}`);
@@ -63,7 +63,7 @@ export function connectionStringCommand(context: CliContext): Command {
   });
 }
 
-/** `psqlArguments`: what stood after `--` on the command line. Resolves to psql's exit code through `setExitCode`. */
+/** `psqlArguments` are the arguments after `--` on the command line. psql's exit code is passed to `setExitCode`. */
 export function psqlCommand(
   context: CliContext,
   psqlArguments: readonly string[],
@@ -84,12 +84,13 @@ export function psqlCommand(
       const runOwnShell = async (environment: NodeJS.ProcessEnv): Promise<number> => {
         const { runShell, SHELL_SCRIPT } = await import('../shell/shell.ts');
         if (options.at === undefined) return runShell(psqlArguments, environment);
-        // A signal or a closed pipe ends the shell's process. This process must remain to delete the temporary branch.
+        // Run the shell in a child process. A signal or a closed pipe ends the shell's process, and this process must
+        // survive to delete the temporary branch.
         const nodeArguments = [...process.execArgv, SHELL_SCRIPT, ...psqlArguments];
         return (await context.runProgram(process.execPath, nodeArguments, environment))!;
       };
       const open = async (target: string | undefined): Promise<void> => {
-        // In the environment, as everybody on the machine can read arguments.
+        // Pass the connection in the environment, because every user of the machine can read a process's arguments.
         const environment = psqlEnvironment(await connectionUri(scope, target, options), context.environment);
         if (options.at !== undefined) environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${PAST_OPTIONS}`.trim();
         const code = await context.runProgram('psql', psqlArguments, environment);
@@ -116,7 +117,7 @@ export function resetPasswordCommand(context: CliContext): Command {
   );
 }
 
-/** Options that say to what to connect. */
+/** Adds the argument and options that select the branch, role and database to connect to. */
 export function withTarget(command: Command): Command {
   return command
     .argument('[branch]', 'name or ID of the branch, or ID of an endpoint (default: the default branch)')
@@ -134,7 +135,7 @@ export async function connectionUri(
 
 interface Target {
   readonly branch: Branch;
-  /** Undefined: the branch's own. */
+  /** Undefined selects the branch's default endpoint. */
   readonly endpointId: string | undefined;
   readonly databaseName: string;
   readonly roleName: string;
@@ -178,12 +179,13 @@ async function uriOf(
   return uri;
 }
 
-/** A connection string as libpq's environment variables. */
+/** Converts a connection string to libpq environment variables. */
 export function psqlEnvironment(uri: string, environment: NodeJS.ProcessEnv): NodeJS.ProcessEnv {
   const url = new URL(uri);
-  // PGSERVICE or PGHOSTADDR, set for another server, would lead there.
+  // Drop most inherited libpq variables: a PGSERVICE or PGHOSTADDR meant for another server would redirect the
+  // connection.
   const kept = [undefined, 'application_name', 'connect_timeout'];
-  // The user supplies a password that Strata does not store.
+  // If Strata does not store the password, keep the variables through which the user supplies it.
   if (url.password === '') kept.push('password', 'passfile');
   const others = Object.entries(environment).filter(([name]) => kept.includes(parameterOfVariable(name)));
   return {
@@ -198,17 +200,17 @@ export function psqlEnvironment(uri: string, environment: NodeJS.ProcessEnv): No
   };
 }
 
-/** A session of this command's own on a branch. */
+/** Opens a Postgres connection for the CLI's own queries. */
 export async function openClient(uri: string): Promise<Client> {
-  // Most commands need no client, so it is loaded here.
+  // Import lazily, because most commands need no Postgres client.
   const { ExplicitClient } = await import('../../postgres/explicit-client.ts');
   const { passwordOf, targetFromEnvironment } = await import('../shell/connection.ts');
-  // Not as a string, of which the `pg` package does not read every name as it was meant.
+  // Pass explicit fields, because the `pg` package misparses some names in a connection string.
   const target = targetFromEnvironment(psqlEnvironment(uri, process.env));
   const { host, port, user, database, options, sslMode } = target;
   const client = new ExplicitClient({
     ...{ host, port, user, database, options, password: passwordOf(target) },
-    // The certificate is the platform's own: encryption without a check of the name, as libpq does it for sslmode=require.
+    // The platform generates its own certificate, so encrypt without verifying it, as libpq does for `sslmode=require`.
     ssl: sslMode === 'require' ? { rejectUnauthorized: false } : false,
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
     application_name: 'strata',

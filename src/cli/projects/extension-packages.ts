@@ -109,7 +109,7 @@ function withPackageOptions(command: Command): Command {
     );
 }
 
-/** Undefined if no platform is running, as on an agent's host or during an image build. */
+/** Returns undefined if no platform is running, as on an agent's host or during an image build. */
 function localPlatform(context: CliContext, options: CommonOptions): RunningPlatform | undefined {
   if (existsSync(join(chooseDataDirectory(options.dataDir, context.environment), NODE_FILE_NAME))) return undefined;
   try {
@@ -121,7 +121,7 @@ function localPlatform(context: CliContext, options: CommonOptions): RunningPlat
         2,
       );
     }
-    // The platform could not add to directories that another user has created.
+    // Require the platform's own user: the platform could not write to directories that another user creates.
     const { uid } = statSync(join(platform.dataDirectory, PLATFORM_FILE_NAME));
     if (uid === process.geteuid?.()) return platform;
     throw new CliError(`the platform runs with user ID ${uid}: run this command as that user`, 2);
@@ -149,7 +149,7 @@ async function withRequest<T>(
   }
 }
 
-/** Skips a project that is deleted meanwhile. */
+/** Skips any project that is deleted concurrently. */
 async function inEachProject<T>(
   api: PlatformClient,
   use: (api: PlatformClient, project: Project) => Promise<readonly T[]>,

@@ -1,4 +1,4 @@
-/** `strata operations`: what was changed in a project lately, and what came of it. */
+/** `strata operations`: lists a project's recent operations and their outcomes. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import { describeBranch } from '../../api/v2/client-helpers.ts';
@@ -49,7 +49,10 @@ export function operationsCommand(context: CliContext): Command {
     });
 }
 
-/** Resolves when the operation has finished, and rejects when it failed. Its steps have their own time limits. */
+/**
+ * Polls until the operation finishes, and rejects if it fails. There is no timeout here, because the operation's steps
+ * have their own.
+ */
 export async function waitFor(scope: ProjectScope, operation: Operation, context: CliContext): Promise<void> {
   for (let noticeMs = context.now() + NOTICE_INTERVAL_MS; ; await sleep(POLL_INTERVAL_MS)) {
     const { operation: now } = await scope.api.request('GET /projects/:project/operations/:operation', {

@@ -240,7 +240,8 @@ function settingsOf({ enableLogicalReplication, preload }: CreateOptions): Recor
 async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
   const { api, project } = scope;
   for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
-    if (state !== 'active' && pending !== 'active') continue; // One that is starting has the settings of before.
+    // A starting endpoint also needs a restart, because it has the old settings.
+    if (state !== 'active' && pending !== 'active') continue;
     const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', {
       project: project.id,
       endpoint: id,
