@@ -25,7 +25,7 @@ test('a slow request reports its own progress', async (context) => {
   assert.equal(await shown.promise, '40 %');
 });
 
-test('a request without a response names itself and its limit, and says whether it may complete', async (context) => {
+test('a timeout error names the request and its limit, and says whether it may still complete', async (context) => {
   const api = await clientOf(context, () => {});
   await assert.rejects(api.request('POST /projects', { body: { project: {} }, timeoutMs: 50 }), {
     code: 'TIMEOUT',
