@@ -1,4 +1,4 @@
-/** `strata backup` of a cluster. The command runs the same backup as one machine, and reads through the API. */
+/** `strata backup` for a cluster. It runs the single-machine backup code, but reads through the API. */
 import { createWriteStream } from 'node:fs';
 import { buffer } from 'node:stream/consumers';
 import { pipeline } from 'node:stream/promises';
@@ -87,7 +87,7 @@ function remoteStore(api: BackupApi): BackupSource['store'] {
   };
 }
 
-/** The content of a name never changes, so the parts belong together. */
+/** Downloads an object in parts. Objects are immutable, so the parts are consistent. */
 async function* partsOf(api: BackupApi, name: string, signal: AbortSignal | undefined): AsyncGenerator<Buffer> {
   for (let offset = 0; ; offset += OBJECT_PART_BYTES) {
     signal?.throwIfAborted();
@@ -99,7 +99,9 @@ async function* partsOf(api: BackupApi, name: string, signal: AbortSignal | unde
   }
 }
 
-/** The backup continues after `not-found`, because objects and branches are deleted while it runs. */
+/**
+ * Preserves the `not-found` code, which the backup tolerates because objects and branches can be deleted while it runs.
+ */
 function rethrow(error: unknown): never {
   if (!(error instanceof CliError)) throw error;
   if (error.code === publicCode('not-found')) throw new ObjectStoreError('not-found', error.message);
