@@ -1,4 +1,4 @@
-/** The platform's API, as everybody has it under /api/v2. */
+/** The console's client for the public API under /api/v2. */
 import { QueryClient, useQuery } from '@tanstack/preact-query';
 import {
   ApiClient,
@@ -26,7 +26,7 @@ export class ApiError extends Error {
 export const queries = new QueryClient({
   defaultOptions: {
     queries: {
-      // What changes is told by events.
+      // Cached responses never expire, because server events invalidate them.
       staleTime: Infinity,
       refetchOnWindowFocus: false,
       retry: (count, error) => count < 2 && !(error instanceof ApiError),
@@ -88,10 +88,16 @@ export function useApi<Name extends JsonRouteName & `GET ${string}`>(
 }
 
 const RECONNECT_MS = 2_000;
-/** Of all time, at most this part goes into asking again: many branches make long answers, and the platform has other things to do. */
+/**
+ * Maximum fraction of time spent on refetching. With many branches, responses are large and would overload the
+ * platform.
+ */
 const ASKING_PART = 0.2;
 
-/** What is shown of longer times changes less often: such data say how often. */
+/**
+ * Returns true if sampled data is older than half its `stepMs`. Longer time ranges have larger steps, so they are
+ * refetched less often.
+ */
 function isDue({ data, dataUpdatedAt }: { readonly data: unknown; readonly dataUpdatedAt: number }): boolean {
   const { stepMs = 0 } = (data ?? {}) as { readonly stepMs?: number };
   return Date.now() - dataUpdatedAt > stepMs / 2;
@@ -100,7 +106,7 @@ function isDue({ data, dataUpdatedAt }: { readonly data: unknown; readonly dataU
 let isChanged = false;
 let isAsking = false;
 
-/** Has all that is shown asked for again, once for any number of changes meanwhile. */
+/** Refetches all displayed API data. Changes that arrive during a refetch are coalesced into one more refetch. */
 async function askAgain(): Promise<void> {
   isChanged = true;
   if (isAsking) return;
@@ -122,7 +128,7 @@ async function inSight(): Promise<void> {
   }
 }
 
-/** Keeps what is shown as the platform has it. Never ends. */
+/** Subscribes to the platform's events and refreshes the displayed data. Reconnects forever. */
 export async function followChanges(onConnection: (isConnected: boolean) => void): Promise<never> {
   for (;;) {
     try {
@@ -130,7 +136,7 @@ export async function followChanges(onConnection: (isConnected: boolean) => void
       const response = await fetch(path, { headers: { authorization: `Bearer ${currentKey() ?? ''}` } });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       onConnection(response.ok);
-      // Something may have changed while nobody listened.
+      // Refetch, because events may have been missed while disconnected.
       await queries.invalidateQueries({ queryKey: ['api'] }, { cancelRefetch: false });
       for (;;) {
         const { done, value } = await reader.read();
@@ -141,7 +147,7 @@ export async function followChanges(onConnection: (isConnected: boolean) => void
         }
       }
     } catch {
-      // The platform restarts, or the network is away.
+      // The platform is restarting or the network is down, so reconnect.
     }
     onConnection(false);
     await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));

@@ -1,4 +1,4 @@
-/** The console: signs in by the link with which it was opened, then shows the page that the address names. */
+/** Entry point of the console: signs in with the link that opened it, then renders the page for the current URL. */
 import { QueryClientProvider } from '@tanstack/preact-query';
 import { render } from 'preact';
 import { Suspense } from 'preact/compat';
@@ -142,12 +142,12 @@ function Console() {
   );
 }
 
-/** Its id where others are called the same. */
+/** Returns the project's name, or its ID if another project has the same name. */
 function nameAmong(projects: readonly Project[], project: Project | undefined): string | undefined {
   return projects.some(({ id, name }) => name === project?.name && id !== project.id) ? project?.id : project?.name;
 }
 
-/** For who came without a link. */
+/** The page for a visitor who is not signed in. */
 function SignedOut({ problem }: { readonly problem: string | undefined }) {
   return (
     <main class="signed-out">

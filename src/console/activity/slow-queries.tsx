@@ -1,4 +1,4 @@
-/** What takes a database's time, by statement, as pg_stat_statements counts it, which a project has to want. */
+/** Shows a database's slowest statements from pg_stat_statements, which the project must enable. */
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -11,14 +11,14 @@ import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { runSql, SqlFailure } from '../sql/run-sql.ts';
 
 const LIBRARY = 'pg_stat_statements';
-/** Role 10 is the platform's own. */
+/** Excludes role OID 10, which is Strata's own superuser. */
 const STATEMENTS = `
   SELECT query, calls, total_exec_time, mean_exec_time, rows,\
  100 * total_exec_time / nullif(sum(total_exec_time) OVER (), 0)
     FROM pg_stat_statements
     WHERE userid <> 10 AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
     ORDER BY total_exec_time DESC LIMIT 50`;
-/** There is no such table, or its library is not loaded. */
+/** SQLSTATEs meaning that pg_stat_statements is not installed (42P01) or its library is not loaded (55000). */
 const NOT_COUNTED = new Set(['42P01', '55000']);
 
 const LOOK_AGAIN_MS = 200;
@@ -123,7 +123,7 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
   );
 }
 
-/** Until then the Postgres of before may still answer. */
+/** Waits for an operation to finish. Until a restart has finished, the old Postgres may still respond. */
 async function finished(project: string, operation: string): Promise<void> {
   for (;;) {
     const response = await api.request('GET /projects/:project/operations/:operation', { project, operation });

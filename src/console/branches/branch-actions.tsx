@@ -1,4 +1,4 @@
-/** What can be done with a branch, each in a dialog that says what will happen. */
+/** Dialogs for the actions on a branch. Each dialog explains its effect. */
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
@@ -16,11 +16,11 @@ export interface ActionProps {
   readonly project: Project;
   readonly branch: Branch;
   readonly branches: readonly Branch[];
-  /** Chosen on the time axis; undefined is now. */
+  /** The time selected on the time axis, or undefined for now. */
   readonly momentMs: number | undefined;
-  /** Says the moment exactly. */
+  /** The exact LSN of the selected time. */
   readonly lsn?: string | undefined;
-  /** Of the branch to restore from, if one is chosen already. */
+  /** Name of the branch to restore from, if one is preselected. */
   readonly sourceName?: string;
   readonly onClose: () => void;
 }
@@ -35,7 +35,7 @@ export const BRANCH_ACTIONS = {
 
 export type BranchAction = keyof typeof BRANCH_ACTIONS;
 
-/** As commands take it. */
+/** Formats the selected point as a CLI argument. */
 function pointOf({ momentMs, lsn }: ActionProps): string | undefined {
   return momentMs === undefined ? undefined : (lsn ?? new Date(momentMs).toISOString());
 }
@@ -45,9 +45,9 @@ function CreateBranch(props: ActionProps) {
   const [, navigate] = useLocation();
   const [name, setName] = useState('');
   const at = pointOf(props);
-  // A branch of the past is made to look at what was, or to take it back: as it was.
+  // Disjoint sequences default to off for a branch of a past state, which is meant to reproduce that state exactly.
   const [wantsApart, setWantsApart] = useState(at === undefined);
-  // Disjoint sequences serve only merges, which a sharded branch does not have.
+  // Disjoint sequences are only useful for merges, which sharded branches do not support.
   const isSharded = useShards(project.id, branch.id).data?.database !== undefined;
   const isApart = wantsApart && !isSharded;
   const create = async () => {
@@ -186,7 +186,10 @@ function RenameBranch({ branch, onClose }: ActionProps) {
 
 const NAMED = 10;
 
-/** Those that begin in it go first, as a branch keeps what others need. The default branch stays wherever it begins. */
+/**
+ * Deletes a branch after its descendants, because a parent retains the data that its children need. The default branch
+ * is never deleted, even if it is a descendant.
+ */
 function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
   const levels = descendantsOf(
     branches.filter((each) => !each.default),
@@ -196,7 +199,8 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
   const [isAgreed, setIsAgreed] = useState(below.length === 0);
   const remove = async () => {
     const doomed = new Set([branch, ...below].map(({ id }) => id));
-    // Not as the page has them: the first would be gone when a later one is refused.
+    // Check a fresh list before deleting anything. With stale data, a later deletion could be rejected after earlier
+    // ones had succeeded.
     const found = await api.request('GET /projects/:project/branches', {
       project: project.id,
       query: { limit: 10000 },

@@ -1,4 +1,4 @@
-/** A branch's endpoints: the one that writes, and those that only read; each wakes and sleeps by itself. */
+/** Lists a branch's read-write endpoint and its read replicas. Each wakes and suspends independently. */
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
@@ -132,7 +132,7 @@ interface EndpointSettingsProps {
   readonly onClose: () => void;
 }
 
-/** As the API has it: 0 is what the platform was started with. */
+/** In the API, a suspend timeout of 0 means the platform's default. */
 const PLATFORMS_OWN = 0;
 const NEVER = -1;
 
@@ -150,7 +150,7 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const changes = [...changed.map(([name, value]) => `${name}=${value}`), ...gone];
   const sizeChange = size === sizeBefore ? [] : ['--cu', size === '' ? 'none' : size];
   const seconds = isNever ? NEVER : minutes === '' ? PLATFORMS_OWN : Math.round(Number(minutes) * 60);
-  // No command says when an endpoint sleeps.
+  // The CLI has no command that changes the suspend timeout.
   const hasCommand = seconds === before && changes.length + sizeChange.length > 0;
   const save = () =>
     api.request('PATCH /projects/:project/endpoints/:endpoint', {
@@ -208,20 +208,20 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   );
 }
 
-/** As people write it; empty: as large as the machine. */
+/** Formats the endpoint's size for the input field, as `1` or `0.5-2`. Empty means no limit. */
 function sizeOf({ autoscaling_limit_min_cu: least, autoscaling_limit_max_cu: greatest, size_cu: size }: Endpoint) {
   if (size === undefined) return '';
   return least === greatest ? String(least) : `${least}-${greatest}`;
 }
 
-/** What is no number the API refuses. */
+/** Parses a size or range. Non-numeric text is passed through for the API to reject. */
 function readSize(size: string): object {
   const limitOf = (text: string) => (text === '' ? null : Number.isNaN(Number(text)) ? text : Number(text));
   const [least = '', greatest = least] = size.split('-').map((text) => text.trim());
   return { autoscaling_limit_min_cu: limitOf(least), autoscaling_limit_max_cu: limitOf(greatest) };
 }
 
-/** As in postgresql.conf. */
+/** Parses `name = value` lines, as in postgresql.conf. */
 function readSettings(text: string): Map<string, string> {
   const lines = text.split('\n').filter((line) => line.trim() !== '');
   return new Map(

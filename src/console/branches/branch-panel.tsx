@@ -1,4 +1,4 @@
-/** One branch: what it is and takes, how to connect, what can be done with it. */
+/** Panel with one branch's details, storage usage, connection information and actions. */
 import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -22,7 +22,7 @@ interface BranchPanelProps {
   readonly project: Project;
   readonly branch: Branch;
   readonly branches: readonly Branch[];
-  /** Undefined until they are known. */
+  /** The branch's endpoints, or undefined while they are loading. */
   readonly endpoints: readonly Endpoint[] | undefined;
   readonly momentMs: number | undefined;
   readonly onMoment: (momentMs: number | undefined) => void;

@@ -1,4 +1,4 @@
-/** The chosen moment as an LSN, which says it exactly; or the moment of an LSN that is written here. */
+/** An input that shows the LSN of the selected time, or selects the time of an LSN that the user types. */
 import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -8,7 +8,7 @@ import { api } from '../api.ts';
 interface LsnFieldProps {
   readonly branch: Branch;
   readonly momentMs: number | undefined;
-  /** One that was written here. */
+  /** The LSN that the user typed, if any. */
   readonly lsn: string | undefined;
   readonly onChange: (momentMs: number | undefined, lsn: string | undefined) => void;
   readonly onError: (error: unknown) => void;
@@ -33,7 +33,7 @@ export function LsnField({ branch, momentMs, lsn, onChange, onError }: LsnFieldP
       query: { lsn: written },
     });
     const commitMs = Date.parse(point.last_commit_at ?? branch.parent_timestamp ?? branch.created_at);
-    // A moment later that commit is in.
+    // Add a millisecond, so that the selected time includes that commit.
     return onChange(commitMs + 1, point.lsn);
   };
   const commit = () => {

@@ -1,9 +1,9 @@
-/** What a branch takes, and how far back it can be read. */
+/** Fetches a branch's storage usage and its oldest readable point. */
 import { useQuery } from '@tanstack/preact-query';
 import type { BranchStorage } from '../../api/v2/storage.ts';
 import { api } from '../api.ts';
 
-/** It takes a look at every branch, so it is not asked at each change. */
+/** The storage request inspects every branch, so it is cached instead of refetched on each change. */
 const STALE_MS = 30_000;
 
 export function useBranchStorage(projectId: string, branchId: string): BranchStorage | undefined {

@@ -1,4 +1,4 @@
-/** What the API knows of how a branch differs from another, or from itself as it was. */
+/** API calls that compare a branch with another branch, or with its own past state. */
 import {
   type FileChange,
   goneFiles,
@@ -15,12 +15,12 @@ import { type CatalogNames, readCatalogNames } from '../../postgres/relation-nam
 import { api } from '../api.ts';
 import { runSql } from '../sql/run-sql.ts';
 
-/** With what a branch is compared. */
+/** The base of a comparison: another branch, or a past time of the same branch. */
 export type Base =
   | { readonly kind: 'branch'; readonly branch: Branch }
   | { readonly kind: 'moment'; readonly momentMs: number };
 
-/** The same as long as it is the same comparison, whatever else becomes of the branch. */
+/** Returns a cache key for the base, which stays the same when the branch's other fields change. */
 export function keyOf(base: Base): string | number {
   return base.kind === 'branch' ? base.branch.id : base.momentMs;
 }
@@ -28,11 +28,11 @@ export function keyOf(base: Base): string | number {
 export interface ChangedSide {
   readonly branch: Branch;
   readonly tables: readonly TableChange[];
-  /** Why tables have numbers for names. */
+  /** The error that prevented reading table names. Tables are then shown by file number. */
   readonly namesError?: unknown;
 }
 
-/** A unified diff; empty when the schemas are the same. */
+/** Returns the schema differences as a unified diff, which is empty if the schemas are equal. */
 export async function compareSchemas(
   projectId: string,
   branch: Branch,
@@ -54,7 +54,7 @@ export async function compareSchemas(
   return diff;
 }
 
-/** In the branch since the moment, or in both branches since they were one. */
+/** Returns the tables changed in the branch since the base time, or in both branches since they diverged. */
 export async function compareTables(
   projectId: string,
   branch: Branch,
@@ -76,7 +76,7 @@ export async function compareTables(
     try {
       const names = await namesOf(projectId, each, files, signal);
       const gone = goneFiles(files, names);
-      // If the past cannot be read, only the dropped files keep their numbers.
+      // If the past state cannot be read, the dropped files are shown by number.
       const past =
         gone.length === 0 ? undefined : await namesOf(projectId, each, gone, signal, fromLsn).catch(() => undefined);
       const known = past === undefined ? names : withOldNames(names, past, gone);

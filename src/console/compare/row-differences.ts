@@ -1,4 +1,4 @@
-/** Which rows of two branches differ, and how those of one get what the other has. */
+/** Compares the rows of two branches, and restores rows from one to the other. */
 import type { Branch } from '../../api/v2/branches.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
 import { api } from '../api.ts';
@@ -31,7 +31,7 @@ export async function compareRows(
   return databases.flatMap(({ tables }) => tables);
 }
 
-/** Those that are shown, with whose they are. */
+/** Converts a table's differing rows to a result grid, with a first column that names each row's branch. */
 export function rowsOf({ rows }: TableDifference, branchName: string, baseName: string): SqlResult {
   const names = Object.keys(rows[0]?.after ?? rows[0]?.before ?? {});
   const lineOf = (row: NamedCells | undefined, whose: string) =>
@@ -45,7 +45,10 @@ export function rowsOf({ rows }: TableDifference, branchName: string, baseName: 
   };
 }
 
-/** In one transaction: all or nothing, and nothing when somebody has changed the same rows meanwhile. */
+/**
+ * Restores a table's rows from the base in one transaction. Nothing is applied if the same rows were changed
+ * concurrently.
+ */
 export async function bringBack(
   projectId: string,
   branch: Branch,

@@ -1,4 +1,4 @@
-/** What can be done with a database, each in a dialog that says what will happen. */
+/** Dialogs that create, rename and delete a database, and change its owner. */
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -15,7 +15,7 @@ interface ActionProps {
   readonly branch: Branch;
   readonly roles: readonly Role[];
   readonly defaultOwner: string;
-  /** Undefined for a new one. */
+  /** The database to act on, or undefined when creating one. */
   readonly database: Database | undefined;
   readonly use: DatabaseUse | undefined;
   readonly onClose: () => void;

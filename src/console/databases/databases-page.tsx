@@ -15,7 +15,7 @@ import { DATABASE_ACTIONS, type DatabaseAction } from './database-actions.tsx';
 import { readUse } from './database-use.ts';
 import { ROLE_ACTIONS, type RoleAction } from './role-actions.tsx';
 
-/** Every cluster has it, and the platform needs it. */
+/** The `postgres` database, which every cluster has and Strata requires. */
 const CLUSTER_DATABASE = 'postgres';
 
 interface DatabasesPageProps {

@@ -1,4 +1,4 @@
-/** What can be done with a role, each in a dialog that says what will happen. */
+/** Dialogs that create a role, reset its password and delete it. */
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -17,7 +17,7 @@ interface ActionProps {
   readonly project: Project;
   readonly branch: Branch;
   readonly databases: readonly Database[];
-  /** Undefined for a new one. */
+  /** The role to act on, or undefined when creating one. */
   readonly role: Role | undefined;
   readonly onPassword: (name: string, password: string) => void;
   readonly onClose: () => void;
@@ -81,7 +81,8 @@ function ResetPassword({ project, branch, role, onPassword, onClose }: ActionPro
       ...branchParams(branch),
       role: name,
     });
-    // The password works only when the operation has finished. It is shown even after a failure, as it is shown once.
+    // The new password works only once the operation has finished. Show it even after a failure, because it cannot be
+    // retrieved later.
     await waitForOperations(project, changed.operations).finally(() => onPassword(name, changed.role.password!));
   };
   return (

@@ -1,4 +1,4 @@
-/** The page that reviews a merge or its undo. Its address names the two branches. */
+/** The page that reviews a merge or its undo. The URL names the two branches. */
 import { Link, useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
@@ -70,7 +70,10 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
   );
 }
 
-/** The default branch has none: after a restore, its parent is its own backup. */
+/**
+ * Returns the default merge target, the source's parent. The default branch has none, because after a restore its
+ * parent is its own backup.
+ */
 function defaultTarget(others: readonly Branch[], source: Branch | undefined): Branch | undefined {
   if (source === undefined || source.default) return undefined;
   return others.find(({ id }) => id === source.parent_id) ?? others.find((branch) => branch.default);

@@ -1,10 +1,10 @@
-/** What a review asks of the API, and the command that does the same. */
+/** Builds the API requests of a merge review, and the equivalent CLI command. */
 import type { MergeRule, MergeSide } from '../../api/row-comparison.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { MergeAnswer, MergeOptions } from '../../api/v2/merges.ts';
 import { api } from '../api.ts';
 
-/** Per table. */
+/** Maximum number of rows listed per table. */
 const LISTED_ROWS = 50;
 const CHANGE_IN_ERROR = /has changed between \S+ and \S+ \((.+)\), so /s;
 
@@ -12,22 +12,22 @@ export interface Review {
   readonly projectId: string;
   readonly source: Branch;
   readonly target: Branch;
-  /** The review is about undoing the last merge of the source into the target. */
+  /** True if the review is for undoing the last merge of the source into the target. */
   readonly isUndo: boolean;
 }
 
 /** The options of a review. Unlike the resolutions of single conflicts, the platform does not store them. */
 export interface Choices {
-  /** Undefined selects all databases. */
+  /** The database to merge, or undefined for all databases. */
   readonly database?: string | undefined;
   readonly prefer?: MergeSide | undefined;
-  /** Keyed by `schema.table.column`. */
+  /** Merge rules, keyed by `schema.table.column`. */
   readonly rules?: Readonly<Record<string, MergeRule>>;
   readonly isFastForward?: boolean;
 }
 
 export interface SourceChange {
-  /** One of the things that changed, such as `rows of public.orders`. */
+  /** An example of what changed, such as `rows of public.orders`. */
   readonly example: string | undefined;
 }
 
@@ -45,14 +45,20 @@ export function requestMerge(
   });
 }
 
-/** The platform stores resolutions for all reviewers, so a merge restates the ones that its preview showed. */
+/**
+ * Runs the merge that a preview showed. It resends the preview's resolutions, because another reviewer may have changed
+ * the stored ones.
+ */
 export function mergeAsShown(review: Review, choices: Choices, shown: MergeAnswer): Promise<MergeAnswer> {
   const { resolved_conflicts: resolved = [], source_lsn: sourceLsn } = shown;
   const resolve = Object.fromEntries(resolved.map((each) => [each.id, each.by_prefer ? null : each.resolution]));
   return requestMerge(review, choices, { source_lsn: sourceLsn, resolve });
 }
 
-/** An LSN also moves without a change, so the platform decides. Whatever keeps it from deciding counts as a change. */
+/**
+ * Asks the platform whether the source has changed, because its LSN can advance without any change. An error counts as
+ * a change.
+ */
 export async function findSourceChange(
   review: Review,
   choices: Choices,
@@ -84,7 +90,7 @@ export function commandOf(
   ];
 }
 
-/** The schema `public` is omitted, and so is the database if the merge has only one. */
+/** Formats a table name, omitting the schema `public`, and the database if the merge has only one. */
 export function nameIn(answer: MergeAnswer, database: string, schema: string, table: string): string {
   const name = [schema === 'public' && table !== '' ? '' : schema, table].filter((part) => part !== '').join('.');
   if (name === '') return `database ${database}`;

@@ -14,7 +14,7 @@ import { FastForwardNotice, FastForwardOffer } from './fast-forward.tsx';
 import { commandOf, mergeAsShown, type Review } from './merge-request.ts';
 import { type Preview, usePreview } from './preview.ts';
 
-/** The error of a preview whose stored resolution does not fit the column's type. */
+/** Matches the preview error for a stored resolution that does not fit the column's type. */
 const INVALID_RESOLUTION = /^conflict (\w+) was resolved with /;
 
 interface ReviewProps {
@@ -80,7 +80,7 @@ export function MergeReview({ review }: ReviewProps) {
   );
 }
 
-/** Notes name the changes that a merge leaves out. */
+/** Describes a merge with nothing to apply. Its notes, if any, list the changes that were left out. */
 function describeEmpty({ source, target, isUndo }: Review, { notes }: MergeAnswer): string {
   if (notes.length > 0) return `No schema or row changes would be applied to ${target.name}. See the notes.`;
   return isUndo
@@ -112,11 +112,14 @@ function DatabaseChoice({ review, preview }: ReviewProps & { readonly preview: P
 interface ActionsProps extends ReviewProps {
   readonly preview: Preview;
   readonly isMerging: boolean;
-  /** Never rejects. After a failure the dialog must close, because it shows the warnings of an outdated preview. */
+  /**
+   * Runs the merge and never rejects. The dialog must also close after a failure, because its warnings are then
+   * outdated.
+   */
   readonly onMerge: (shown: MergeAnswer) => Promise<void>;
 }
 
-/** Stays in view at the bottom of the window. */
+/** The action bar, which stays visible at the bottom of the window. */
 function Actions({ review, preview, isMerging, onMerge }: ActionsProps) {
   const [confirmed, setConfirmed] = useState<MergeAnswer>();
   const { answer, error, failure, isLoading, sourceChange } = preview;
@@ -192,7 +195,7 @@ function Actions({ review, preview, isMerging, onMerge }: ActionsProps) {
 function Completed({ review, answer }: ReviewProps & { readonly answer: MergeAnswer }) {
   const { projectId, source, target, isUndo } = review;
   const heading = useRef<HTMLHeadingElement>(null);
-  // The button that had the focus is gone.
+  // Move the focus to the heading, because the focused button has been removed.
   useEffect(() => heading.current?.focus(), []);
   const merged =
     answer.fast_forward === true

@@ -1,4 +1,7 @@
-/** How a branch's Postgres did in the last hour, day or week. It comes from the platform's notes: to look wakes nobody. */
+/**
+ * The Monitoring page: a branch's Postgres metrics for the last hour, day or week. It reads stored samples, so it wakes
+ * no compute.
+ */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
@@ -155,7 +158,7 @@ interface StorageChartProps {
   readonly moment: ChosenMoment;
 }
 
-/** By the hour: of the last hour alone there would be little to see. */
+/** Charts storage per branch. Samples are hourly, so the chart always covers at least a day. */
 function StorageChart({ project, branches, period, moment }: StorageChartProps) {
   const { data, error } = useQuery({
     queryKey: ['samples', 'storage', project.id],

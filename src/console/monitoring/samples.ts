@@ -1,4 +1,7 @@
-/** What the platform has noted of an endpoint or of its processes (`…/metrics`). It is asked when there is a new sample, and only for what is not here yet. */
+/**
+ * Fetches the metric samples of an endpoint or of the platform's processes (`…/metrics`). Each `sample` event fetches
+ * only the samples that are not cached yet.
+ */
 import { useQuery } from '@tanstack/preact-query';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { EndpointSample, ProcessSample } from '../../api/v2/monitoring.ts';
@@ -13,7 +16,7 @@ export const PERIOD_MS: Readonly<Record<Period, number>> = {
   week: 7 * 24 * 3_600_000,
 };
 
-/** Six minutes of the last hour. */
+/** Minimum number of steps that a chart spans: six minutes in the one-hour view. */
 const STEPS_MIN = 36;
 
 /** A process's sample lacks the fields that only endpoints have. */
@@ -23,9 +26,9 @@ export type SampleField = Exclude<keyof Sample, 'at'>;
 export interface Samples {
   readonly period: Period;
   readonly stepMs: number;
-  /** By the platform's clock. */
+  /** End of the period, by the platform's clock. */
   readonly toMs: number;
-  /** By process; an endpoint's have no name. */
+  /** Samples by process name. An endpoint's samples use the empty name. */
   readonly series: ReadonlyMap<string, readonly Sample[]>;
 }
 
@@ -70,7 +73,10 @@ export function useSamples(source: Endpoint | 'services' | undefined, period: Pe
   });
 }
 
-/** What is shown: all of the period, or since the first sample where there are none before, so that a young platform's lines are not a dot at the edge. */
+/**
+ * Returns the time span to draw: the whole period, or only the time since the first sample. Otherwise a new platform's
+ * lines would be a dot at the edge.
+ */
 export function spanOf({ period, stepMs, toMs }: Samples, [first]: readonly Sample[]): TimeSpan {
   const firstMs = first === undefined ? toMs : Date.parse(first.at);
   return { fromMs: Math.max(toMs - PERIOD_MS[period], Math.min(firstMs, toMs - STEPS_MIN * stepMs)), toMs, stepMs };

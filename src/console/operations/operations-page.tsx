@@ -1,4 +1,4 @@
-/** What the platform has done and does for a project, as it comes. */
+/** The Operations page: a live list of a project's recent operations. */
 import { describeBranch } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';

@@ -1,4 +1,4 @@
-/** Which branch and database a page works on, and how it connects. */
+/** Selects the branch and database that a page works on, and fetches their connection string. */
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -15,17 +15,17 @@ export interface BranchDatabase {
   readonly databases: readonly Database[];
   readonly database: Database | undefined;
   readonly role: string;
-  /** Undefined if the branch is not sharded. */
+  /** Name of the sharded database, or undefined if the branch is not sharded. */
   readonly shardedDatabase: string | undefined;
-  /** The chosen database is the sharded one. */
+  /** True if the selected database is the sharded one. */
   readonly isSharded: boolean;
-  /** Undefined until it is known. */
+  /** The connection string, or undefined while it is loading. */
   readonly uri: string | undefined;
   readonly error: Error | null;
   readonly chooseDatabase: (name: string) => void;
 }
 
-/** Without a branch it is the default one. */
+/** Loads a branch's databases and connection string. Uses the default branch if `branchId` is undefined. */
 export function useBranchDatabase(
   project: Project,
   branchId: string | undefined,
@@ -56,12 +56,12 @@ export function useBranchDatabase(
     },
   );
   const error = list.error ?? catalog.error ?? shards.error ?? connection.error;
-  // Without this, a page could briefly present the figures of one shard as the whole.
+  // Wait for the shard list. Otherwise a page could briefly show one shard's statistics as those of the whole database.
   const uri = shards.data === undefined ? undefined : connection.data?.uri;
   return { branches, branch, databases, database, role, shardedDatabase, isSharded, uri, error, chooseDatabase };
 }
 
-/** By name, as there may be thousands; the default one first. */
+/** Returns options for a branch selector: the default branch first, then the others by name. */
 export function branchOptions(branches: readonly Branch[]): (readonly [id: string, name: string])[] {
   return branches
     .toSorted((a, b) => Number(b.default) - Number(a.default) || names.compare(a.name, b.name))
@@ -72,9 +72,9 @@ const names = new Intl.Collator(undefined, { numeric: true });
 
 interface BranchChoiceProps {
   readonly target: BranchDatabase;
-  /** The page's address with another branch. */
+  /** Returns this page's URL for another branch. */
   readonly pathOf: (branchId: string) => string;
-  /** The page is about all of the branch's databases. */
+  /** Hides the database selector, for a page that covers all of the branch's databases. */
   readonly isOfAllDatabases?: boolean;
 }
 

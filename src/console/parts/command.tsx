@@ -1,4 +1,4 @@
-/** The command that does the same, and text to take along. */
+/** Components that show the CLI equivalent of an action, and copy text to the clipboard. */
 import { createContext } from 'preact';
 import { useContext, useState } from 'preact/hooks';
 import type { EncodedRequest } from '../../api/client/api-client.ts';
@@ -7,7 +7,7 @@ import { quoteForShell } from '../format.ts';
 const SHOWN_MS = 1_500;
 
 interface CopyButtonProps {
-  /** Or what makes it, where it is long. */
+  /** The text to copy, or a function that builds it on demand if it is long. */
   readonly text: string | (() => string);
   readonly label?: string;
 }
@@ -26,10 +26,10 @@ export function CopyButton({ text, label = 'Copy' }: CopyButtonProps) {
   );
 }
 
-/** The project that commands have to name, where there are several. */
+/** The value of `--project` in displayed commands. Set only if there are several projects. */
 export const ProjectOfCommands = createContext<string | undefined>(undefined);
 
-/** Commands that are about what a project has. */
+/** Commands that accept `--project`. */
 const OF_PROJECT = new Set([
   'branches',
   'databases',
@@ -44,13 +44,13 @@ const OF_PROJECT = new Set([
 export function Command({ words }: { readonly words: readonly string[] }) {
   const project = useContext(ProjectOfCommands);
   const isNamed = project === undefined || !OF_PROJECT.has(words[0] ?? '');
-  // What comes after -- is psql's.
+  // Insert `--project` before `--`, because the later arguments belong to psql.
   const end = words.includes('--') ? words.indexOf('--') : words.length;
   const all = isNamed ? words : [...words.slice(0, end), '--project', project, ...words.slice(end)];
   return <ShellCommand text={['strata', ...all].map(quoteForShell).join(' ')} />;
 }
 
-/** For what has no command of its own. */
+/** Shows a curl command, for API calls that have no CLI equivalent. */
 export function ApiCommand({ request }: { readonly request: EncodedRequest }) {
   return <ShellCommand text={`curl -H "Authorization: Bearer $KEY" '${location.origin}${request.path}'`} />;
 }

@@ -1,4 +1,4 @@
-/** Whether a branch is sharded, for the pages that depend on it. */
+/** Loads a branch's shards, for the pages that treat sharded branches differently. */
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import { useApi } from '../api.ts';
 
@@ -15,7 +15,7 @@ export function endpointsOf(endpoints: readonly Endpoint[], branchId: string | u
     .toSorted((a, b) => numberOf(a) - numberOf(b));
 }
 
-/** For an endpoint of a sharded branch. The branch's own endpoints serve the home shard. */
+/** Returns the name of the shard that an endpoint serves. The branch's own endpoints serve the home shard. */
 export function shardNameOf({ shard }: Endpoint): string {
   return shard?.name ?? 's1';
 }

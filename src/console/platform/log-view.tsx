@@ -1,4 +1,4 @@
-/** A log's last lines, and those that come. */
+/** Shows the last lines of a log, and follows new ones. */
 import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { api } from '../api.ts';
@@ -7,7 +7,7 @@ import { Choice } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
 
 const LINES_MAX = 1000;
-/** Closer to the end than this, the newest line stays in sight. */
+/** The view scrolls to new lines only if it is within this distance of the end. */
 const END_PX = 40;
 
 export function LogView() {

@@ -1,4 +1,4 @@
-/** How the platform itself is: who does not answer and what to do, how its processes did, and what they log. */
+/** The Platform page: unresponsive services with next steps, process metrics and logs. */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
 import type { Service } from '../../api/v2/monitoring.ts';
@@ -82,14 +82,14 @@ function Services({ services }: { readonly services: readonly Service[] }) {
   );
 }
 
-/** It compares all that there is, so it is asked when somebody looks. */
+/** Shows the `doctor` findings. The check covers the whole platform, so it runs only on page load or on request. */
 function Findings() {
   const { data, error, refetch, isFetching } = useQuery({
     queryKey: ['doctor'],
     queryFn: async ({ signal }) => {
       const [{ findings }, { object_store: store }] = await Promise.all([
         api.request('GET /doctor', { signal }),
-        // When the pageserver does not answer, the findings say so.
+        // Ignore errors, because an unresponsive pageserver is already among the findings.
         api.request('GET /object_store', { signal }).catch(() => ({
           object_store: null,
         })),

@@ -1,4 +1,7 @@
-/** A database of a server, or a dump, comes into a new project or a branch: what is asked for, and how far those are that were begun. */
+/**
+ * Imports a server's database or a dump into a new project or a branch: the import dialog, and the progress of running
+ * imports.
+ */
 import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
@@ -11,7 +14,7 @@ import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
 
-/** Sent in a few seconds, also over a slow line. */
+/** Size of each uploaded part, small enough to send in a few seconds over a slow connection. */
 const PART_BYTES = 8 * 1024 * 1024;
 const CONFLICT = 409;
 
@@ -25,26 +28,26 @@ async function sendDump(id: string, file: File): Promise<void> {
       });
     }
   } catch (error) {
-    if (error instanceof ApiError && error.status === CONFLICT) return; // Somebody has ended the import.
+    if (error instanceof ApiError && error.status === CONFLICT) return; // The import was cancelled or has ended.
     await api.request('DELETE /database_imports/:import', { import: id }).catch(() => {});
     throw new Error(`Could not upload ${file.name}: ${String(error)}`, { cause: error });
   }
 }
 
-/** A branch that a database goes into; without one it comes into a new project. */
+/** The branch to import into. Without a target, the import creates a new project. */
 export interface ImportTarget {
   readonly project: Project;
   readonly branch: Branch;
 }
 
 export interface Importing {
-  /** For the element that dumps may be dropped on. */
+  /** Event handlers for the element on which dump files can be dropped. */
   readonly dropTarget: Pick<JSX.HTMLAttributes<HTMLDivElement>, 'onDragOver' | 'onDrop'>;
   readonly ask: () => void;
   readonly view: ComponentChildren;
 }
 
-/** For a page that databases can be brought in from: what it shows of them. */
+/** Adds database imports to a page: a drop target, the import dialog and the list of imports. */
 export function useImporting(target?: ImportTarget): Importing {
   const [asked, setAsked] = useState<{ readonly file?: File }>();
   const [error, setError] = useState<unknown>();
@@ -77,9 +80,9 @@ export function useImporting(target?: ImportTarget): Importing {
 
 interface ImportDialogProps {
   readonly target: ImportTarget | undefined;
-  /** One that was dropped on the page. */
+  /** A dump file that was dropped on the page. */
   readonly dropped: File | undefined;
-  /** The file is still on its way when the dialog is gone. */
+  /** Receives the upload's promise, because the upload continues after the dialog closes. */
   readonly onSending: (sent: Promise<void>) => void;
   readonly onClose: () => void;
 }
@@ -174,7 +177,7 @@ function ImportDialog({ target, dropped, onSending, onClose }: ImportDialogProps
   );
 }
 
-/** To know the import by; undefined where the string is of another form. */
+/** Derives a display name for the import. Returns undefined if the connection string is not a URL. */
 function databaseIn(connectionString: string): string | undefined {
   if (!URL.canParse(connectionString)) return undefined;
   const { hostname, pathname } = new URL(connectionString);
@@ -196,7 +199,7 @@ function DatabaseChoice({ target: { project, branch }, value, onChange }: Databa
   return <Choice label="Database" value={value ?? ''} options={options} onChange={onChange} />;
 }
 
-/** All, or those that go into a branch. */
+/** Lists all imports, or only those into `branchId`. */
 function DatabaseImports({ branchId }: { readonly branchId: string | undefined }) {
   const { data } = useApi('GET /database_imports', {});
   const imports = data?.imports.filter((each) => branchId === undefined || each.branch_id === branchId) ?? [];

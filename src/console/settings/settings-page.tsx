@@ -1,4 +1,4 @@
-/** What holds for a whole project, and who may come in. */
+/** The Settings page: project settings, allowed IP addresses and API keys. */
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
 import type { ApiKey } from '../../api/v2/accounts.ts';
@@ -95,7 +95,7 @@ function Form({ title, onSave, children }: FormProps) {
   );
 }
 
-/** Those that open this project. */
+/** Lists the API keys that grant access to this project. */
 function ApiKeys({ project }: { readonly project: Project }) {
   const { data, error } = useApi('GET /api_keys', {});
   const [isCreating, setIsCreating] = useState(false);

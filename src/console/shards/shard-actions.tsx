@@ -1,4 +1,4 @@
-/** Split, undo and cleanup. They can take long, so the page shows their progress instead of the dialog. */
+/** The split, undo and cleanup actions. They can be slow, so their dialog closes and the page shows their progress. */
 import { useEffect, useState } from 'preact/hooks';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
 import type { ShardSummary } from '../../api/v2/shards.ts';
@@ -96,7 +96,7 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
   };
 }
 
-/** The API reports no fraction, so this shows the elapsed time. */
+/** Shows the elapsed time, because the API reports no percentage. */
 function Progress({ text }: { readonly text: string }) {
   const [startedMs] = useState(Date.now);
   const [seconds, setSeconds] = useState(0);

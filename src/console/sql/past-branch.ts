@@ -1,8 +1,11 @@
-/** A branch as it was at a moment: a branch of its own, made when it is first asked for, and deleted when another moment or page comes. */
+/**
+ * A temporary branch for querying a past state. It is created on first use, and deleted when the user selects another
+ * time or leaves the page.
+ */
 import type { Branch } from '../../api/v2/branches.ts';
 import { api } from '../api.ts';
 
-/** For when the browser ends before it could delete it. */
+/** Expiration of the temporary branch, in case the browser closes before deleting it. */
 const LIFETIME_MS = 60 * 60 * 1000;
 
 export class PastBranch {
@@ -20,7 +23,7 @@ export class PastBranch {
           name: `${branch.name} at ${new Date(momentMs).toISOString()} (console)`,
           parent_id: branch.id,
           parent_timestamp: new Date(momentMs).toISOString(),
-          // One that expires itself has no children that live longer.
+          // A child branch cannot expire later than its parent.
           expires_at: new Date(
             Math.min(Date.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity),
           ).toISOString(),
@@ -28,7 +31,7 @@ export class PastBranch {
         endpoints: [{ type: 'read_write' }],
       },
     });
-    this.#created.catch(() => {}); // Told to who asks for it.
+    this.#created.catch(() => {}); // Methods that await the promise report the error.
   }
 
   async connectionString(database: string, role: string): Promise<string> {
