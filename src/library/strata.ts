@@ -1,5 +1,6 @@
 /**
- * The entry point of the package. Everything that it exports is a public promise (docs/reference/library.md).
+ * The entry point of the package. Everything that it exports is public API (docs/reference/library.md).
+ *
  * It runs in the user's process, so it and its imports must work on Node 20, as CommonJS, and on any operating system.
  */
 import { StrataError } from '../base/errors.ts';
@@ -39,6 +40,7 @@ export async function connectStrata(options: ConnectOptions = {}): Promise<Strat
   const api = new HttpClient(origin, key.trim());
   const projectId = await findTestProject(api, options.project);
   const broker = new Broker(api, projectId, sharedHost(origin, projectId));
-  // Runners kill their workers without notice, and a pool in this process would then stay until it expires.
+  // Default to no pool. Test runners kill workers without notice, which would leave the pool's branches until they
+  // expire.
   return strataOf({ ...broker.openSession(), close: () => broker.close() }, 0);
 }

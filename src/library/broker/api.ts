@@ -1,4 +1,4 @@
-/** A client of the HTTP API for any Node from 20 on. It rejects with the API's own error codes. */
+/** HTTP API client that runs on Node 20 and later. It rejects with the API's own error codes. */
 import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
@@ -9,11 +9,14 @@ import { PlatformClock } from './clock.ts';
 
 /** The command line passes its own client, which has no clock. */
 export interface Api extends ApiClient {
-  /** The platform's time. */
+  /** Returns the current time by the platform's clock. */
   nowMs?(): number;
 }
 
-/** A request may have to download a Postgres version, so it waits for as long as the platform answers at all. */
+/**
+ * A request fails only after the platform has been unresponsive for this long, because it may have to download a
+ * Postgres version.
+ */
 const SILENCE_MS = 60_000;
 
 export class HttpClient extends ApiClient {
@@ -52,7 +55,7 @@ export class HttpClient extends ApiClient {
   }
 }
 
-/** For `catch`: turns errors with these codes into undefined. */
+/** Returns a `catch` handler that turns errors with these codes into undefined. */
 export function ignoring(...codes: readonly ErrorCode[]): (error: unknown) => undefined {
   return (error) => {
     if (error instanceof StrataError && codes.includes(error.code)) return undefined;

@@ -4,7 +4,7 @@ import { type Api, ignoring } from './api.ts';
 
 const DEFAULT_NAME = 'strata-tests';
 
-/** `wanted` is a name or an ID. Returns the ID. */
+/** Returns the ID of the test project. `wanted` is a project name or ID. */
 export async function findTestProject(api: Api, wanted: string | undefined): Promise<string> {
   if (wanted === undefined) return provideProject(api, { name: DEFAULT_NAME });
   const ids = await matchingIds(api, wanted);
@@ -30,10 +30,10 @@ export async function provideProject(api: Api, project: { name: string; pg_versi
   return id;
 }
 
-/** Newest first. */
+/** Returns the IDs of the projects that match `wanted`, newest first. */
 async function matchingIds(api: Api, wanted: string): Promise<string[]> {
   const { projects } = await api.request('GET /projects', { query: { limit: 400, search: wanted } });
-  // This is the first request of a connection.
+  // This is a connection's first request, so check here that the server is a Strata API.
   if (!Array.isArray(projects)) throw new StrataError('unavailable', 'the server is not a Strata API: check the URL');
   return projects.filter(({ id, name }) => id === wanted || name === wanted).map(({ id }) => id);
 }

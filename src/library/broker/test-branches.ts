@@ -1,5 +1,5 @@
 /**
- * The branches that a broker creates in one project. Every one expires, so a process that dies leaves nothing behind
+ * The branches that a broker creates in one project. All of them expire, so a process that dies leaves nothing behind
  * permanently. A *held* branch has its expiry renewed until it is deleted or retained.
  */
 import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
@@ -11,18 +11,24 @@ import { sleep } from './clock.ts';
 import type { BrokerHost, Database } from './session.ts';
 
 export const HOUR_MS = 3_600_000;
-/** Long, because a process that is paused in a debugger cannot renew. */
+/** Lifetime of a held branch. It is long because a process paused in a debugger cannot renew it. */
 export const HOLD_MS = HOUR_MS;
-/** A branch is the library's only with both this name and this annotation. Renaming a branch adopts it. */
+/**
+ * The library owns a branch only if it has both a matching name and the `MARK` annotation. A user can take over a
+ * branch by renaming it.
+ */
 const OWN_NAME = /^test-(template|build|failure|lease|kept)-[0-9a-f]{12}/;
 const MARK = 'strata-test';
 const OPERATION_POLL_MS = 20;
-/** The platform deletes a project's branches one at a time, and each has a running compute until its turn. */
+/**
+ * Limits the deletion backlog. The platform deletes a project's branches one at a time, and each compute keeps running
+ * until its turn.
+ */
 const PENDING_DELETIONS_MAX = 8;
 const DIFF_ROWS = 100;
 
 export interface TestBranch extends Branch {
-  /** Undefined if the branch is not the library's. */
+  /** The value of the library's annotation, or undefined if the library does not own the branch. */
   readonly note: string | undefined;
 }
 
@@ -34,9 +40,9 @@ export class TestBranches {
   readonly #api: Api;
   readonly #projectId: string;
   readonly #host: BrokerHost;
-  /** The parent of each held branch. */
+  /** Maps each held branch's ID to its parent's ID. */
   readonly #held = new Map<string, string>();
-  /** Not known to have finished, oldest first. */
+  /** Deletions that may still be in progress, oldest first. */
   readonly #deletions: Change[] = [];
   #catchingUp: Promise<void> | undefined;
   #renewal: Promise<void> | undefined;
@@ -47,7 +53,7 @@ export class TestBranches {
     this.#host = host;
   }
 
-  /** Includes deleted branches that are still recoverable. */
+  /** Lists the project's branches, including deleted ones that are still recoverable. */
   async list(search?: string): Promise<TestBranch[]> {
     const { branches, annotations } = await this.#api.request('GET /projects/:project/branches', {
       project: this.#projectId,
@@ -59,7 +65,7 @@ export class TestBranches {
     }));
   }
 
-  /** Rejects with `conflict` if the name is in use. */
+  /** Creates a held branch with an endpoint. Rejects with `conflict` if the name is in use. */
   async hold(parentId: string, name: string): Promise<Database> {
     await this.#keepPaceWithDeletions();
     const created = await this.#expiring(parentId, HOLD_MS, (expiry) =>
@@ -82,7 +88,7 @@ export class TestBranches {
     }
   }
 
-  /** Leaves a text for other processes, as a branch without an endpoint. */
+  /** Stores a message for other processes, as the annotation of a branch without an endpoint. */
   async leaveNote(name: string, note: string, lifetimeMs: number): Promise<void> {
     const branch = { name, expires_at: this.#after(lifetimeMs) };
     await this.#api.request('POST /projects/:project/branches', {
@@ -91,7 +97,7 @@ export class TestBranches {
     });
   }
 
-  /** Never rejects: the next renewal tries again. */
+  /** Extends the expiry of all held branches. Never rejects, because the next renewal retries. */
   async renewHeld(): Promise<void> {
     for (const id of this.#held.keys()) {
       this.#renewal = this.#update(id, { expires_at: this.#after(HOLD_MS) }).catch(() => {});
@@ -103,7 +109,7 @@ export class TestBranches {
   async retain(id: string, name: string, lifetimeMs: number): Promise<void> {
     const parentId = this.#held.get(id);
     this.#held.delete(id);
-    await this.#renewal; // It must not shorten the new lifetime.
+    await this.#renewal; // A renewal in flight must not overwrite the new lifetime.
     await this.#expiring(parentId, lifetimeMs, (expiry) => this.#update(id, { name, expires_at: expiry }));
   }
 
@@ -111,7 +117,7 @@ export class TestBranches {
     return this.#update(id, { name });
   }
 
-  /** Permanently. The platform stops the compute and frees the space afterwards. */
+  /** Deletes a branch permanently. The platform stops the compute and frees the space asynchronously. */
   async delete(id: string): Promise<void> {
     this.#held.delete(id);
     // A branch that is already deleted has no response body.
@@ -123,7 +129,9 @@ export class TestBranches {
     if (deletion !== undefined) this.#deletions.push(deletion);
   }
 
-  /** An expired branch stays recoverable for days, and uses space until then. */
+  /**
+   * Permanently deletes the library's expired branches, which would otherwise stay recoverable and use space for days.
+   */
   async purgeExpired(branches: readonly TestBranch[]): Promise<void> {
     const expired = branches.filter(({ note, recovery }) => note !== undefined && recovery?.deletion_method === 'ttl');
     for (const { id } of expired) await this.delete(id).catch(() => {}); // The next run tries again.
@@ -146,7 +154,10 @@ export class TestBranches {
     });
   }
 
-  /** A clean shutdown stores exact sequence values and statistics. Without an endpoint, no client can write any more. */
+  /**
+   * Makes a branch immutable. The clean shutdown stores exact sequence values and statistics, and deleting the endpoint
+   * prevents further writes.
+   */
   async freeze({ endpointId }: Database): Promise<void> {
     await this.#finished(
       await this.#api.request('POST /projects/:project/endpoints/:endpoint/suspend', {
@@ -194,7 +205,10 @@ export class TestBranches {
     });
   }
 
-  /** A branch cannot outlive its parent. That rarely matters, so the parent is read only after a rejection. */
+  /**
+   * Sends a request that sets an expiry, which cannot be later than the parent's. That limit rarely applies, so the
+   * parent is read only after a rejection.
+   */
   async #expiring<T>(
     parentId: string | undefined,
     lifetimeMs: number,
@@ -227,7 +241,10 @@ export class TestBranches {
     return (await this.#api.request('GET /projects/:project/connection_uri', { project: this.#projectId, query })).uri;
   }
 
-  /** The platform limits the duration of each operation. */
+  /**
+   * Waits for a change's operations to finish. No timeout is needed, because the platform limits each operation's
+   * duration.
+   */
   async #finished({ operations }: Change): Promise<void> {
     for (let operation of operations) {
       while (operation.status !== 'finished') {
