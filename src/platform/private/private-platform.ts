@@ -24,7 +24,7 @@ export interface PrivatePlatform {
 }
 
 export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): Promise<PrivatePlatform> {
-  // The connection string of a kept database must work after a restart.
+  // Reuse the ports, so that the connection string of a failed test's database works after a restart.
   const [pgPort, pooledPort, httpPort] = await keptPorts(join(dataDir, SESSIONS_DIRECTORY), LOOPBACK, 3);
   const platform = await startPlatform(
     {

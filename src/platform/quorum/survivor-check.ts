@@ -1,11 +1,14 @@
 /**
- * Reads the log of the safekeeper from which a lost one is to be made anew, before anything is decided: what a start of that safekeeper has looked at is only what
- * follows its commit LSN, and disks damage in silence. The copy is checked again, record by record (safekeeper/rebuilt-wal.ts).
+ * Verifies a surviving safekeeper's WAL before it is used for a rebuild. A safekeeper's startup checks only the WAL
+ * after its commit LSN, and disks can corrupt data silently. The copy is verified again, record by record
+ * (safekeeper/rebuilt-wal.ts).
  *
- * Where a record is damaged, the object store and the other survivors are asked for it. Where nobody has it,
- *   - and the pageserver has ingested it, nobody needs it: the log may begin where the pageserver is;
- *   - and the pageserver has not, what can be had ends there.
- * The pageserver took its last record from what was committed. If the survivor's log has no such record there, it is that of a leader who lost, and ends there too.
+ * A corrupt record is requested from the object store and the other survivors. If no intact copy exists:
+ * - If the pageserver has ingested the record, it is not needed, and the WAL may start at the pageserver's LSN.
+ * - Otherwise, the recoverable WAL ends there.
+ *
+ * The pageserver's last record is committed. If the survivor's WAL has a different record there, it came from a deposed
+ * leader, and ends there too.
  */
 import type { RebuildDamage } from '../../api/files/rebuilt-logs.ts';
 import type { TimelineIdentity } from '../../api/safekeeper.ts';
@@ -20,16 +23,16 @@ import type { SurvivorCheck } from './rebuild-plan.ts';
 
 export interface SurvivorCheckOptions {
   readonly timeline: TimelineIdentity;
-  /** The survivor first, then who else may have what is damaged there. */
+  /** WAL sources: the survivor first, then the others that may have intact copies. */
   readonly origins: readonly WalOrigin[];
-  /** Where the survivor's log may be taken from; rejects when its disk is damaged there. */
+  /** Returns the LSN from which the survivor's WAL can be read. Rejects if its disk is corrupt there. */
   readonly resumePoint: () => Promise<Lsn>;
-  /** The survivor's log is on its disk from here on, and ends there. */
+  /** The survivor has WAL on disk from `localStartLsn` to `flushLsn`. */
   readonly localStartLsn: Lsn;
   readonly flushLsn: Lsn;
-  /** End and start of the last record that the pageserver has ingested; not after flushLsn. */
+  /** End and start of the last record that the pageserver has ingested. Not after `flushLsn`. */
   readonly ingested: { readonly endLsn: Lsn; readonly startLsn: Lsn };
-  /** Of what is offloaded without a gap from there on. */
+  /** End of the offloaded WAL that continues from the ingested LSN without a gap. */
   readonly offloadedLsn: Lsn | undefined;
   readonly onRead?: (sizeBytes: number) => void;
 }
@@ -42,7 +45,7 @@ export async function checkSurvivor(options: SurvivorCheckOptions): Promise<Surv
   const onRecord = (record: WalRecord): void => {
     lastCommitMs = commitTimeMs(record, version) ?? lastCommitMs;
   };
-  /** How far all is sound. */
+  /** Verifies a range of WAL, and returns the LSN up to which it is intact. */
   const read = async (
     fromLsn: Lsn,
     endLsn: Lsn,
@@ -81,7 +84,7 @@ export async function checkSurvivor(options: SurvivorCheckOptions): Promise<Surv
   return { startLsn, soundLsn, damage, lastCommitMs };
 }
 
-/** When the record is a commit. */
+/** Returns the commit time of a commit record, and undefined for any other record. */
 export function commitTimeMs(record: WalRecord, version: ReturnType<typeof toPgVersion>): number | undefined {
   if (record.rmid !== RM_XACT) return undefined;
   const xact = parseXactRecord(record, version);
