@@ -22,20 +22,23 @@ const OBJECTS = `
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
 /**
- * Postgres evaluates the conditions of a scan by increasing cost, so it compares the key before all conditions with
- * more than one call. These functions can fail in a single call. At a slightly higher cost, they follow the key too, and
- * never see a row that awaits cleanup.
+ * Postgres evaluates a scan's conditions by increasing cost, so the key comparison precedes every condition with more
+ * than one call. These built-in predicates can fail in a single call. A slightly higher cost makes them follow the key
+ * comparison too, so they never see a row that awaits cleanup.
  */
 const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
     AND prosrc ~ 'regex|like|^jsonb_(bool|path_)'`;
 
-/** Dropping a member would drop the extension, with all functions of users. */
+/**
+ * Detaches the `strata_shards` objects from plpgsql. Otherwise, dropping one would drop the extension, with all user
+ * functions.
+ */
 const LEAVE_EXTENSION = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
     AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards'`;
 
-/** The DO block fails if the extension was dropped. */
+/** Drops the `strata_shards` schema. The final DO block fails if plpgsql was dropped with it. */
 const DROP = `
   ${LEAVE_EXTENSION};
   DROP SCHEMA IF EXISTS strata_shards CASCADE;
@@ -58,7 +61,7 @@ const MARK_EXTENSION_ROUTINES = `
       SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')) ORDER BY place)
     FROM jsonb_array_elements(content::jsonb #> '{catalog,routines}') WITH ORDINALITY AS r (routine, place)))::json`;
 
-/** One transaction. The function of the triggers is replaced in place. */
+/** Upgrades the schema in one transaction. The trigger function is replaced in place. */
 const UPGRADE = `
   SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;
   ${LEAVE_EXTENSION};
@@ -79,7 +82,10 @@ const OBSTACLES = `
   UNION ALL SELECT 'a schema named strata_shards exists: rename it' FROM pg_namespace
     WHERE nspname = 'strata_shards' AND nspowner <> 10`;
 
-/** Resolves to the OID of the database. After an error, the caller must end the session. */
+/**
+ * Installs the `strata_shards` schema, and resolves to the database's OID. After an error, the caller must end the
+ * session.
+ */
 export function install(client: Client, declaration: Declaration): Promise<number> {
   return inTransaction(client, async () => {
     reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
@@ -96,14 +102,14 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
 }
 
 /**
- * Gives a database that an earlier release has sharded the functions and guards of this one. Each shard does this by
- * itself, so the functions must keep serving the routers and agents of that release.
+ * Upgrades a database that an earlier release sharded to this release's functions and guards. Each shard upgrades
+ * independently, so the new functions must keep working for that release's routers and agents.
  */
 export async function upgrade(client: Client): Promise<void> {
   if ((await revisionOf(client)) === 1) await client.query(UPGRADE);
 }
 
-/** Undefined without the schema. */
+/** Returns the revision of the `strata_shards` schema, or undefined if it is not installed. */
 export async function revisionOf(client: Client): Promise<1 | 2 | undefined> {
   const { rows } = await client.query<{ revision: 1 | 2 | null }>(`SELECT CASE
     WHEN pg_catalog.to_regclass('strata_shards.revision_2') IS NOT NULL THEN 2
