@@ -12,13 +12,15 @@ const SMALL_GB = 0.1;
 const COMMIT_INTERVAL_MS = 20;
 
 interface Sample {
-  /** The longest time between two commits of a client that reconnects. */
+  /** The longest gap between two commits of a reconnecting client. */
   readonly pauseMs: number;
   readonly commandMs: number;
   readonly addedMb: number;
 }
 
-/** Two projects take turns. The baseline is the small one. Each round upgrades a new branch. */
+/**
+ * Alternates between a small and a large project, with the small one as the baseline. Each round upgrades a new branch.
+ */
 export async function majorUpgrade({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.3 : 1));
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
@@ -91,7 +93,10 @@ async function upgradeBranch(platform: TestPlatform, projectId: string): Promise
   return { pauseMs, commandMs, addedMb: (historyBytes + unwrittenBytes) / 1e6 };
 }
 
-/** Commits until the first commit after `signal`. A failed connection is an error. */
+/**
+ * Commits in a loop until the first commit after `signal` aborts, and returns the longest gap. A failed connection is
+ * an error.
+ */
 async function longestPauseMs(platform: TestPlatform, uri: string, signal: AbortSignal): Promise<number> {
   let [lastMs, longestMs] = [performance.now(), 0];
   for (;;) {
