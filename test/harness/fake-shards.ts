@@ -1,4 +1,7 @@
-/** The agent's steps of shards in memory, for the world of fake-world.ts. It checks versions, and records its calls. */
+/**
+ * An in-memory fake of the agent's shard operations, for fake-world.ts. It checks layout versions, and records its
+ * calls.
+ */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
 import type { CatalogChange, ComputeSpec } from '../../src/api/control.ts';
@@ -10,26 +13,26 @@ type Decision = Awaited<ReturnType<ComputeShards['decision']>>;
 type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unknown>;
 
 export class FakeShards implements ComputeShards {
-  /** Such as `adopt ep-…`. `drain` and `close` are the drains that do and do not allow reads. */
+  /** The recorded calls, such as `adopt ep-…`. `drain` is a drain that allows reads, and `close` one that does not. */
   readonly calls: string[] = [];
   readonly callsOfVersion7 = new Set<string>();
   /** Runs before each call takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
-  /** The results of the next drains. */
+  /** The blockers that the next drains report, in order. */
   readonly blockers: string[][] = [];
-  /** By timeline: the names of prepared transactions. */
+  /** The names of prepared transactions, by timeline. */
   readonly preparedNames = new Map<string, string[]>();
-  /** By name. The default is `rollback`. */
+  /** Commit decisions by transaction name. The default is `rollback`. */
   readonly decisions = new Map<string, Decision>();
-  /** By timeline: how many more calls of `clean` return false. */
+  /** For each timeline, the number of further calls of `clean` that return false. */
   readonly foreignBatches = new Map<string, number>();
   readonly #specs: Map<string, ComputeSpec>;
   readonly #changeCatalog: ChangeCatalog;
-  /** By the name of their prepared transactions. */
+  /** Pending catalog changes, by the name of their prepared transaction. */
   readonly #changes = new Map<string, CatalogChange>();
   readonly #closed = new WeakSet<ComputeSpec>();
 
-  /** `specs` are those of the running computes. */
+  /** `specs` holds the specs of the running computes. */
   constructor(specs: Map<string, ComputeSpec>, changeCatalog: ChangeCatalog) {
     this.#changeCatalog = changeCatalog;
     this.#specs = specs;

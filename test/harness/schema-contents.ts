@@ -1,11 +1,14 @@
-/** All that the schemas `s1`, `s2`, … of a database have, as text: the oracle of merges. */
+/**
+ * Dumps the definitions and rows of the schemas `s1`, `s2`, … of a database as text. The merge tests use it as their
+ * oracle.
+ */
 import type { Client } from 'pg';
 
 const OF = `JOIN pg_namespace n ON nspname ~ '^s\\d' AND n.oid =`;
 const TABLES = `SELECT nspname, relname, c.oid::regclass::text FROM pg_class c ${OF} relnamespace WHERE relkind = 'r'`;
 const grants = (acl: string): string =>
   `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) FROM aclexplode(${acl}))`;
-/** The manual says that an identity whose index was dropped is the same as NOTHING. */
+/** According to the Postgres manual, a replica identity whose index was dropped behaves like NOTHING. */
 const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
   THEN 'n' ELSE relreplident END`;
 const DEFINITIONS = [
@@ -30,10 +33,10 @@ const DEFINITIONS = [
     FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid ${OF} relnamespace`,
 ].map((each) => `SELECT nspname::text, ${each}`);
 
-/** Of each schema every definition and every row, in an order of its own. */
+/** Returns every definition and every row of each schema, sorted. */
 export async function contentsOf(client: Client): Promise<Map<string, string[]>> {
   const read = async (text: string) => (await client.query<string[]>({ text, rowMode: 'array' })).rows;
-  // Each cell as Postgres writes it: jsonb would make the same of some that are not.
+  // Use json, which keeps each value's text form. jsonb would make some distinct values equal.
   const rows = (await read(TABLES)).map(
     ([schema, name, sql]) =>
       `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) FROM json_each(to_json(all_cells)))::text FROM ONLY ${sql} AS all_cells`,
@@ -42,7 +45,7 @@ export async function contentsOf(client: Client): Promise<Map<string, string[]>>
   return new Map(Array.from(bySchema, ([schema, lines]) => [schema, lines.map(([, line]) => line!).sort()]));
 }
 
-/** Undefined: there is none. */
+/** Describes the lines that differ, or returns undefined if the lists are equal. */
 export function differenceOf(actual: readonly string[] = [], expected: readonly string[] = []): string | undefined {
   if (actual.join('\n') === expected.join('\n')) return undefined;
   const only = (lines: readonly string[], others: readonly string[]) =>

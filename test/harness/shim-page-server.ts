@@ -1,6 +1,4 @@
-/**
- * A pageserver for the shim's tests: answers from a function, and misbehaves on request.
- */
+/** A fake pageserver for the shim's tests. It serves pages from a function, and injects faults on request. */
 import { createServer, type Server, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
@@ -14,14 +12,14 @@ import {
 } from '../../src/api/pages.ts';
 import { listen } from '../../src/base/net/rpc.ts';
 
-/** Returns count × 8192 bytes; throws what the client is to be told. */
+/** Returns `count` × 8192 bytes. An error that it throws is sent to the client. */
 export type PageSource = (range: PageRange) => Buffer;
 
 export type Fault = 'none' | 'disconnect' | 'short' | 'wrong-id' | 'wrong-length' | 'error' | 'slow';
 
 export interface TestPageServerOptions {
   readonly token?: string;
-  /** Asked for each request. */
+  /** Called for each request to choose the fault to inject. */
   readonly fault?: () => Fault;
 }
 
@@ -42,7 +40,7 @@ export class TestPageServer {
     this.#options = options;
   }
 
-  /** On the same port as before, when there was one. */
+  /** Starts listening. A restart uses the same port as before. */
   async start(): Promise<void> {
     const server = createServer((socket) => this.#serve(socket));
     await listen(server, '127.0.0.1', this.port);
@@ -51,7 +49,7 @@ export class TestPageServer {
     this.#server = server;
   }
 
-  /** As when its process is killed: connections are cut in the middle of whatever they do. */
+  /** Stops as if the process were killed: connections are cut in the middle of any response. */
   async stop(): Promise<void> {
     const server = this.#server;
     this.#server = undefined;

@@ -1,4 +1,4 @@
-/** One machine moves into a cluster and back. The tests build on each other. */
+/** Tests moving a single-machine platform into a cluster and back. The tests depend on their order. */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -18,7 +18,7 @@ import { assertWhole, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from '..
 
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const needsHttp = hasNamespaces && 'this process does not trust the certificate of the API';
-/** More than one part of an object, even when compressed. */
+/** Enough data that an object is transferred in several parts, even when compressed. */
 const FILL = `CREATE TABLE filling AS
   SELECT string_agg(sha512(int4send(i)), '') FROM generate_series(1, 160000) AS i GROUP BY i / 25`;
 const NOTES = `SELECT string_agg(note, ',' ORDER BY note) FROM notes`;

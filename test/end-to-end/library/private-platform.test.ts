@@ -1,4 +1,4 @@
-/** The library on a private platform. The tests share one data directory, and run in order. */
+/** Tests the library on a private platform. The tests share one data directory, and run in order. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -18,7 +18,7 @@ import { column } from './sql.ts';
 import { assertBuiltOnce, startWorker, tell } from './workers.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
-// Longer than the path of a socket can be.
+// A path longer than the limit for a Unix socket path.
 const dataDir = join(root, `a project ${'x'.repeat(100)}`);
 let strata: Strata;
 let buildCount = 0;
@@ -130,7 +130,8 @@ test('commits, notifications, roles and settings reach other connections, but no
   const listen = async (url: string): Promise<{ heard: Promise<{ payload: string }[]> }> => {
     const client = new Client(url);
     await client.connect();
-    t.after(() => client.query('SELECT pg_sleep(0.1)').finally(() => client.end())); // The lease outlasts this hook.
+    // The lease must still exist while this hook runs.
+    t.after(() => client.query('SELECT pg_sleep(0.1)').finally(() => client.end()));
     await client.query('LISTEN news');
     return { heard: once(client, 'notification') };
   };

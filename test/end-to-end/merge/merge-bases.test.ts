@@ -1,4 +1,7 @@
-/** A merge begins at the newest state that both branches have, by whichever way it came to them: so what a side has taken back since is a change too. */
+/**
+ * Tests that the merge base is the newest state that both branches share, however it reached them. A change that one
+ * side has since reverted therefore counts as a change.
+ */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
@@ -15,7 +18,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 
-/** Beyond the history that is kept. */
+/** Longer than the retention period. */
 const AGE_SECONDS = 8 * 24 * 3600;
 
 const scratch = mkdtempSync(join(tmpdir(), 'strata-merge-bases-'));
@@ -49,7 +52,7 @@ test('what came of a branch does not come again with its child, though it is del
   await branches.create('upper', 'lower');
   await branches.run('lower', 'DROP TABLE short');
   await merge('lower');
-  // It may have the number of a table of theirs that never came.
+  // The new table may get the same OID as a source table that was never merged.
   await branches.run(
     'main',
     'DELETE FROM stacked WHERE id = 2; DROP TABLE scrap; CREATE TABLE own (); ALTER TABLE stacked RENAME a TO b',
@@ -172,7 +175,10 @@ test('new numbers are known by way of third branches, and in a table that was ma
 });
 
 const KEYS = [0, 1, 2, 3, 4, 5];
-/** Of a row, by how often it was written anywhere; a branch writes only rows of which it has the last. Null: there is none. */
+/**
+ * The model of a branch: for each row, its global write count and its value (null if deleted). A branch writes only
+ * rows of which it has the latest version.
+ */
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 
 test(

@@ -1,4 +1,4 @@
-/** Branches that are merged many times, in both directions. */
+/** Tests branches that are merged many times, in both directions. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
@@ -14,7 +14,7 @@ const RUNS = {
   numRuns: rounds(3, 6),
 };
 
-/** `$` is a number, and `%` 0 or 1: the rows that are a side's. */
+/** In these statements, `$` stands for a random number, and `%` for the side (0 or 1) that owns the rows. */
 const CHANGES = [
   'INSERT INTO shared SELECT ($ * 100 + i) * 2 + %, NULL, i FROM generate_series(1, 20) AS i ON CONFLICT DO NOTHING',
   "UPDATE shared SET text = text || '+' WHERE id % 2 = % AND id % 7 = $ % 7",
@@ -35,7 +35,7 @@ test(`repeated merges preserve random changes that each side makes to its own ro
     return fc.shuffledSubarray(statements, { minLength: statements.length });
   });
   let count = 0;
-  /** Rows of each side that merges brought to the other: inserted, updated and deleted. */
+  /** Counts of each side's rows that merges inserted, updated and deleted on the other side. */
   const brought = [0, 1].map(() => [0, 0, 0]);
   await fc.assert(
     fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {

@@ -1,4 +1,7 @@
-/** Branches of a platform's project that are changed and merged, many times in one test: by the API, as each command is a process of its own. */
+/**
+ * Changes and merges the branches of a project, many times per test. Uses the API, because each CLI command would start
+ * a process.
+ */
 import assert from 'node:assert/strict';
 import type { MergeAnswer, MergeOptions } from '../../../src/api/v2/merges.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -9,7 +12,7 @@ export type MergedInto = Partial<MergeOptions> & { readonly into?: string };
 export class MergedBranches {
   readonly #platform: TestPlatform;
   readonly #project: string;
-  /** By name. */
+  /** Branch IDs by branch name. */
   readonly #ids: Map<string, string>;
   readonly #uris = new Map<string, string>();
 
@@ -43,7 +46,7 @@ export class MergedBranches {
     this.#ids.delete(name);
   }
 
-  /** For good, and waits until it is. */
+  /** Deletes a branch permanently, and waits for the deletion to finish. */
   async remove(name: string): Promise<void> {
     const path = `${this.#project}/branches/${this.#ids.get(name)}?hard_delete=true`;
     const { operations } = (await this.#platform.api('DELETE', path)).body as { operations: { id: string }[] };
@@ -54,7 +57,9 @@ export class MergedBranches {
     this.#ids.delete(name);
   }
 
-  /** To where it is now, after `meanwhile`: it goes on as another timeline. */
+  /**
+   * Runs the SQL `meanwhile`, then restores the branch to the LSN before it. The branch continues on a new timeline.
+   */
   async restoreAfter(name: string, meanwhile: string): Promise<void> {
     const id = this.#ids.get(name);
     const lsn = await this.run(name, 'SELECT pg_current_wal_flush_lsn()');
@@ -69,7 +74,7 @@ export class MergedBranches {
     await this.#platform.cli(['endpoints', 'suspend', (body as { endpoints: { id: string }[] }).endpoints[0]!.id]);
   }
 
-  /** Of the schema `public`: those of which the branch's WAL has a record since. */
+  /** Returns the tables in the schema `public` that the branch's WAL has changed since `lsn`. */
   async changedTables(name: string, lsn: string): Promise<string[]> {
     const path = `${this.#project}/branches/${this.#ids.get(name)}/changes?from_lsn=${lsn}`;
     const { forks } = (await this.#platform.api('GET', path)).body as { forks: { relfilenode: number }[] };
@@ -94,19 +99,19 @@ export class MergedBranches {
     assert.deepEqual(await corruptIndexesOf(client).finally(() => client.end()), [], name);
   }
 
-  /** As TestPlatform.psql() does it. */
+  /** Runs SQL on a branch, with the output format of `TestPlatform.psql()`. */
   async run(name: string, sql: string, database?: string): Promise<string> {
     return this.#platform.psql(sql, await this.uri(name, database));
   }
 
-  /** The answer has conflicts where nothing was merged because of them. */
+  /** Merges `source`. If conflicts prevented the merge, the result lists them. */
   async merge(source: string, options: MergedInto = {}): Promise<MergeAnswer> {
     const { status, body } = await this.ask(source, options);
     assert(status === 200 || (body as Partial<MergeAnswer>).conflicts !== undefined, JSON.stringify(body));
     return body as MergeAnswer;
   }
 
-  /** For a merge, whatever the answer is. */
+  /** Sends a merge request, and returns the response whatever its status. */
   ask(
     source: string,
     { into = 'main', ...options }: MergedInto = {},

@@ -33,7 +33,7 @@ async function connect(): Promise<Client> {
   return client;
 }
 
-/** The last value, or the code of the first error. Ends the session. */
+/** Runs the steps and ends the session. Returns the last value, or the SQLSTATE of the first error. */
 async function play(client: Client, steps: readonly Step[]): Promise<unknown> {
   let last: unknown;
   try {
@@ -57,7 +57,7 @@ async function playDirect(steps: readonly Step[]): Promise<unknown> {
   return play(client, steps);
 }
 
-/** A setting, a value that is not its default, and a function body that depends on it. */
+/** Each case is a setting, a non-default value, and a function body that depends on the setting. */
 const CASES: readonly (readonly [name: string, value: string, body: string])[] = [
   ['bytea_output', 'escape', `BEGIN RETURN decode('41ff', 'hex')::text; END`],
   ['bytea_output', 'escape', `BEGIN RETURN 'A'::hex; EXCEPTION WHEN check_violation THEN RETURN 'rejected'; END`],
@@ -80,7 +80,7 @@ const CASES: readonly (readonly [name: string, value: string, body: string])[] =
 ];
 
 for (const [index, [name, value, body]] of CASES.entries()) {
-  // Postgres 19 cannot turn it off.
+  // Postgres 19 cannot turn `standard_conforming_strings` off.
   const skip = name === 'standard_conforming_strings' && postgres.installation.pgVersion >= 19;
   test(`a function does not keep the ${name} of another client (case ${index})`, { skip }, async () => {
     const call = `public.case_${index}()`;
@@ -96,7 +96,7 @@ for (const [index, [name, value, body]] of CASES.entries()) {
         'SHOW app.result',
       ],
     ];
-    // A function's own search path is the same for all clients.
+    // Skip `search_path`, because a function's own search path is the same for all clients.
     if (name !== 'search_path') {
       await admin.query(`CREATE FUNCTION with_${index}() RETURNS text SET ${assignment} RETURN ${call}`);
       ways.push([`SELECT with_${index}()`]);
@@ -178,7 +178,7 @@ test('a Query before the Sync leaves no transaction for the next client', async 
 });
 
 test('clients share their plans if only their timeouts, names and custom settings differ', async () => {
-  // The literal shows when the plan was made.
+  // The timestamp literal records when the plan was made.
   await admin.query(`CREATE FUNCTION first() RETURNS timestamptz LANGUAGE plpgsql SET search_path = public
       AS $$ BEGIN RETURN 'now'::timestamptz; END $$`);
   const planTimes: unknown[] = [];
@@ -186,7 +186,7 @@ test('clients share their plans if only their timeouts, names and custom setting
     const settings = `SET app.tenant = ${n}; SET statement_timeout = '${n}h'; SET application_name = 'app${n}'`;
     planTimes.push(await playPooled([settings, 'SELECT first()::text']));
   }
-  // The first client may have found the plans of an earlier test.
+  // Ignore the first client, which may have reused the plans of an earlier test.
   assert.equal(new Set(planTimes.slice(1)).size, 1);
 });
 
@@ -205,7 +205,7 @@ test(`no timeout of a client ends the next client's session or statement`, async
   const other = await connect();
   for (const { name } of rows) {
     const one = await connect();
-    await one.query(`SET ${name} = 50`).catch(() => {}); // On a slow machine, it can expire at once.
+    await one.query(`SET ${name} = 50`).catch(() => {}); // On a slow machine, the timeout can expire at once.
     await other.query('BEGIN; SELECT pg_sleep(0.1)');
     await sleep(100);
     assert.equal((await other.query('COMMIT')).command, 'COMMIT', name);

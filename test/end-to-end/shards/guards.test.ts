@@ -1,4 +1,7 @@
-/** What functions, triggers and foreign keys may do on a shard. One shard rejects the same as two. */
+/**
+ * Tests what functions, triggers and foreign keys may do on a shard. A branch with one shard must reject the same
+ * statements as a branch with two.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { copyIn } from '../../clients/copy-in.ts';
@@ -45,7 +48,7 @@ const SCHEMA = `
   CREATE FUNCTION mislabeled() RETURNS bigint IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM notes'`;
 const DECLARATION = '--key k --reference teams,tags --unsharded outbox,queue --function run,rekey,inlined,backlog';
 
-/** What a trigger of a sharded row must not run. */
+/** Statements that a trigger on a sharded table must not run, by error code. */
 const BY_KEY = {
   'ST-S002': ['INSERT INTO notes VALUES (7 - $1.k)', 'INSERT INTO events VALUES (7 - $1.k)'],
   'ST-S004': ['UPDATE notes SET k = 7 - k WHERE k = $1.k'],
