@@ -75,7 +75,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     await run(['load', backup], /already holds an initialized cluster/);
   }
 
-  test('a cluster is loaded from the backup of one machine, after failed attempts', async () => {
+  test('a cluster is loaded from a single-machine backup, even after failed attempts', async () => {
     const files = filesOf(join(folder, 'machine'));
     cluster = await TestCluster.start({ pageservers: 2, setUp });
     assert.deepEqual(filesOf(join(folder, 'machine')), files);
@@ -86,7 +86,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     assert.equal(await cluster.sql(await cluster.connectionString('dev'), NOTES), 'a');
   });
 
-  test('a key that only reads gets no part of a backup', async () => {
+  test('a read-only API key cannot download any part of a backup', async () => {
     const { key } = await cluster.api<{ key: string }>('POST', '/api_keys', { key_name: 'reader', scope: 'read' });
     for (const route of ['POST keys', 'POST metadata', 'GET head', 'GET shards', 'GET indexes', 'GET object']) {
       const [method, path] = route.split(' ');
@@ -96,7 +96,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.api('GET', '/backup_source/object?name=layers/a/b/c&offset=0'), / 404 /);
   });
 
-  test('a backup is incremental, while clients write and the project moves', async () => {
+  test('a cluster backup is incremental, even while clients write and the project moves', async () => {
     await cluster.cli(['projects', 'create', '--name', 'second']);
     await prepare(() => cluster.connect(main));
     const writers = startWriters(() => cluster.connect(main), history, generator(1));
@@ -117,7 +117,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     await Promise.all([keepMoving(), backUpTwice().finally(() => done.abort())]).finally(() => writers.stop());
   });
 
-  test('a layer that is gone causes a retry, and an error if it stays so', { skip: needsHttp }, async () => {
+  test('a backup retries a missing layer, and fails if the layer stays missing', { skip: needsHttp }, async () => {
     const origin = /control at (\S+):/.exec((await cluster.cli(['cluster', 'status'])).stdout)![1]!;
     const pull = async (missCount: number): Promise<Backup> => {
       const api = new PlatformClient(origin, cluster.apiKey, undefined);
@@ -135,7 +135,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     assert.equal((await pull(2)).state, 'finished');
   });
 
-  test('one machine starts from it, with the data, the passwords and the API keys', async () => {
+  test('a single machine starts from a cluster backup with its data, passwords and keys', async () => {
     const platform = await TestPlatform.start({ dataDir: join(folder, 'cluster') });
     const uriOf = async (project: string): Promise<string> =>
       (await platform.cli(['connection-string', '--project', project])).stdout.trim();
@@ -152,7 +152,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     }
   });
 
-  test('a backup of a sharded branch has whole commits of all shards', async () => {
+  test('a backup of a sharded branch has each cross-shard commit entirely or not at all', async () => {
     await cluster.cli(['branches', 'create', 'ledger', '--parent', 'dev']);
     await cluster.sql(await cluster.connectionString('ledger'), LEDGER);
     await cluster.cli([...LEDGER_INIT, '--unsharded', 'notes,filling', 'ledger']);

@@ -56,7 +56,7 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test('eight processes share one platform and one build, and all get the error of a failed setup', async (t) => {
+test("eight processes share one platform and one build, and all get a failed setup's error", async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
@@ -74,7 +74,7 @@ test('a killed process loses its leases, and another process takes over its buil
   await waitUntil(hasNoLeases, 'the leases are deleted');
 });
 
-test('a template is built again when its files change, and cannot be written afterwards', async () => {
+test('a template is rebuilt when its files change, and is read-only once built', async () => {
   const migrations = join(root, '(migrations)');
   mkdirSync(migrations);
   const urls: string[] = [];
@@ -124,7 +124,7 @@ test('a setup that does not await its last statement still builds a complete tem
   assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE late')), [1]);
 });
 
-test('commits, notifications, roles and settings reach other connections, but no other lease', async (t) => {
+test('commits, notifications, roles and settings are visible only within their lease', async (t) => {
   const seeded = await strata.template({ setup });
   const [own, other] = await Promise.all([leaseForTest(t, seeded), leaseForTest(t, seeded)]);
   const listen = async (url: string): Promise<{ heard: Promise<{ payload: string }[]> }> => {
@@ -171,7 +171,7 @@ test('the owner is a superuser whose event triggers fire, and a diff lists commi
   await assert.rejects(db.keep(), /has been released/);
 });
 
-test('leases wait for deletions, so that computes do not accumulate', { skip: unlessAll }, async () => {
+test('new leases wait for pending deletions, so that computes do not accumulate', { skip: unlessAll }, async () => {
   const seeded = await strata.template({ setup });
   const work = async (): Promise<void> => {
     for (let round = 0; round < 20; round++) {
@@ -218,7 +218,7 @@ test('a failed test prints its rows and a connection string that works after a r
   strata = await startStrata({ dataDir });
 });
 
-test('after a crash of the platform, templates remain and leases are deleted', async () => {
+test('after a platform crash, templates remain and leases are deleted', async () => {
   const seeded = await strata.template({ setup });
   await column((await seeded.lease()).url, 'DELETE FROM notes');
   processTree().forEach(kill);
@@ -261,7 +261,7 @@ test('a platform stops when its directory is deleted, and the next one starts', 
   assert.deepEqual(await withLease(next.template({ poolSize: 0 }), ({ url }) => column(url, 'SELECT 1')), [1]);
 });
 
-test("another user's directory is rejected", async (t) => {
+test('a data directory that belongs to another user is rejected', async (t) => {
   t.mock.method(process as { geteuid(): number }, 'geteuid', () => 12_345);
   await assert.rejects(startStrata({ dataDir }), /belongs to user ID \d+: run the tests as that user/);
 });

@@ -45,7 +45,7 @@ async function merge(source: string, options: MergedInto = {}): Promise<void> {
 const rowsOf = (branch: string, table: string): Promise<string> =>
   branches.run(branch, `SELECT string_agg(${table}::text, ' ' ORDER BY ${table}) FROM ${table}`);
 
-test('what came of a branch does not come again with its child, though it is deleted by then', async () => {
+test('changes merged from a branch are not merged again through its child', async () => {
   await branches.run('main', 'CREATE TABLE stacked (id int PRIMARY KEY, a int); INSERT INTO stacked VALUES (1, 1)');
   await branches.create('lower');
   await branches.run('lower', 'INSERT INTO stacked VALUES (2, 2); CREATE TABLE scrap (); CREATE TABLE short ()');
@@ -64,7 +64,7 @@ test('what came of a branch does not come again with its child, though it is del
   for (const each of ['upper', 'lower']) await branches.delete(each);
 });
 
-test('a restore to after a merge forgets neither it nor its new numbers', async () => {
+test('a restore to a point after a merge remembers the merge and its renumbered IDs', async () => {
   await branches.run(
     'main',
     'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts)',
@@ -81,7 +81,7 @@ test('a restore to after a merge forgets neither it nor its new numbers', async 
   await branches.delete('restored');
 });
 
-test('of rows that were picked, the pick is the base', async () => {
+test('a cherry-pick becomes the merge base for the rows that it picked', async () => {
   await branches.run(
     'main',
     `CREATE TABLE picked (id int PRIMARY KEY, a text, b text); INSERT INTO picked SELECT i, 'a', 'b' FROM generate_series(1, 4) i`,
@@ -110,7 +110,7 @@ test('of rows that were picked, the pick is the base', async () => {
   await branches.delete('picking');
 });
 
-test('a pick is the base of the cells that it brought alone, and no rule guesses what they were', async () => {
+test('a cherry-pick is the base only for the cells it changed, and rules do not guess others', async () => {
   await branches.run(
     'main',
     `CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells VALUES (1, 10, '{"a": 1, "b": 1}')`,
@@ -132,7 +132,7 @@ test('a pick is the base of the cells that it brought alone, and no rule guesses
   for (const each of ['tagging', 'liking']) await branches.delete(each);
 });
 
-test('a merge is undone where that was done, and its branch keeps its work, whoever has brought that back', async () => {
+test("undoing a merge does not remove the source's work, even through a third branch", async () => {
   await branches.run('main', 'CREATE TABLE undone (id int PRIMARY KEY)');
   await branches.create('working');
   await branches.run('working', 'INSERT INTO undone VALUES (1), (2)');
@@ -147,7 +147,7 @@ test('a merge is undone where that was done, and its branch keeps its work, whoe
   for (const each of ['working', 'between']) await branches.delete(each);
 });
 
-test('new numbers are known by way of third branches, and in a table that was made again and renamed', async () => {
+test('renumbered IDs are tracked through third branches, and in a recreated table', async () => {
   await branches.run('main', 'CREATE TABLE notes (id serial PRIMARY KEY, text text)');
   await branches.create('noting');
   await branches.run('main', `INSERT INTO notes VALUES (100, 'ours'); SELECT setval('notes_id_seq', 200)`);
@@ -248,7 +248,7 @@ test(
   },
 );
 
-test('branches are merged when history has passed where they parted, and their last merge', async (context) => {
+test('branches merge after their branch point and last merge have left retention', async (context) => {
   if (disk === undefined) return context.skip('there is no C compiler');
   await branches.run('main', 'CREATE TABLE aged (id int PRIMARY KEY)');
   for (const each of ['aging', 'unmerged']) await branches.create(each);

@@ -80,7 +80,7 @@ test(`repeated merges preserve random changes that each side makes to its own ro
   );
 });
 
-test('what was renamed or moved is known at each merge, though both sides give new tables the same numbers', async () => {
+test('renames and moves are tracked across merges, although both sides reuse the same OIDs', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run('main', 'CREATE TABLE pets (id int PRIMARY KEY, name text)');
   await branches.create('renaming');

@@ -190,14 +190,14 @@ test('clients share their plans if only their timeouts, names and custom setting
   assert.equal(new Set(planTimes.slice(1)).size, 1);
 });
 
-test('the weak mode of isn stays with its client', async () => {
+test('the weak mode of the isn extension does not leak to another client', async () => {
   const [one, other] = [await connect(), await connect()];
   await one.query('SELECT isn_weak(true)');
   assert.equal(await play(one, ['SELECT isn_weak()']), true);
   assert.equal(await play(other, ['SELECT isn_weak()']), false);
 });
 
-test(`no timeout of a client ends the next client's session or statement`, async () => {
+test("a client's timeout never ends the next client's session or statement", async () => {
   const { rows } = await admin.query<{ name: string }>(
     `SELECT name FROM pg_settings WHERE name ~ 'timeout|interval' AND context = 'user' AND unit = 'ms'`,
   );

@@ -78,7 +78,7 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: a trigger is confined to the key of its statement`, async () => {
+  test(`${layout}: a trigger is confined to the shard key of its statement`, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       for (const [code, statements] of Object.entries(BY_KEY)) {
@@ -123,7 +123,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: foreign keys of reference tables change no key, and their triggers stay on the shard`, async () => {
+  test(`${layout}: reference tables' foreign keys change no shard key, and triggers stay local`, async () => {
     for (const key of KEYS) {
       await rejects('ST-S004', `DELETE FROM teams WHERE id = ${key}`);
       await rejects('ST-S006', `DELETE FROM tags WHERE id = ${key}`, 'INSERT INTO queue VALUES (1)');
@@ -136,7 +136,7 @@ for (const layout of ['one shard', 'two shards']) {
     await assert.rejects(sql(replace), /ST-S011: one statement/);
   });
 
-  test(`${layout}: the guards follow DDL, and cannot be turned off`, async () => {
+  test(`${layout}: shard guards follow DDL, and cannot be turned off`, async () => {
     const write = (table: string) => ['INSERT INTO notes VALUES (1)', `INSERT INTO ${table} VALUES (6)`] as const;
     await sql('CREATE TABLE added (k int NOT NULL); CREATE TABLE spare (n bigint NOT NULL)');
     await rejects('ST-S002', ...write('added'));
@@ -168,7 +168,7 @@ test('a parallel worker cannot read a table that its shard does not have', async
   await rejects('ST-S006', `${settings}; SELECT FROM notes WHERE k = 1 AND backlog() + length(body) > 0`);
 });
 
-test('the database has no guards after it is unsharded', async () => {
+test('the database has no shard guards after it is unsharded', async () => {
   await platform.cli(['shards', 'undo']);
   await platform.cli(['shards', 'remove']);
   assert.equal(await platform.psql("SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'strata%'"), '0');
