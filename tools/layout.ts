@@ -1,9 +1,9 @@
-/** The folders of src/ and the direction of imports between them. check-boundaries.ts enforces it. */
+/** The directories of src/ and the direction of imports between them. check-boundaries.ts enforces it. */
 
-/** Tests and their data do not count. */
+/** Maximum number of source files per directory. Tests and their data do not count. */
 export const MAX_FILES_PER_FOLDER = 25;
 
-/** For each folder of src/, the other folders that it may import. A service never imports another service. */
+/** For each directory of src/, the other directories that it may import. A service never imports another service. */
 export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   base: [],
   postgres: ['base'],
@@ -34,8 +34,8 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
 };
 
 /**
- * The subfolders of each folder, from the top. A row may import only the rows after it.
- * `.` stands for the files directly in the folder, except those that are listed by name.
+ * The subdirectories of each directory, from the top layer down. An entry may import only the entries after it. `.`
+ * stands for the files directly in the directory, except those that are listed by name.
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   agent: ['main.ts', 'door', 'shards', '.', 'merging', 'resources'],
