@@ -205,7 +205,7 @@ export class Branches {
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isSettled(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
-    // An internal copy, such as that of a schema diff, has only the home shard.
+    // An internal branch, such as the one for a schema diff, copies only the home shard.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
       rejectSharded(state, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
@@ -414,7 +414,7 @@ export class Branches {
    */
   hide(branch: BranchRow): string {
     const { state, operations, now } = this.#context;
-    // Once `kept_for` is cleared, only the name tells the purpose of an internal branch.
+    // Store an internal branch's label as its name, because the label cannot be derived once `kept_for` is cleared.
     const name = labelOf(state, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     state.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
@@ -451,7 +451,8 @@ export class Branches {
       forgetMerges(state, branch);
       state.run(db.deleteFrom('shard_layouts').where('timeline_id', '=', branch.timeline_id));
       state.run(db.deleteFrom('ids_moves').where('timeline_id', '=', branch.timeline_id));
-      state.run(db.deleteFrom('branches').where('id', '=', branch.id)); // Cascades to the branch's roles and databases.
+      // Deleting the branch's row also deletes its roles and databases.
+      state.run(db.deleteFrom('branches').where('id', '=', branch.id));
       state.run(
         db
           .deleteFrom('restores')

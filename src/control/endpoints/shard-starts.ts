@@ -20,7 +20,7 @@ export class ShardStarts {
   readonly #context: ControlContext;
   readonly #shards: ShardEndpoints;
   readonly #withCompute: WithCompute;
-  /** Keyed by endpoint ID. */
+  /** The start counters that `count()` returns, by endpoint ID. */
   readonly #counts = new Map<string, number>();
 
   constructor(context: ControlContext, shards: ShardEndpoints, withCompute: WithCompute) {
@@ -71,7 +71,7 @@ export class ShardStarts {
       }
       return undecided;
     };
-    // The holder of the home shard's mutex may be waiting for this endpoint's mutex.
+    // The timeout prevents a deadlock: the holder of the home shard's mutex may be waiting for this endpoint's mutex.
     return within(
       DECISION_TIMEOUT_MS,
       this.#withCompute(home, finishAll),
@@ -85,7 +85,8 @@ export class ShardStarts {
     // A layout change skips computes that are still starting, so this compute may have missed one.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
-    // A split creates its shard from a state without prepared transactions.
+    // A shard that a split is still creating needs no further steps, because it starts from a state without prepared
+    // transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(state, branch)!, endpointId);
     if (clusterVersionObstacle(state, SHARD_GUARDS_VERSION) !== undefined) return;
@@ -110,7 +111,10 @@ export class ShardStarts {
     }
   }
 
-  /** After a restore, the endpoint has different data, so its responses describe different transactions. */
+  /**
+   * Throws if the home shard was restored meanwhile. Its endpoint then has different data, so its decisions concern
+   * different transactions.
+   */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { state } = this.#context;
     const branch = state.byId('branches', state.byId('endpoints', homeEndpointId)?.branch_id ?? null);

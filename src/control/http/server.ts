@@ -57,25 +57,25 @@ const SLOW_REQUEST_MS = 100;
 
 export interface ApiServerOptions {
   readonly control: Control;
-  /** If absent, the safekeeper routes are not registered. */
+  /** Manages the safekeepers. If absent, the safekeeper routes are not registered. */
   readonly safekeepers?: SafekeeperAdmin;
-  /** If absent, the backup routes are not registered. */
+  /** Runs backups. If absent, the backup routes are not registered. */
   readonly backups?: BackupAdmin;
-  /** If absent, databases can be imported only with the CLI. */
+  /** Runs database imports. If absent, databases can be imported only with the CLI. */
   readonly databaseImports?: DatabaseImportAdmin;
-  /** If absent, the API reports no consumption. */
+  /** The usage meter. If absent, the API reports no consumption. */
   readonly consumption?: Consumption;
-  /** If absent, `/metrics` is not served. */
+  /** Collects the metrics. If absent, `/metrics` is not served. */
   readonly metrics?: ReadMetrics;
-  /** If absent, the API serves no metric history. */
+  /** The recorded metric history. If absent, the API does not serve it. */
   readonly history?: MetricHistory;
-  /** If absent, the log routes are not registered. */
+  /** The source of process and Postgres logs. If absent, the log routes are not registered. */
   readonly logs?: LogSource;
   /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
   /** Gives the CLI's tools access to a cluster's storage. Absent on a single machine. */
   readonly tools?: StorageTools;
-  /** If absent, the web console is not served. */
+  /** The console's one-time sign-in links. If absent, the web console is not served. */
   readonly consoleLinks?: ConsoleLinks;
   /** In a cluster, resolves when the proxies and agents have received all changes so far. */
   readonly published?: () => Promise<void> | undefined;
@@ -91,7 +91,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     bodyLimit: BODY_LIMIT_BYTES,
     requestTimeout: REQUEST_TIMEOUT_MS,
     forceCloseConnections: true,
-    // Override Fastify's built-in responses for these three cases, which lack the API's error format.
+    // Fastify's built-in responses to a closing server, a missing Host header and a framework error lack the API's
+    // error format, so override them.
     return503OnClosing: false,
     http: { requireHostHeader: false },
     frameworkErrors: (error, request, reply: FastifyReply) => {

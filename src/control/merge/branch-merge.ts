@@ -35,7 +35,7 @@ import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 import { rejectSharded } from '../state/shard-layouts.ts';
 
-/** These conflicts prove that the target has changes of its own. */
+/** The kinds of conflict that prove that the target has changes of its own. */
 const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([
   'insert_exists',
   'update_update',

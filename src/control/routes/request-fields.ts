@@ -19,7 +19,7 @@ type Field = 'served' | Fields | Unserved;
 interface Unserved {
   /** Returns true if the value requests what Strata does anyway. */
   readonly isHarmless: (value: unknown, current: unknown) => boolean;
-  /** The hint in the error message. */
+  /** The hint in the error that rejects an unsupported value. */
   readonly advice: string;
 }
 
@@ -31,7 +31,7 @@ const LEAVE_OUT = 'omit this field';
 const provisioner = only(['k8s-pod', 'k8s-neonvm', 'serverless-platform'], 'Strata has only one kind of compute');
 const pgbouncerSettings = unserved(isNothing, 'the connection pooler has no settings');
 const preloadLibraries = {
-  use_defaults: 'served', // No libraries are preloaded by default.
+  use_defaults: 'served', // Any value of `use_defaults` is accepted, because Strata preloads no libraries by default.
   enabled_libraries: unserved(isNothing, 'set settings.preload_libraries on the project instead'),
 } as const;
 const endpointSettings = {
@@ -50,7 +50,7 @@ const projectSettings = {
   ),
   maintenance_window: 'served', // Strata has no maintenance that ends connections, so any window is honoured.
   block_public_connections: only([false], 'the addresses that Strata listens on determine which clients can connect'),
-  block_vpc_connections: 'served', // Strata has no VPC connections to block.
+  block_vpc_connections: 'served', // Any value is accepted, because Strata has no VPC connections to block.
   audit_log_level: unserved(isNothing, 'Strata has no audit log levels'),
   hipaa: only([false], 'Strata has no HIPAA mode'),
   preload_libraries: { ...preloadLibraries, enabled_libraries: 'served' },
@@ -85,7 +85,7 @@ export const projectCreateFields: Fields = {
     store_passwords: 'served',
     provisioner,
     region_id: 'served', // There is only one region, so any ID is accepted.
-    org_id: 'served', // There is only one organization.
+    org_id: 'served', // Any organization ID is accepted, because there is only one organization.
   },
 };
 

@@ -100,7 +100,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
 
   serve(api, 'GET /imports/:import', async (request) => {
     const row = imports.get(request.params.import);
-    // The import may end between reading its row and reading its progress.
+    // Ignore a failure to read the progress, because the import may have ended since its row was read.
     const progress = await imports.progress(row).catch(() => undefined);
     const now = imports.get(row.id);
     const [endpoint] = now.state === 'finished' ? control.endpoints.records.ofBranch(row.branch_id) : [];
@@ -138,7 +138,8 @@ function registerProjects(api: FastifyInstance, control: Control): void {
   // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
   serve(api, 'POST /projects/:project/storage/collect', async (request) => {
     const project = projects.get(request.params.project);
-    await control.sendRetention(project.id); // Recovery may not have reached this project yet.
+    // Send the retention period first, because after a restart storage may not have received it yet.
+    await control.sendRetention(project.id);
     await context.storage.collectGarbage(project.tenant_id);
     return {};
   });

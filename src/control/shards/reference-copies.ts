@@ -18,8 +18,8 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   if (clusterVersionObstacle(parts.context.state, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.state)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
-      // Report only conflicts. Other errors come from a compute that has stopped meanwhile, or from a running
-      // migration.
+      // Report only errors with the code `conflict`. Other errors come from a compute that has stopped meanwhile, or
+      // from a running migration.
       const { code, message } = toStrataError(error);
       return code === 'conflict' ? [{ problem: `could not compare its reference tables: ${message}` }] : [];
     });
