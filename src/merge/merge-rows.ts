@@ -307,7 +307,8 @@ class Merger {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
-    // Check this before the names are aligned, which writes to the catalogs of both databases.
+    // Check whether the base and the source have the same schema before aligning names, which writes to the catalogs of
+    // both.
     const written = this.#scope === undefined ? writtenFiles(comparison, databaseOids) : [];
     const mayBeSame = comparison.isBase && this.#scope?.hasCatalogChanges !== true;
     const isSame = isPicked || (mayBeSame && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
@@ -319,7 +320,7 @@ class Merger {
     };
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
-    // The base, the source and the target may each report the same conflict.
+    // Add each conflict only once, because the base, the source and the target may each report it.
     for (const conflict of conflicts) this.#conflicts.addOnce(conflict);
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);

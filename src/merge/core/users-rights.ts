@@ -16,7 +16,10 @@ import { isOnUsersObject } from './granted-object.ts';
 import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
-/** Like `KEEP`, but the shim also rejects calls to functions that users can influence. */
+/**
+ * Like `KEEP`, this stops the session from leaving its current role. The shim also rejects calls to functions that
+ * users can influence.
+ */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
 /** The SQLSTATE with which the shim rejects a user function under `KEEP_ALONE`. */
 export const FUNCTION_REFUSED = '38003';
@@ -119,7 +122,10 @@ export interface MergeRole {
    * could not revoke that grant. The platform's role acts as the owner, so it is used for the objects of users.
    */
   actAsGrantor(statement: string): Promise<void>;
-  /** After `actForAll()`, has the effect of `actForAllAlone()` but keeps the search path. */
+  /**
+   * Makes statements that would run a user function fail, as `actForAllAlone()` does, but keeps the search path. Call
+   * it after `actForAll()`.
+   */
   refuseFunctions(): Promise<void>;
   /**
    * Call this before the commit. Reassigns the created objects to the project's owner, and runs deferred triggers with
@@ -251,8 +257,8 @@ class Acting implements MergeRole {
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // Those triggers may have deferred more work, whose owner is unknown. With several owners, run it without
-    // privileges.
+    // The deferred triggers may have deferred more work, whose owner is unknown. If the merge acted as several owners,
+    // run that work without privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : NOBODY);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }

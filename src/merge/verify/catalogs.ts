@@ -30,7 +30,7 @@ export interface Reported {
   readonly where: string;
   /** The user-facing name of what the columns describe. Absent if the whole object is not merged. */
   readonly aspect?: string;
-  /** Set if the merge does apply a change after which the row no longer matches `where`. */
+  /** Set if the merge does apply a change that resets the value, so that the catalog row no longer matches `where`. */
   readonly isResetMerged?: true;
   /** Stored data is computed with it, so a change that the target lacks is a conflict. */
   readonly isConflict?: true;
@@ -54,7 +54,10 @@ const otherGrantor = (acl: string, owner: string): Reported => ({
   ...created('grantor of a privilege', acl, `EXISTS (SELECT FROM aclexplode(${acl}) WHERE grantor <> ${owner})`),
   isResetMerged: true,
 });
-/** An extension's objects are what its script creates. The merge does not apply later changes to them. */
+/**
+ * Reports changes to the objects of an extension. The extension's script defines them, and the merge does not apply
+ * later changes.
+ */
 const inExtension = (columns: string, catalog: string, oid: string): Reported =>
   whole(
     columns,
@@ -417,7 +420,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     merged: `typname typnamespace typowner typtype typnotnull typbasetype typtypmod typcollation
       typdefaultbin typdefault typacl`,
     reported: [
-      // Report these columns only for base types and shell types. In other types, they follow from the definition.
+      // Report these `pg_type` columns only for base types and shell types. In other types, they follow from the
+      // definition.
       whole(
         `typname typowner typlen typbyval typcategory typispreferred typisdefined typdelim typsubscript typelem typinput
           typoutput typreceive typsend typmodin typmodout typanalyze typalign typstorage typcollation typdefault

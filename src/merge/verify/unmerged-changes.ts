@@ -35,8 +35,8 @@ const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
 );
 
 /**
- * Call this after the names are aligned and before the first statement. `isSameSchema` says whether the base and the
- * source have the same schema.
+ * Compares the catalog columns that a merge only reports. Call it after the names are aligned and before the first
+ * statement. `isSameSchema` says whether the base and the source have the same schema.
  */
 export async function readUnmergedChanges(
   sides: MergedSides,
@@ -118,7 +118,10 @@ function isCreatedRole(object: string, statements: readonly string[]): boolean {
   return statements.some((each) => each === creation || each.startsWith(`${creation};`));
 }
 
-/** A note on a whole object replaces those on its aspects. */
+/**
+ * Returns the texts of the notes, up to a limit. A note on a whole object replaces the notes on its individual
+ * properties.
+ */
 function listed(notes: readonly Note[]): string[] {
   const wholes = new Set(notes.filter(({ isWhole }) => isWhole).map(({ object }) => object));
   const texts = [...new Set(notes.filter((each) => each.isWhole || !wholes.has(each.object)).map(({ text }) => text))];
