@@ -17,7 +17,7 @@ const ENDPOINT_ADDRESS = '127.16.0.1';
 export async function proxyOverhead({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const [rounds, seconds, scale] = quick ? [1, 3, 5] : [3, 10, 20];
   const directory = mkdtempSync(join(tmpdir(), 'strata-bench-'));
-  chmodSync(directory, 0o755); // Postgres, which runs as another user, loads the shim
+  chmodSync(directory, 0o755); // Postgres runs as another user, and must be able to load the shim.
   try {
     const env = { LD_PRELOAD: await buildShim(directory) };
     return await withVanilla(async ({ connectionString: direct, socketPath, certificate }) => {
