@@ -40,7 +40,7 @@ export interface CliOptions {
   readonly scrub?: ScrubTool;
   /** Enables `extensions install` and `extensions download`. */
   readonly packages?: LoadInstaller;
-  /** Defaults to the real terminal. */
+  /** The commands' I/O and environment. Defaults to the real terminal. */
   readonly context?: CliContext;
 }
 
@@ -237,7 +237,7 @@ function codeOf(error: unknown): string {
 }
 
 function messageOf(error: unknown): string {
-  // Without JSON, commander prints the help instead of a message.
+  // Commander's error for a missing command has no useful message, because commander normally prints the help instead.
   if (error instanceof CommanderError && error.code === 'commander.help') return 'a command is missing: see --help';
   return error instanceof Error ? error.message.replace(/^error: /, '') : String(error);
 }

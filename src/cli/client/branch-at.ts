@@ -26,7 +26,7 @@ export async function withBranchAt<T>(
   return withTemporaryBranch(context, scope, branch, point, use);
 }
 
-/** Without a point, the new branch begins at the head. */
+/** Calls `use` with a temporary branch at `point`, or at the head if `point` is undefined. */
 export async function withTemporaryBranch<T>(
   context: CliContext,
   { api, project }: ProjectScope,

@@ -43,7 +43,7 @@ export interface RunningPlatform {
   readonly api: PlatformClient;
 }
 
-/** A platform or cluster that was selected by URL has only `api`. */
+/** The platform that a command uses. For a platform or cluster that was selected by URL, only `api` is set. */
 export type SelectedPlatform = Pick<RunningPlatform, 'api'> & Partial<RunningPlatform>;
 
 /** Selects the platform from `--data-dir`, else STRATA_API_URL, else `findDataDirectory`. */
@@ -146,7 +146,7 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
   /** Receives the progress of slow requests. */
   onProgress: (text: string) => void = () => {};
   readonly #key: string;
-  /** Undefined if the platform was selected by URL. */
+  /** The platform's data directory, or undefined if the platform was selected by URL. */
   readonly #dataDirectory: string | undefined;
 
   constructor(origin: string, key: string, dataDirectory: string | undefined) {

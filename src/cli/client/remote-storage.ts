@@ -41,7 +41,7 @@ export async function openRemoteWal(api: PlatformClient, timelineId: string, sta
   return { ...range, chunks: chunks() };
 }
 
-/** Supports only leases, `basebackup` and `getPages`. */
+/** Returns a pageserver client that goes through the API. It supports only leases, `basebackup` and `getPages`. */
 export function remotePageserver(api: PlatformClient): PageserverClient {
   return relayedPageserver(async (method, request, timeoutMs) => {
     const { timelineId, ...params } = request as { readonly timelineId: string };
@@ -55,7 +55,7 @@ export function remotePageserver(api: PlatformClient): PageserverClient {
       return await api.request('POST /timelines/:timeline/lease', { timeline: timelineId, body });
     } catch (error) {
       if (!(error instanceof CliError)) throw error;
-      // Preserves the error code, which determines whether the caller retries.
+      // Preserve the error code, which determines whether the caller retries.
       const code = (Object.keys(errorTable) as ErrorCode[]).find((each) => publicCode(each) === error.code);
       throw new StrataError(code ?? 'unavailable', error.message, { cause: error });
     }

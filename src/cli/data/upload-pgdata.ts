@@ -39,13 +39,14 @@ export async function withUpload<T>(
     }
     return await use(upload.data_directory);
   } catch (error) {
-    await api.request('DELETE /uploads/:id', { id: upload.id }).catch(() => {}); // An abandoned upload also expires.
+    // Ignore a failed deletion, because an abandoned upload expires.
+    await api.request('DELETE /uploads/:id', { id: upload.id }).catch(() => {});
     if (error instanceof CliError) throw error;
     throw new CliError(`could not read ${directory}: ${(error as Error).message}`, 1, { cause: error });
   }
 }
 
-/** Returns the control file. */
+/** Checks that `directory` belongs to a stopped Postgres, and returns the contents of its control file. */
 function readStopped(directory: string): Buffer {
   if (!statSync(join(directory, 'PG_VERSION'), { throwIfNoEntry: false })) {
     throw new CliError(`${directory} is not a Postgres data directory: it has no file PG_VERSION`);
@@ -96,6 +97,7 @@ function* walk(root: string, parent: string, segments: readonly string[]): Gener
     if (status.isFile()) yield { path, size: status.size };
     if (!status.isDirectory()) continue;
     yield { path };
-    if (parent !== 'pg_tblspc') yield* walk(root, path, segments); // The import rejects tablespaces.
+    // Skip the contents of tablespaces, because the import rejects them.
+    if (parent !== 'pg_tblspc') yield* walk(root, path, segments);
   }
 }

@@ -72,7 +72,10 @@ export async function openSharded(
   return { scope, list };
 }
 
-/** Without an argument, the command takes the first shard with the highest `rank`. */
+/**
+ * Adds the action of `shards split` or `shards undo`. Without an argument, the command takes the first shard with the
+ * highest `rank`.
+ */
 function withChange(
   context: CliContext,
   command: Command,
