@@ -64,9 +64,9 @@ export interface ClusterObjectStore {
 
 /** Configuration that the control plane sends to a node. Each role gets only the fields that it needs. */
 export interface Orders {
-  /** For safekeepers and pageservers. */
+  /** The cluster's object store. Sent to safekeepers and pageservers. */
   readonly objectStore?: ClusterObjectStore;
-  /** For pageservers and agents. Group 1 comes first. */
+  /** The safekeeper groups, starting with group 1. Sent to pageservers and agents. */
   readonly safekeeperGroups?: readonly GroupOrders[];
   readonly agent?: { readonly adminPassword: string; readonly domain: string };
 }
