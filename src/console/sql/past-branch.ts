@@ -31,7 +31,7 @@ export class PastBranch {
         endpoints: [{ type: 'read_write' }],
       },
     });
-    this.#created.catch(() => {}); // Methods that await the promise report the error.
+    this.#created.catch(() => {}); // Avoid an unhandled rejection. The methods that await `#created` report the error.
   }
 
   async connectionString(database: string, role: string): Promise<string> {
