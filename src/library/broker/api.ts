@@ -69,7 +69,8 @@ function send(url: string, method: string, key: string, body: unknown, signal: A
     const open = url.startsWith('https:') ? httpsRequest : httpRequest;
     const request = open(url, { method, headers, signal }, resolve);
     request.on('error', (error: NodeJS.ErrnoException) => {
-      // The server may have closed an idle connection while a synchronous setup was blocking this process.
+      // Retry on a reset connection. The server may have closed it as idle while a synchronous setup was blocking this
+      // process.
       const isStale = request.reusedSocket && ['ECONNRESET', 'EPIPE'].includes(error.code ?? '');
       if (isStale) resolve(send(url, method, key, body, signal));
       else reject(error);
@@ -85,7 +86,7 @@ function resultOf(origin: string, status: number, body: string): unknown {
   }
   const content = parseObject(body);
   if (content !== undefined && status < 300) return content;
-  // The Postgres port serves HTTP too, and its errors have a severity.
+  // An error with a `severity` comes from the Postgres port, which also serves HTTP, and not from the API.
   if (content?.message === undefined || Object.hasOwn(content, 'severity')) {
     const next = 'check the URL, which must have the port of the API (--http-port)';
     throw new StrataError('unavailable', `${origin} did not return a Strata API response (HTTP ${status}): ${next}`);

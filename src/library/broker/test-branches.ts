@@ -105,7 +105,7 @@ export class TestBranches {
     }
   }
 
-  /** Stops holding the branch, and gives it this name and lifetime. */
+  /** Stops renewing the branch's expiry, and gives the branch a new name and lifetime. */
   async retain(id: string, name: string, lifetimeMs: number): Promise<void> {
     const parentId = this.#held.get(id);
     this.#held.delete(id);
@@ -134,7 +134,8 @@ export class TestBranches {
    */
   async purgeExpired(branches: readonly TestBranch[]): Promise<void> {
     const expired = branches.filter(({ note, recovery }) => note !== undefined && recovery?.deletion_method === 'ttl');
-    for (const { id } of expired) await this.delete(id).catch(() => {}); // The next run tries again.
+    // Ignore a failed deletion, because the next test run tries again.
+    for (const { id } of expired) await this.delete(id).catch(() => {});
   }
 
   async wake({ endpointId }: Database): Promise<void> {
@@ -192,7 +193,8 @@ export class TestBranches {
   async #keepPaceWithDeletions(): Promise<void> {
     if (this.#deletions.length >= PENDING_DELETIONS_MAX) {
       const older = this.#deletions.splice(0, this.#deletions.length - PENDING_DELETIONS_MAX / 2);
-      this.#catchingUp = this.#finished(older.at(-1)!).catch(() => {}); // The platform retries a failed deletion.
+      // Ignore a failed deletion, because the platform retries it.
+      this.#catchingUp = this.#finished(older.at(-1)!).catch(() => {});
     }
     await this.#catchingUp;
   }
