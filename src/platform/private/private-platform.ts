@@ -75,7 +75,7 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
   };
 }
 
-/** Uses the project that every platform starts with, so that commands need no --project. */
+/** Renames the platform's initial project to be the test project, so that commands need no --project. */
 async function renameFirstProject(api: Api): Promise<void> {
   const [only, other] = (await api.request('GET /projects')).projects;
   if (only?.name !== FIRST_PROJECT_NAME || other !== undefined) return;

@@ -295,7 +295,7 @@ export class LogRebuild {
       const isKnown = lastRecordLsn >= keptLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
-      return undefined; // The commit time is only informational.
+      return undefined; // Ignore errors, because the commit time is only informational.
     }
   }
 

@@ -30,7 +30,10 @@ export interface SurvivorCheckOptions {
   /** The survivor has WAL on disk from `localStartLsn` to `flushLsn`. */
   readonly localStartLsn: Lsn;
   readonly flushLsn: Lsn;
-  /** End and start of the last record that the pageserver has ingested. Not after `flushLsn`. */
+  /**
+   * The end and start LSNs of the last record that the pageserver has ingested. The record does not end after
+   * `flushLsn`.
+   */
   readonly ingested: { readonly endLsn: Lsn; readonly startLsn: Lsn };
   /** End of the offloaded WAL that continues from the ingested LSN without a gap. */
   readonly offloadedLsn: Lsn | undefined;
