@@ -68,7 +68,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     truncateSync(filesOf(join(damaged, 'object-store/layers'))[0]!.path, 10);
     await run(['load', folder], /holds no backup/);
     await run(['load', damaged], /is damaged \(layers\S+ is corrupt/);
-    // This attempt fails after it has filled the metadata database.
+    // Loading into a missing bucket fails only after the metadata database has been filled.
     await run(['load', backup], /check the name of the bucket/, empty.objectStoreUrl('missing'));
     await run(['init'], /holds an unfinished load/);
     await run(['load', backup], /next step/);

@@ -18,7 +18,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 
-/** Longer than the retention period. */
+/** How far the pageserver's clock is advanced, which is more than the retention period. */
 const AGE_SECONDS = 8 * 24 * 3600;
 
 const scratch = mkdtempSync(join(tmpdir(), 'strata-merge-bases-'));

@@ -205,7 +205,8 @@ test("a client's timeout never ends the next client's session or statement", asy
   const other = await connect();
   for (const { name } of rows) {
     const one = await connect();
-    await one.query(`SET ${name} = 50`).catch(() => {}); // On a slow machine, the timeout can expire at once.
+    // Ignore an error from SET, because on a slow machine the timeout can expire at once.
+    await one.query(`SET ${name} = 50`).catch(() => {});
     await other.query('BEGIN; SELECT pg_sleep(0.1)');
     await sleep(100);
     assert.equal((await other.query('COMMIT')).command, 'COMMIT', name);
