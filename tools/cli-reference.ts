@@ -126,7 +126,7 @@ function isCommon({ flags, description }: Option): boolean {
   return COMMON_OPTIONS.some((common) => common.flags === flags && common.description === description);
 }
 
-/** Commander has no getter for the text of `addHelpText`; it only prints it. */
+/** Returns a command's `addHelpText` text by capturing its printed help, because Commander has no getter for it. */
 function textAfterOptions(command: Command): string {
   const pieces: string[] = [];
   command.configureOutput({ writeOut: (text) => pieces.push(text) }).outputHelp();
