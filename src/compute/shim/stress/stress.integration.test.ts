@@ -1,7 +1,17 @@
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
-import { closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, readSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  closeSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  openSync,
+  readFileSync,
+  readSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -26,7 +36,8 @@ import {
   type RelationFork,
   reusePageMap,
 } from '../../pgdata/page-map.ts';
-import { buildShim } from '../build.ts';
+import { buildNativeLibrary } from '../../../base/native-library.ts';
+import { buildShim, SHIM_SOURCES } from '../build.ts';
 import { shimEnvironment, TEST_TIMELINE, TEST_TOKEN } from '../../../../test/harness/shim-cluster.ts';
 import { waitUntil } from '../../../../test/harness/platform.ts';
 import { type Fault, TestPageServer } from '../../../../test/harness/shim-page-server.ts';
@@ -166,6 +177,8 @@ interface StressOptions {
   readonly grows?: boolean;
   /** Pages that its base may hold; 0: all. Without it, there is no base. */
   readonly baseLimit?: number;
+  /** The libraries to preload instead of the ordinary shim. */
+  readonly preload?: string;
 }
 
 /** Rounds are short, each with a file of which no page is there: only while pages are absent is there anything to get wrong. */
@@ -197,7 +210,7 @@ async function stress(options: StressOptions): Promise<string> {
     for (let round = 0; round < options.rounds; round++) {
       const dataDir = join(root, `${options.name}-${round}`);
       mkdirSync(dataDir);
-      const { grows = false } = options;
+      const { grows = false, preload = shim } = options;
       const blocks = grows ? 20 : options.blocks;
       const isNew = grows && round % 4 < 2;
       const base = options.baseLimit === undefined ? undefined : createBase(blocks);
@@ -214,11 +227,12 @@ async function stress(options: StressOptions): Promise<string> {
         await writeChecksums(pageMap, { ...RELATION, segment: 0 }, join(dataDir, PATH));
       }
       const env = shimEnvironment({
-        shim: options.limit === undefined ? shim : `${shim} ${lateReads}`,
+        shim: options.limit === undefined ? preload : `${preload} ${lateReads}`,
         dataDir,
         pageMap,
         port: server.port,
         extra: {
+          ASAN_OPTIONS: 'detect_leaks=0', // The stress program does not free its buffers.
           ...(options.limit === undefined ? {} : { STRATA_CACHE_SIZE: String(options.limit * BLOCK_SIZE) }),
           ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
         },
@@ -253,6 +267,7 @@ async function run(args: readonly string[], cwd: string, env: Record<string, str
   const code = await new Promise<number | null>((resolve) => child.once('close', resolve));
   clearTimeout(timeout);
   assert.equal(code, 0, `arguments ${args.join(' ')}: ${output.slice(0, 2000)}`);
+  assert.doesNotMatch(output, /Sanitizer|runtime error/); // A worker that is about to be killed can report one too.
   assert.doesNotMatch(output, /corrupt/, 'no concurrent write or eviction is taken for corruption');
   return output.trim().split('\n').at(-1) ?? '';
 }
@@ -289,6 +304,20 @@ test(`pages stay correct when the pageserver sends bad responses, stalls or disc
 
 test(`pages stay correct when the pageserver is killed and restarted (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'restarts', blocks: 20_000, rounds: 4, fault: () => 'none', restartEveryMs: 60 }));
+});
+
+test(`AddressSanitizer and UBSan find no error in the shim under stress (seed ${seed})`, async (t) => {
+  const runtime = (await promisify(execFile)('cc', ['-print-file-name=libasan.so'])).stdout.trim();
+  if (!existsSync(runtime)) return t.skip('there is no libasan');
+  const flags = [...SHIM_SOURCES.flags!, '-O1', '-g', '-fsanitize=address,undefined', '-fno-sanitize-recover=all'];
+  const preload = `${runtime} ${await buildNativeLibrary({ ...SHIM_SOURCES, flags }, root)}`;
+  const random = seededRandom(seed);
+  const faults: Fault[] = ['disconnect', 'short', 'wrong-id', 'wrong-length', 'error'];
+  const fault = (): Fault => (random() < 0.1 ? faults[Math.floor(random() * faults.length)]! : 'none');
+  const common = { preload, blocks: 3000, rounds: 2, fault };
+  t.diagnostic(await stress({ ...common, name: 'sanitized' }));
+  t.diagnostic(await stress({ ...common, name: 'sanitized-grows', rounds: 4, limit: 100, grows: true }));
+  t.diagnostic(await stress({ ...common, name: 'sanitized-base', limit: 100, baseLimit: 300 }));
 });
 
 describe('computes that share a base', () => {
