@@ -22,11 +22,10 @@ export class LocalComputeSizes implements ComputeSizes {
     return this.#groups.refusal;
   }
 
-  async resize(endpointId: string, sizeCu: number | undefined, reason?: string): Promise<void> {
+  async resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void> {
     const compute = this.#computes.get(endpointId);
     if (compute?.processId === undefined || compute.isStopping) return;
-    if (!(await this.#groups.hold(endpointId, compute.processId, sizeCu))) return;
-    void compute.exited.then(() => this.#groups.release(endpointId));
+    if (!(await this.#groups.hold(endpointId, compute.processId, sizeCu, greatestCu))) return;
     if (reason === undefined) return;
     const time = new Date().toISOString().replace('T', ' ').replace('Z', ' UTC');
     const line = `${time} [strata] LOG:  size ${sizeCu} CU: ${reason}\n`;

@@ -20,6 +20,7 @@ import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { OLD_LINES } from '../base/log-file.ts';
+import type { ControlGroups } from '../compute/cgroups/control-groups.ts';
 import { Compute } from '../compute/compute.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
@@ -53,6 +54,7 @@ export interface LocalComputesOptions {
     readonly tokens: TimelineCredentials;
   };
   readonly ownWal: OwnWal;
+  readonly groups: ControlGroups;
   readonly disk: DiskMonitor;
   readonly installations: Installations;
   readonly certificates: CertificateSource;
@@ -129,7 +131,7 @@ export class LocalComputes implements ComputeLifecycle {
     const existing = this.#computes.get(spec.endpointId);
     if (existing?.isStopping === false) return toRunning(spec.endpointId, existing);
     await existing?.exited;
-    const { environment, clusterStorage } = this.#options;
+    const { environment, clusterStorage, groups } = this.#options;
     const access = await environment.tokens.hold(spec.timelineId, spec.tokens);
     let storage: ComputeStorage | undefined;
     const role = spec.readOnly ? 'replica' : 'primary';
@@ -137,6 +139,7 @@ export class LocalComputes implements ComputeLifecycle {
     const leave = (): void => {
       access.release();
       storage?.release();
+      void groups.release(spec.endpointId);
       if (isSealedHere) this.#sealer.leave(spec.timelineId, role);
     };
     if (isSealedHere) await this.#sealer.enter(spec.timelineId, role);
@@ -155,7 +158,7 @@ export class LocalComputes implements ComputeLifecycle {
     own: Pick<ComputeEnvironment, 'access' | 'safekeepers'>,
     exited: () => void,
   ): Promise<StartedCompute> {
-    const { directory, environment, installations, certificates, ownWal, log } = this.#options;
+    const { directory, environment, installations, certificates, ownWal, groups, log } = this.#options;
     if (spec.readOnly === undefined) await ownWal.bring(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
     const socketDir = join(directory.runDir, spec.endpointId);
@@ -168,6 +171,7 @@ export class LocalComputes implements ComputeLifecycle {
       cacheDir,
       socketDir,
       logFile: join(directory.logsDir, `${spec.endpointId}.log`),
+      cgroup: await groups.prepare(spec.endpointId, spec.greatestCu),
       certificate,
       environment: {
         ...environment,

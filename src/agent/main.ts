@@ -1,5 +1,5 @@
 /** The agent role: runs the computes of this host for the control plane (api/agent.ts). */
-import { basename, join } from 'node:path';
+import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
@@ -14,7 +14,7 @@ import { mergeWorkers } from './merging/merge-workers.ts';
 import { DiskBudget } from './resources/disk-budget.ts';
 import { LocalComputeShards } from './shards/compute-shards.ts';
 
-export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal'> {
+export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups'> {
   /** Holds what must survive a restart. */
   readonly dataDirectory: string;
   /** For all caches together. Undefined: the default for this host. */
@@ -41,8 +41,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   });
   // Safekeepers without space cannot take it. Whoever needs a branch's head then sends that branch's WAL first.
   if (disk.level !== 'exhausted') await ownWal.bringAll();
-  const computes = new LocalComputes({ ...config, ownWal });
-  const groups = new ControlGroups(basename(directory.runDir).replace('strata-', ''), log, config.isInPod);
+  const groups = new ControlGroups(directory.runDir, log, config.isInPod);
+  const computes = new LocalComputes({ ...config, ownWal, groups });
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());

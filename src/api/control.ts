@@ -214,6 +214,8 @@ export interface ComputeSpec {
   readonly preloadLibraries?: readonly string[];
   /** Checked; over those that every compute has. */
   readonly pgSettings?: PgSettings;
+  /** The greatest size of an endpoint that has a size. A query that needs more than its memory fails. */
+  readonly greatestCu?: number;
   /** Present when others may subscribe to it. */
   readonly hasLogicalReplication?: true;
   /**

@@ -8,6 +8,7 @@ import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts'
 import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
 import type { SharedProcessor } from '../base/process/processors.ts';
+import type { ComputeGroup } from './cgroups/control-groups.ts';
 import type { Bases, BaseUse } from './pgdata/bases.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
 import { shardVariable } from './pgdata/shard-fence.ts';
@@ -60,6 +61,7 @@ export interface ComputeOptions {
   /** Short path for the socket; exists, owned by the user. */
   readonly socketDir: string;
   readonly logFile: string;
+  readonly cgroup: ComputeGroup;
   /** What its Postgres shows to clients that use TLS. */
   readonly certificate: Promise<Certificate>;
   readonly environment: ComputeEnvironment;
@@ -106,6 +108,7 @@ export function shimEnvironment(
     ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
     ...(options.spec.shard === undefined ? {} : { STRATA_SHARD: shardVariable(options.spec.shard, instanceDir) }),
     STRATA_PARENT_DEATH: '1',
+    STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),

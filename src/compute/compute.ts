@@ -489,6 +489,7 @@ async function startInstance(
       ...(walSocket === undefined ? {} : { STRATA_WAL_SOCKET: walSocket }),
     },
     sharedMemoryDir,
+    cgroupEntrances: options.cgroup.entrances,
   };
   let earlierWal: EarlierWal | undefined;
   try {

@@ -181,6 +181,7 @@ async function startPostgres(
       user,
       env: shimEnvironment(options, instanceDir, shimFile, base),
       sharedMemoryDir,
+      cgroupEntrances: options.cgroup.entrances,
     };
     const postgres = await times.lap('postgres', PostgresProcess.start(process, signal));
     return { instanceDir, postgres, process, lease, base, parameters: basebackup.parameters };

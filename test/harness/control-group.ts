@@ -1,5 +1,5 @@
 /** What the kernel says of the control group of a process, in either version. */
-import { readFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { groupsIn } from '../../src/compute/cgroups/control-groups-v1.ts';
 
 export interface ControlGroup {
@@ -10,6 +10,9 @@ export interface ControlGroup {
   limits(): { processors: number; weight: number; bytes: number };
   throttledCount(): number;
   usedBytes(): number;
+  memoryStatistics(): string;
+  /** Until the next resize. */
+  liftCpuLimit(): void;
 }
 
 export function groupOf(pid: number): ControlGroup {
@@ -30,10 +33,13 @@ export function groupOf(pid: number): ControlGroup {
       return {
         processors: limit(quota!) / Number(period),
         weight: first ? Number(read('cpu.shares')) / 1024 : Number(read('cpu.weight')) / 100,
-        bytes: limit(read(first ? 'memory.limit_in_bytes' : 'memory.high')),
+        bytes: Math.min(...(first ? ['memory.limit_in_bytes'] : ['memory.high', 'memory.max']).map(read).map(limit)),
       };
     },
     throttledCount: () => Number(/^nr_throttled (\d+)/m.exec(read('cpu.stat'))![1]),
+    memoryStatistics: () => read('memory.stat'),
+    liftCpuLimit: () =>
+      first ? writeFileSync(`${first.cpu}/cpu.cfs_quota_us`, '-1') : writeFileSync(`${unified}/cpu.max`, 'max'),
     usedBytes: () => Number(read(first ? 'memory.usage_in_bytes' : 'memory.current')),
   };
 }

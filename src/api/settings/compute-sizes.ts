@@ -7,8 +7,11 @@ export const LEAST_CU = 0.25;
 export const GREATEST_CU = 64;
 
 export interface ComputeSizes {
-  /** Gives a running compute a size, or another one, while it runs; undefined: as large as the machine. Resolves when it is held to it, or cannot be. `reason`: for its log. */
-  resize(endpointId: string, sizeCu: number | undefined, reason?: string): Promise<void>;
+  /**
+   * Changes the size of a running compute. Undefined: as large as the machine. Resolves when the size is enforced, or
+   * cannot be. `reason` goes to the compute's log. `greatestCu` is as in ComputeSpec.
+   */
+  resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
   /** Why computes take what they want, whatever their size; undefined before one was to be held to it. */
   readonly refusal: string | undefined;
   /** Undefined when the compute does not run, or is held to no size. */

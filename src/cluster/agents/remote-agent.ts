@@ -180,7 +180,10 @@ function remoteSizes({ link, table, log }: RemoteAgentOptions): ComputeSizes {
       log.warn({ endpointId, err: error }, 'could not reach the agent for the size of a compute');
     };
   return {
-    resize: async (id, sizeCu, reason) => at(id)?.resize(id, sizeCu, reason).catch(failed(id)),
+    resize: async (id, ...size) =>
+      at(id)
+        ?.resize(id, ...size)
+        .catch(failed(id)),
     load: async (id) => at(id)?.load(id).catch(failed(id)),
     get refusal() {
       const node = link.nodes('agent').find((each) => reportOf(each)?.sizeRefusal !== undefined);

@@ -9,8 +9,14 @@ export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
 export interface Place {
   /** Of the group with that name: one in each hierarchy that has a part of its size. */
   directories(group: string): readonly string[];
-  /** Undefined: as large as the machine. */
-  limit(group: string, sizeCu: number | undefined): Promise<void>;
+  /** The files to which a process with one thread writes `0` to join the group. */
+  entrances(group: string): readonly string[];
+  /** The group's memory.stat. Undefined if Strata does not limit its memory. */
+  memoryStatistics(group: string): string | undefined;
+  /** Undefined: as large as the machine. The kernel throttles memory only while the size can grow to `greatestCu`. */
+  limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
+  /** Sets the limit at which the kernel kills a process. False if the memory in use still requires a higher one. */
+  capMemory(group: string, limitBytes: number | undefined): Promise<boolean>;
   usage(group: string): Promise<GroupUsage>;
   /** Leaves everything as it was. */
   leave(): Promise<void>;
@@ -28,7 +34,15 @@ export function readOnlyPlace(
   usage: () => Promise<GroupUsage>,
   noteSize?: (sizeCu: number | undefined) => void,
 ): Place {
-  return { directories: () => [], limit: async (_group, sizeCu) => noteSize?.(sizeCu), usage, leave: async () => {} };
+  return {
+    directories: () => [],
+    entrances: () => [],
+    memoryStatistics: () => undefined,
+    limit: async (_group, sizeCu) => noteSize?.(sizeCu),
+    capMemory: async () => true,
+    usage,
+    leave: async () => {},
+  };
 }
 
 /** In a file of lines such as `anon 4096`; 0 when it has no such line. */
@@ -50,6 +64,7 @@ export async function moveAll(from: string, to: string): Promise<void> {
 
 /** Children that it makes when it is there are there too. */
 export async function moveWithChildren(pid: number, to: string): Promise<void> {
+  if ((await processesIn(to)).includes(pid)) return;
   await move(pid, to);
   const inside = new Set(await processesIn(to));
   for (const child of (await read(`/proc/${pid}/task/${pid}/children`)).split(' ').filter(Boolean).map(Number)) {

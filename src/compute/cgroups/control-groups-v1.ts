@@ -2,8 +2,8 @@
  * Control groups of version 1 (Documentation/admin-guide/cgroup-v1/ of Linux), where processors, their accounts and memory may each have a hierarchy. A compute's groups lie directly below those
  * that the platform runs in, which are not changed, and whose limits hold for it too.
  *
- * Memory is counted and not held. At the one limit that all kernels have, processes are killed, or else wait beyond any cancel while their writes fail. A compute whose processes hold more than its
- * size at a look is taken to have waited for memory since the last one.
+ * Only the shim limits memory. At the kernel's limit, processes are killed or wait beyond any cancel while their writes
+ * fail. A compute that holds more than its size when it is sampled counts as having waited since the last sample.
  */
 import { access, constants, readFile, writeFile } from 'node:fs/promises';
 import { join, relative } from 'node:path';
@@ -90,6 +90,19 @@ class PlaceV1 implements Place {
     return [...new Set(Object.values(this.#own))].map((parent) => join(parent, this.#prefix + group));
   }
 
+  /** Unlike `cgroup.procs`, `tasks` does not wait for a lock on all processes of the machine. */
+  entrances(group: string): readonly string[] {
+    return this.directories(group).map((directory) => join(directory, 'tasks'));
+  }
+
+  memoryStatistics(group: string): string {
+    return this.#file(group, 'memory.stat');
+  }
+
+  async capMemory(): Promise<boolean> {
+    return true;
+  }
+
   async limit(group: string, sizeCu: number | undefined): Promise<void> {
     const write = (name: string, value: number) => writeFile(this.#file(group, name), String(value));
     this.noteSize(group, sizeCu);
@@ -110,7 +123,7 @@ class PlaceV1 implements Place {
     const [used, cpu, memory] = await Promise.all(
       ['cpuacct.usage', 'cpu.stat', 'memory.stat'].map((name) => read(this.#file(group, name))),
     );
-    const size = this.#sizes.get(group)!;
+    const size = this.#sizes.get(group) ?? { bytes: Infinity };
     const atMs = Date.now();
     const last = size.lastLook ?? { atMs, memoryWaitSeconds: 0 };
     const heldBytes = statistic(memory, 'rss') + statistic(memory, 'shmem');

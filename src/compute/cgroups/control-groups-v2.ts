@@ -1,5 +1,6 @@
 /**
- * Control groups of version 2 (Documentation/admin-guide/cgroup-v2.rst of Linux). Memory is limited by memory.high.
+ * Control groups of version 2 (Documentation/admin-guide/cgroup-v2.rst of Linux).
+ * memory.max is the greatest size. Below that size, memory.high throttles a compute until the autoscaler has grown it.
  *
  * Groups are made in one place only, and no group is changed that others use:
  *   - in the platform's own group, when no process is in it but the platform's. A group with processes cannot divide what it has, so these go into a group beside the computes'. That is the place
@@ -31,6 +32,8 @@ const WEIGHT_PER_CU = 100;
 const NEXT_STEP = existsSync('/run/systemd/system')
   ? '. Start Strata with: systemd-run --scope -p "Delegate=cpu memory" (add --user if you are not root)'
   : '';
+/** Above the memory in use, for shared buffers that fill, new sessions and the kernel. */
+const CAP_ROOM_BYTES = 256 * 2 ** 20;
 const CONTROLLERS = ['cpu', 'memory'];
 /** In the platform's own group. */
 const PLATFORM_GROUP = 'platform';
@@ -64,11 +67,20 @@ function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Pl
   const directory = (group: string): string => join(parent, prefix + group);
   return {
     directories: (group) => [directory(group)],
-    async limit(group, sizeCu) {
+    entrances: (group) => [join(directory(group), 'cgroup.procs')],
+    memoryStatistics: (group) => join(directory(group), 'memory.stat'),
+    async capMemory(group, limitBytes = Infinity) {
+      const memory = await read(join(directory(group), 'memory.stat'));
+      const neededBytes = statistic(memory, 'anon') + statistic(memory, 'shmem') + CAP_ROOM_BYTES;
+      const cap = limitBytes === Infinity ? 'max' : String(Math.max(limitBytes, neededBytes));
+      await writeFile(join(directory(group), 'memory.max'), cap);
+      return neededBytes <= limitBytes;
+    },
+    async limit(group, sizeCu, greatestCu) {
       const write = (name: string, value: string | number) => writeFile(join(directory(group), name), String(value));
       await write('cpu.max', `${sizeCu === undefined ? 'max' : Math.round(sizeCu * CPU_PERIOD_US)} ${CPU_PERIOD_US}`);
       await write('cpu.weight', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * WEIGHT_PER_CU));
-      await write('memory.high', sizeCu === undefined ? 'max' : sizeCu * BYTES_PER_CU);
+      await write('memory.high', sizeCu === undefined || sizeCu === greatestCu ? 'max' : sizeCu * BYTES_PER_CU);
     },
     async usage(group) {
       const [cpu, memory, waits] = await Promise.all(

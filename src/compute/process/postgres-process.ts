@@ -2,7 +2,7 @@
  * One postmaster as a child process: start under the unprivileged user, wait until it accepts connections, stop.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
-import { closeSync, readFileSync } from 'node:fs';
+import { closeSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { childrenOf, isBusy } from '../../base/busy-process.ts';
@@ -21,6 +21,8 @@ export interface PostgresProcessOptions {
   readonly env?: Readonly<Record<string, string>>;
   /** Of makeSharedMemoryDir, for a Postgres with the shim; else it has the system's. */
   readonly sharedMemoryDir?: string | undefined;
+  /** The files through which the process joins its cgroups, before it executes Postgres. */
+  readonly cgroupEntrances?: readonly string[] | undefined;
 }
 
 export type ShutdownMode = 'fast' | 'immediate';
@@ -66,21 +68,7 @@ export class PostgresProcess {
   /** Resolves when the postmaster says `ready` in its pid file. Throws `unavailable` with the end of its log when it dies before. */
   static async start(options: PostgresProcessOptions, signal?: AbortSignal): Promise<PostgresProcess> {
     const memory = lendSharedMemory(options.sharedMemoryDir, options.user);
-    const log = openLogFile(options.logFile);
-    const child = spawn(join(options.installation.binDir, 'postgres'), ['-D', options.dataDir], {
-      cwd: options.dataDir,
-      detached: true, // its own process group: a Ctrl-C in the terminal is the supervisor's to handle
-      stdio: ['ignore', log, log],
-      env: {
-        ...installationEnvironment(options.installation),
-        LC_ALL: 'C.UTF-8',
-        ...OOM_ENVIRONMENT,
-        ...memory.env,
-        ...options.env,
-      },
-      ...(options.user === undefined ? {} : { uid: options.user.uid, gid: options.user.gid }),
-    });
-    closeSync(log);
+    const child = spawnPostmaster(options, memory.env);
     const postgres = new PostgresProcess(child, options);
     void postgres.exited.then(memory.release);
     try {
@@ -174,6 +162,45 @@ export class PostgresProcess {
 /** The process ID in a data directory's postmaster.pid, if it has one. */
 export function postmasterOf(dataDir: string): number | undefined {
   return Number(pidFileLines(dataDir)[0]) || undefined;
+}
+
+/**
+ * Node cannot spawn into a cgroup. A shell joins the cgroups through descriptors that this process has opened, because
+ * its user may lack the privilege, and then executes Postgres. If it cannot join, the first resize moves Postgres.
+ */
+function spawnPostmaster(options: PostgresProcessOptions, memoryEnv: Readonly<Record<string, string>>): ChildProcess {
+  const { installation, dataDir, user, cgroupEntrances = [] } = options;
+  const env: Record<string, string | undefined> = {
+    ...installationEnvironment(installation),
+    LC_ALL: 'C.UTF-8',
+    ...OOM_ENVIRONMENT,
+    ...memoryEnv,
+    ...options.env,
+  };
+  const command = [join(installation.binDir, 'postgres'), '-D', dataDir];
+  if (cgroupEntrances.length > 0) {
+    const joins = cgroupEntrances.map((_, index) => `echo 0 >&${index + 3}; exec ${index + 3}>&-;`);
+    // The shell itself must not load Postgres' libraries or the shim.
+    const loaderNames = Object.keys(env).filter((name) => name.startsWith('LD_'));
+    const exports = loaderNames.map(() => 'export "$1"; shift;');
+    const script = [...joins, ...exports, 'exec "$@"'].join(' ');
+    command.unshift('/bin/sh', '-c', script, 'sh', ...loaderNames.map((name) => `${name}=${env[name]}`));
+    for (const name of loaderNames) delete env[name];
+  }
+  const log = openLogFile(options.logFile);
+  const entrances: number[] = [];
+  try {
+    for (const path of cgroupEntrances) entrances.push(openSync(path, 'w'));
+    return spawn(command[0]!, command.slice(1), {
+      cwd: dataDir,
+      detached: true, // Its own process group, so that only the supervisor handles a Ctrl-C.
+      stdio: ['ignore', log, log, ...entrances],
+      env,
+      ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),
+    });
+  } finally {
+    for (const fd of [log, ...entrances]) closeSync(fd);
+  }
 }
 
 /** Line 8 of postmaster.pid is the postmaster's state (src/include/utils/pidfile.h). */

@@ -32,6 +32,7 @@
 static char folder[PATH_MAX];
 static void *segment;
 static size_t segment_bytes;
+static int new_segment_fd = -1;
 
 void memory_load(void)
 {
@@ -53,9 +54,18 @@ EXPORT int shm_open(const char *name, int flags, mode_t mode)
 {
 	char path[PATH_MAX];
 	ready();
-	if (place(name, path))
-		return real.open(path, flags | O_CLOEXEC | O_NOFOLLOW, mode);
-	return NEXT(shm_open)(name, flags, mode);
+	if (!place(name, path))
+		return NEXT(shm_open)(name, flags, mode);
+	int fd = real.open(path, flags | O_CLOEXEC | O_NOFOLLOW, mode);
+	new_segment_fd = (flags & O_CREAT) != 0 ? fd : -1;
+	return fd;
+}
+
+bool memory_is_new_segment(int fd)
+{
+	bool is_new = fd >= 0 && fd == new_segment_fd;
+	new_segment_fd = -1;
+	return is_new;
 }
 
 EXPORT int shm_unlink(const char *name)

@@ -7,6 +7,7 @@
  *   privileges/  what an owner may do without being a superuser, and what the platform gives up to run users' code
  *   internals/   what the shim knows about Postgres, which server.h declares
  *   memory.c     shared memory that ends with the server
+ *   memory-limit.c  fails queries that exceed the compute's memory limit
  *
  * Rules that all keep:
  *   - A page's state leaves `absent` only by a compare-and-swap to `claimed`; the claimer alone writes that page to the local file, and
@@ -197,6 +198,18 @@ bool relcache_stays(const char *path);
 /* --- memory.c --- */
 
 void memory_load(void);
+/* True once for the descriptor of a shared memory segment that was just created. */
+bool memory_is_new_segment(int fd);
+
+/* --- memory-limit.c --- */
+
+void memory_limit_load(void);
+/* Like posix_fallocate, for a new shared memory segment. ENOMEM if the segment exceeds the limit. */
+int memory_limit_allocate_segment(int fd, off_t length);
+/* This process is about to wait. Between transactions, it returns its free memory to the other processes. */
+void memory_limit_sleep(void);
+/* The hint for an out-of-memory error. False if the limit did not cause the error. */
+bool memory_limit_hint(char *hint, size_t size);
 
 /* --- files.c --- */
 

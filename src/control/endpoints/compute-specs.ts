@@ -58,6 +58,7 @@ export class ComputeSpecs {
       ...namesOf(endpoint),
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
+      ...(endpoint.size_cu === null ? {} : { greatestCu: endpoint.autoscaling_limit_max_cu }),
       ...this.#shardOf(project, branch),
     };
   }

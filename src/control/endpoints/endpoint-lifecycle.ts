@@ -151,8 +151,13 @@ export class EndpointLifecycle {
 
   /** Applies the stored size to a running compute. */
   async resize(endpointId: string, reason?: string): Promise<void> {
-    const sizeOf = (): number | undefined => this.#records.row(endpointId)?.size_cu ?? undefined;
-    await this.#lanes.run(endpointId, async () => this.sizes?.resize(endpointId, sizeOf(), reason));
+    await this.#lanes.run(endpointId, () => this.#applySize(endpointId, reason));
+  }
+
+  async #applySize(endpointId: string, reason?: string): Promise<void> {
+    const row = this.#records.row(endpointId);
+    const sizeCu = row?.size_cu ?? undefined;
+    await this.sizes?.resize(endpointId, sizeCu, reason, sizeCu && row?.autoscaling_limit_max_cu);
   }
 
   /** Stores the options, and suspends the compute if they disable the endpoint. */
@@ -534,7 +539,7 @@ export class EndpointLifecycle {
         if (started === undefined) return;
         this.#nodes.showTo(projectId, endpointId);
         // The first client does not wait for the resize.
-        void this.sizes?.resize(endpointId, started.size_cu ?? undefined);
+        void this.#applySize(endpointId);
         if (isCold === true) void inheritHotPages(this.#context, this.#records, started);
       },
       onFailed: () => this.#clearPending(endpointId, 'active'),

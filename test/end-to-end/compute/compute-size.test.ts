@@ -91,21 +91,24 @@ describe('a size in compute units', () => {
       await platform.start();
       const client = await platform.connect();
       const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
-      const { size_refusal: refusal } = await setSize('0.25');
+      const { size_refusal: refusal } = await setSize('0.5');
       if (refusal !== undefined) return context.skip(refusal);
       const group = groupOf(rows[0]!.pid);
       // 1.2 GB, in the session's own memory.
-      await client.query(`SET temp_buffers = '2GB'; CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)`);
-      const filled = client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
-      await waitUntil(() => group.usedBytes() > 0.99 * 2 ** 30, 'it has all that it may', 120_000);
+      await client.query(`SET temp_buffers = '1200MB'`);
+      await client.query('CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)');
+      await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
+      assert(group.usedBytes() > 2 ** 30);
+      await setSize('0.25');
       await setSize('0.25-0.5');
-      await filled;
+      await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 1000)`);
       await waitUntil(() => group.limits().processors === 0.5, 'it has grown', 60_000);
       const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
       assert.match(reason!, /^its processes waited for memory/);
 
       assert.equal((await setSize('0.25')).size_refusal, undefined);
       await client.end();
+      await waitUntil(() => group.limits().bytes === group.held(2 ** 30), 'the memory limit has followed');
       assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
     },
   );

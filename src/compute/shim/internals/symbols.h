@@ -33,6 +33,7 @@ VARIABLE(volatile sig_atomic_t, QueryCancelPending)
 VARIABLE(volatile sig_atomic_t, ProcDiePending)
 VARIABLE(volatile uint32_t, InterruptHoldoffCount)
 VARIABLE(volatile uint32_t, QueryCancelHoldoffCount)
+VARIABLE(volatile uint32_t, CritSectionCount)
 
 FUNCTION(bool, get_timeout_active, (int timeout))
 FUNCTION(void, enable_timeout_after, (int timeout, int delay_ms))

@@ -646,6 +646,7 @@ __attribute__((constructor)) static void load(void)
 	handover_load();
 	owner_load();
 	disk_load();
+	memory_limit_load();
 	role_load();
 	prefetch_load();
 	extension_load();

@@ -510,6 +510,8 @@ int ftruncate64(int fd, off_t length) EXPORT_ALIAS("ftruncate");
 EXPORT int posix_fallocate(int fd, off_t offset, off_t length)
 {
 	ready();
+	if (memory_is_new_segment(fd) && offset == 0)
+		return memory_limit_allocate_segment(fd, length);
 	if (!disk_may_write(fd, offset))
 		return errno;
 	/*

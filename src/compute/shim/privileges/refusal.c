@@ -48,6 +48,10 @@ static void on_error(ErrorData *error)
 		return;
 	}
 	char reason[400];
+	if (error->sqlerrcode == ERRCODE_OUT_OF_MEMORY && memory_limit_hint(reason, sizeof reason)) {
+		error->hint = MemoryContextStrdup(ErrorContext, reason);
+		return;
+	}
 	if (installed_hint(error->filename, error->message_id, error->message, reason, sizeof reason)) {
 		error->hint = MemoryContextStrdup(ErrorContext, reason);
 		return;

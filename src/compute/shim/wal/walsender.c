@@ -129,6 +129,7 @@ EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeo
 {
 	ready();
 	handover_sleep();
+	memory_limit_sleep();
 	if (client_fd >= 0 && config.own_wal && !is_full) {
 		int64_t left_ms = sent_ms + BATCH_MS - now_ms();
 		struct pollfd client = {.fd = client_fd, .events = POLLIN};

@@ -1,0 +1,217 @@
+/*
+ * Fails a query that would take its compute over the memory limit. The kernel can only stall or kill processes, and a
+ * killed backend ends the whole server. Here malloc() fails before that, which Postgres reports as SQLSTATE 53200.
+ *
+ * STRATA_MEMORY_LIMIT names a file that exists while the compute has a limit (compute/cgroups/control-groups.ts). It
+ * contains the limit in bytes, a space, and the path of the memory.stat of the compute's cgroup.
+ *
+ * A process checks once for each megabyte that it allocates, and only where Postgres can recover from an error. The
+ * kernel counts a page when it is first written, so a checked allocation is written at once. Until then, the other
+ * processes count it in `pending_bytes`.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <malloc.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "shim.h"
+
+#define MEGABYTE ((size_t)1 << 20)
+/* After a failure, Postgres retries with blocks of half the size down to this size, so each retry is checked. */
+#define CHECK_STEP_BYTES MEGABYTE
+/* A process below this size is never rejected, so clients can always connect and run small queries. */
+#define SMALL_PROCESS_BYTES (8 * MEGABYTE)
+#define TRIM_STEP_BYTES (32 * MEGABYTE)
+/* One part of the limit is left to the kernel and the page cache, and one part of a process' size to smaller ones. */
+#define RESERVE_PARTS 16
+
+static char limit_path[PATH_MAX];
+/* Shared by all processes of the server. NULL in other programs. */
+static _Atomic size_t *pending_bytes;
+static size_t unchecked_bytes;
+/* The private memory of this process at its last check, and its growth since free memory was last returned. */
+static size_t last_own_bytes, untrimmed_bytes;
+/* The limit, if the last check failed. */
+static size_t exceeded_bytes;
+
+void memory_limit_load(void)
+{
+	const char *path = getenv("STRATA_MEMORY_LIMIT");
+	if (path == NULL || strlen(path) >= sizeof limit_path)
+		return;
+	strcpy(limit_path, path);
+	void *shared = mmap(NULL, sizeof *pending_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+	if (shared != MAP_FAILED)
+		pending_bytes = shared;
+}
+
+static bool read_text(const char *path, char *text, size_t size)
+{
+	int fd = real.open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return false;
+	ssize_t length = real.read(fd, text, size - 1);
+	real.close(fd);
+	text[length > 0 ? length : 0] = '\0';
+	return length > 0;
+}
+
+/* The fields of statm are the size, the resident pages, and the resident pages that are shared. */
+static size_t own_bytes(void)
+{
+	char text[160], *at;
+	if (!read_text("/proc/self/statm", text, sizeof text))
+		return 0;
+	strtoull(text, &at, 10);
+	size_t resident = strtoull(at, &at, 10), shared = strtoull(at, NULL, 10);
+	return resident > shared ? (resident - shared) * (size_t)getpagesize() : 0;
+}
+
+static size_t statistic(const char *text, const char *label)
+{
+	const char *line = strstr(text, label);
+	return line == NULL ? 0 : strtoull(line + strlen(label), NULL, 10);
+}
+
+/* What the kernel cannot reclaim. Shared buffers count in full, because they fill without an allocation. */
+static size_t held_bytes(const char *stat_path)
+{
+	char text[4096] = "\n";
+	if (!read_text(stat_path, text + 1, sizeof text - 1))
+		return 0;
+	size_t shared = statistic(text, "\nshmem "), buffers = (size_t)NBuffers * PAGE_SIZE_BYTES;
+	size_t anonymous = statistic(text, "\nanon ") + statistic(text, "\nrss "); /* cgroup v2 and v1 */
+	return anonymous + (shared > buffers ? shared : buffers);
+}
+
+static bool has_room(size_t limit, const char *stat_path, size_t own)
+{
+	size_t pending = *pending_bytes; /* first, because these bytes move to the cgroup's count */
+	return pending + held_bytes(stat_path) + own / RESERVE_PARTS <= limit - limit / RESERVE_PARTS;
+}
+
+enum verdict { UNCHECKED_GROWTH, RESERVED, REJECTED };
+
+/* With RESERVED, the caller must subtract `size` from `pending_bytes`. */
+static enum verdict reserve(size_t size)
+{
+	char text[PATH_MAX + 32], *stat_path;
+	exceeded_bytes = 0;
+	if (!read_text(limit_path, text, sizeof text))
+		return UNCHECKED_GROWTH;
+	size_t limit = strtoull(text, &stat_path, 10), own = own_bytes();
+	size_t growth = own > last_own_bytes ? own - last_own_bytes : 0;
+	last_own_bytes = own;
+	untrimmed_bytes += growth;
+	/* Without growth, the process is only reusing memory that it has freed. */
+	if (own + size <= SMALL_PROCESS_BYTES || (growth == 0 && size < CHECK_STEP_BYTES))
+		return UNCHECKED_GROWTH;
+	if (size <= limit) {
+		*pending_bytes += size;
+		if (has_room(limit, stat_path + 1, own + size))
+			return RESERVED;
+		if (malloc_trim(0) && has_room(limit, stat_path + 1, own_bytes() + size))
+			return RESERVED;
+		*pending_bytes -= size;
+	}
+	exceeded_bytes = limit;
+	return REJECTED;
+}
+
+/* Without a database, a process is the postmaster or one of its helpers, whose errors end the server. */
+static inline bool is_check_due(size_t size)
+{
+	if (pending_bytes == NULL || (unchecked_bytes += size) < CHECK_STEP_BYTES)
+		return false;
+	if (MyDatabaseId == 0 || InterruptHoldoffCount > 0 || CritSectionCount > 0)
+		return false;
+	unchecked_bytes = 0;
+	return true;
+}
+
+/* Writes to each page of a reserved range, which may be NULL, and ends the reservation. */
+static void populate(volatile char *start, size_t size)
+{
+	for (size_t done = 0; done < size;) {
+		size_t step = size - done < MEGABYTE ? size - done : MEGABYTE;
+		for (size_t at = 0; start != NULL && at < step; at += 4096)
+			start[done + at] = 0;
+		*pending_bytes -= step;
+		done += step;
+	}
+}
+
+static void *(*next_malloc)(size_t);
+static void *(*next_realloc)(void *, size_t);
+
+/* Not inlined, so that the unchecked path needs no large stack frame. */
+__attribute__((noinline)) static void *grow_checked(void *old, size_t old_size, size_t size)
+{
+	int error = errno;
+	enum verdict verdict = reserve(size - old_size);
+	errno = verdict == REJECTED ? ENOMEM : error;
+	if (verdict == REJECTED)
+		return NULL;
+	char *grown = old == NULL ? next_malloc(size) : next_realloc(old, size);
+	if (verdict == RESERVED)
+		populate(grown == NULL ? NULL : grown + old_size, size - old_size);
+	return grown;
+}
+
+static void resolve_allocator(void)
+{
+	next_malloc = dlsym(RTLD_NEXT, "malloc");
+	next_realloc = dlsym(RTLD_NEXT, "realloc");
+}
+
+EXPORT void *malloc(size_t size)
+{
+	if (next_malloc == NULL)
+		resolve_allocator();
+	return is_check_due(size) ? grow_checked(NULL, 0, size) : next_malloc(size);
+}
+
+EXPORT void *realloc(void *old, size_t size)
+{
+	if (next_realloc == NULL)
+		resolve_allocator();
+	size_t old_size = malloc_usable_size(old);
+	if (size > old_size && is_check_due(size - old_size))
+		return grow_checked(old, old_size, size);
+	return next_realloc(old, size);
+}
+
+int memory_limit_allocate_segment(int fd, off_t length)
+{
+	enum verdict verdict = pending_bytes == NULL || MyDatabaseId == 0 ? UNCHECKED_GROWTH : reserve((size_t)length);
+	if (verdict == REJECTED)
+		return ENOMEM;
+	int error = real.posix_fallocate(fd, 0, length);
+	if (verdict == RESERVED)
+		populate(NULL, (size_t)length);
+	return error;
+}
+
+void memory_limit_sleep(void)
+{
+	if (untrimmed_bytes < TRIM_STEP_BYTES || IsTransactionState())
+		return;
+	untrimmed_bytes = 0;
+	malloc_trim(0);
+}
+
+bool memory_limit_hint(char *hint, size_t size)
+{
+	if (exceeded_bytes == 0)
+		return false;
+	snprintf(hint, size,
+	         "The compute has reached its memory limit of %zu MB. Lower work_mem, process less data at once, or raise "
+	         "the size with \"strata endpoints set BRANCH --cu SIZE\".",
+	         exceeded_bytes / MEGABYTE);
+	exceeded_bytes = 0;
+	return true;
+}
