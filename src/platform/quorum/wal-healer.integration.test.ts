@@ -1,9 +1,12 @@
 /** Tests WAL repair for a suspended branch, with real safekeepers, sockets and disks. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
 import { mkdtemp, open, readdir, readFile, rm, truncate } from 'node:fs/promises';
+import { type AddressInfo, connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import { type SafekeeperAddress, SafekeeperClient } from '../../api/safekeeper.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
@@ -186,16 +189,24 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
   }
 
   await flip(0, secondLsn + 1_000_000);
+  // Drops the connection of the first verification, as a busy safekeeper would.
+  let connectionCount = 0;
+  const busy = createServer((socket) => {
+    if (++connectionCount === 2) socket.destroy();
+    else pipeline(socket, connect(addresses[0]!.port, '127.0.0.1'), socket, () => {});
+  }).listen(0, '127.0.0.1');
+  context.after(() => busy.close());
+  await once(busy, 'listening');
   const healer = new WalHealer({
-    safekeepers: fixedSafekeepers(addresses),
+    safekeepers: fixedSafekeepers(addresses.with(0, { host: '127.0.0.1', port: (busy.address() as AddressInfo).port })),
     pageserver,
     token,
     log,
     intervalMs: 1 << 30,
   });
   context.after(() => healer.close());
-  // Run two repair passes, because the first does not verify the WAL on disk.
-  for (let look = 0; look < 2; look++) {
+  // The first pass does not verify the WAL on disk, and the second loses its connection.
+  for (let look = 0; look < 3; look++) {
     await healer.heal();
     await healer.mended();
   }

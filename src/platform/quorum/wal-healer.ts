@@ -155,6 +155,9 @@ export class WalHealer {
           const [key, nowMs] = [`${timelineId}/${nodeId}`, performance.now()];
           if (nowMs - (this.#mendedAtMs.get(key) ?? -Infinity) < MEND_INTERVAL_MS) continue;
           if (this.#closing.signal.aborted || nowMs - startedAtMs > MENDING_MS) return;
+          // An unresponsive safekeeper is not a failed repair. The next pass tries it again.
+          const failure = await client.status(tenantId, timelineId).then(() => undefined, toStrataError);
+          if (failure?.code === 'unavailable' || failure?.code === 'timeout') break;
           this.#mendedAtMs.set(key, nowMs);
           const sources = members
             .filter((member) => member.nodeId !== nodeId)
