@@ -39,7 +39,10 @@ const OWNER_AND_POOL = endToEnd('compute/owner', 'pool/pool');
 export const ROWS: readonly Row[] = [
   // Documents, and files that only their own commands use.
   { paths: ['docs/', 'ARCHITECTURE.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md'], tests: [] },
-  { paths: ['bench/', 'test/kubernetes/', 'test/hosts', 'test/majors', 'test/runner/durations.json'], tests: [] },
+  {
+    paths: ['bench/', 'test/kubernetes/', 'test/vm/', 'test/hosts', 'test/majors', 'test/runner/durations.json'],
+    tests: [],
+  },
   { paths: ['.ci/tested-commit', '.oxfmtrc.json', '.oxlintrc.json'], tests: [] },
   { paths: ['tools/layout.ts', 'tools/links.ts', 'tools/check-boundaries.ts', 'tools/cli-reference.ts'], tests: [] },
 

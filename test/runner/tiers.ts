@@ -11,9 +11,11 @@ export function tierOf(file: string): Tier {
   return file.endsWith('.integration.test.ts') ? 'integration' : 'unit';
 }
 
-/** The files of `npm run test:all`. The Kubernetes tests have their own command. */
+/** The files of `npm run test:all`. The Kubernetes and virtual machine tests have their own commands. */
 export function allFiles(): string[] {
-  return globSync('{src,test,tools,bench}/**/*.test.ts', { exclude: ['test/node_modules', 'test/kubernetes'] }).sort();
+  return globSync('{src,test,tools,bench}/**/*.test.ts', {
+    exclude: ['test/node_modules', 'test/kubernetes', 'test/vm'],
+  }).sort();
 }
 
 /** The files of these tiers whose path contains one of `areas`. An empty list selects all. */
