@@ -1,11 +1,13 @@
 /**
- * One read-only compute: a stock hot standby that reads pages as any compute does, and has its WAL from the safekeepers.
+ * A read replica: a stock hot standby that reads pages like any compute, and streams WAL from the safekeepers.
  *
- * It starts at the branch's last checkpoint, with the state that was there, and replays what came since. An absent page has not been changed by what was replayed: replay reads a page
- * before it changes it, or makes it anew. So any page is fetched as it was at the start, which a lease keeps, and nobody sees what is newer than what was replayed. Where its cache has a limit,
- * pages that were changed leave too, and all are then fetched at a later LSN up to which everything is replayed (page-cleaning.ts).
+ * It starts at the branch's last checkpoint, with the state at that LSN, and replays the later WAL. Replay reads or
+ * reinitializes a page before changing it, so an absent page is unaffected by the replayed WAL. Every absent page can
+ * therefore be fetched at the start LSN, which a lease retains, and no query sees anything newer than the replay
+ * position. With a cache limit, changed pages are evicted too. All pages are then fetched at a later LSN that has been
+ * fully replayed (page-cleaning.ts).
  *
- * Its directory is of no use to the next start, which begins at a later checkpoint.
+ * A replica's directory is not reused, because the next start begins at a later checkpoint.
  */
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -35,7 +37,10 @@ import { writeSharedInstance } from './sharing.ts';
 import { Stopwatch } from './start-metrics.ts';
 
 const STOP_TIMEOUT_MS = 10_000;
-/** A start waits for what was there when it began; after this, clients may see that it still comes. */
+/**
+ * How long a start waits for the replica to replay the WAL that existed when it began. After that, clients may see
+ * stale data.
+ */
 const CATCH_UP_TIMEOUT_MS = 20_000;
 const CATCH_UP_POLL_MS = 10;
 
@@ -55,7 +60,10 @@ export class Replica extends BaseCompute {
     this.#stopWatching = options.environment.safekeepers.watch(() => this.#followSafekeepers());
   }
 
-  /** Resolves when clients can connect and see what was committed before. Throws coded errors; nothing is left running then. */
+  /**
+   * Resolves when clients can connect and see earlier commits. On failure, throws a StrataError and leaves nothing
+   * running.
+   */
   static async start(options: ComputeOptions): Promise<Replica> {
     const { spec, environment, log, signal = new AbortController().signal } = options;
     const times = new Stopwatch();
@@ -81,7 +89,7 @@ export class Replica extends BaseCompute {
     return replica;
   }
 
-  /** The branch's subscriptions are its primary's. */
+  /** A replica reports no subscriptions, because only the branch's primary runs them. */
   override async activity(): Promise<ActivitySample> {
     return { ...(await super.activity()), subscriptionNames: [] };
   }
