@@ -111,7 +111,7 @@ EXPORT int shmctl(int id, int command, struct shmid_ds *buffer)
 	if (id == OUR_SEGMENT) {
 		if (command == IPC_RMID)
 			return 0;
-		errno = EINVAL; /* the segment belongs to another server, which has exited */
+		errno = EINVAL; /* Any other request for this ID concerns the segment of an earlier server, which has exited. */
 		return -1;
 	}
 	return NEXT(shmctl)(id, command, buffer);

@@ -149,7 +149,7 @@ VARIABLE(ExecutorStart_hook_type, ExecutorStart_hook)
 FUNCTION(void, standard_ExecutorStart, (void *query, int flags))
 VARIABLE(ExecutorFinish_hook_type, ExecutorFinish_hook)
 FUNCTION(void, standard_ExecutorFinish, (void *query))
-/* The parameters of this function depend on the Postgres major (layouts.h). */
+/* The parameters of ExecutorCheckPerms_hook depend on the Postgres major (layouts.h). */
 VARIABLE(void *, ExecutorCheckPerms_hook)
 VARIABLE(int, SessionReplicationRole)
 
@@ -306,7 +306,7 @@ VARIABLE(bool, ClientAuthInProgress)
 /* Called after the password check, before the client gets the result. */
 VARIABLE(ClientAuthentication_hook_type, ClientAuthentication_hook)
 FUNCTION(void, pg_split_opts, (char **arguments, int *count, const char *options))
-/* Before 18, the key is an int32, which the shim reads through the same declaration. */
+/* Before Postgres 18, MyCancelKey is an int32, which the shim reads through the same declaration. */
 BEFORE(18, ASSUME(sizeof MyCancelKey == 4))
 SINCE(18,
 	ARRAY(uint8_t, MyCancelKey)
