@@ -1,10 +1,10 @@
-/** Which test files there are, and the tier of each. CONTRIBUTING.md describes the tiers. */
+/** Lists the test files and assigns each a tier. CONTRIBUTING.md describes the tiers. */
 import { globSync } from 'node:fs';
 
 export const TIERS = ['unit', 'integration', 'simulation', 'end-to-end'] as const;
 export type Tier = (typeof TIERS)[number];
 
-/** `file` is relative to the root of the repository. */
+/** Returns the tier of a test file. `file` is relative to the root of the repository. */
 export function tierOf(file: string): Tier {
   if (file.startsWith('test/end-to-end/')) return 'end-to-end';
   if (file.startsWith('test/simulation/')) return 'simulation';
@@ -18,7 +18,9 @@ export function allFiles(): string[] {
   }).sort();
 }
 
-/** The files of these tiers whose path contains one of `areas`. An empty list selects all. */
+/**
+ * Returns the files of the given tiers whose path contains one of `areas`. An empty list of tiers or areas matches all.
+ */
 export function filterFiles(files: readonly string[], tiers: readonly string[], areas: readonly string[]): string[] {
   const unknown = tiers.find((tier) => !TIERS.includes(tier as Tier));
   if (unknown !== undefined) throw new Error(`unknown tier "${unknown}": use one of ${TIERS.join(', ')}`);
