@@ -144,7 +144,7 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
         answers.reduce((total, answer) => total + (answer.status === 'fulfilled' ? answer.value[field] : 0), 0);
       return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
     },
-    // In a cluster, these calls only remove caches, so an unreachable agent must not make them fail.
+    // In a cluster, discarding WAL and bases only removes caches, so an unreachable agent must not cause a failure.
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),
     retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),
