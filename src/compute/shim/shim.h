@@ -39,7 +39,10 @@
 #include "format.h"
 #include "server.h"
 
-/* Descriptors above this are refused for mapped files (EMFILE); Postgres' own limit is max_files_per_process, 1000. */
+/*
+ * Opening a relation file fails with EMFILE if its descriptor would reach this number. Postgres' own limit,
+ * max_files_per_process, is 1000.
+ */
 #define MAX_TRACKED_FD 65536
 
 struct shim_config {
@@ -53,16 +56,16 @@ struct shim_config {
 	char data_dir[PATH_MAX];
 	char data_dir_real[PATH_MAX];
 	char control_file[PATH_MAX];
-	char wal_socket[108]; /* empty: nothing is decoded here */
+	char wal_socket[108]; /* empty if this server does no logical decoding */
 	dev_t data_dir_dev;
 	ino_t data_dir_ino;
-	pid_t postmaster; /* the server's first process, or 0 */
-	bool own_wal;     /* the WAL that Postgres flushes is a copy of the log, and a commit waits for no other */
+	pid_t postmaster; /* PID of the server's first process, or 0 */
+	bool own_wal;     /* Postgres' locally flushed WAL counts as durable, so a commit waits for no safekeeper. */
 };
 
 extern struct shim_config config;
 
-/* The libc functions behind the wrapped names; resolved on first use. */
+/* libc's implementations of the wrapped functions, resolved on first use. */
 struct real_calls {
 	int (*open)(const char *, int, ...);
 	int (*openat)(int, const char *, int, ...);
@@ -110,7 +113,10 @@ void resolve_real_calls(void);
 #define EXPORT __attribute__((visibility("default")))
 #define EXPORT_ALIAS(name) __attribute__((visibility("default"), alias(name)))
 
-/* Other libraries' constructors may call before ours ran. */
+/*
+ * Resolves libc's functions if necessary. Other libraries' constructors may call a wrapper before the shim's
+ * constructor has run.
+ */
 static inline void ready(void)
 {
 	if (__builtin_expect(real.close == NULL, 0))
@@ -120,79 +126,94 @@ static inline void ready(void)
 /* --- map.c --- */
 
 extern const struct map_header *map;
-extern struct map_use *map_use; /* NULL without a map */
+extern struct map_use *map_use; /* NULL if there is no page map */
 
 struct file_key {
 	uint32_t spc, db, rel, fork, segment;
 };
 
 const struct map_entry *map_find(const struct file_key *key);
-/* True when the path is that of a relation file in the data directory, and its key. */
+/* Returns true if the path is a relation file in the data directory, and sets `*key`. */
 bool map_key_of(const char *path, struct file_key *key);
-/* The entry that a path names, or NULL. Paths that are not the data directory's are NULL. */
+/* Returns the path's map entry, or NULL. Paths outside the data directory have no entry. */
 const struct map_entry *map_find_path(const char *path);
 _Atomic uint8_t *map_states(const struct map_entry *entry);
 _Atomic uint32_t *map_name(const struct map_entry *entry);
 static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
-/* True when WAL says all about its pages. */
+/*
+ * Returns true if WAL fully describes the entry's pages: it is the main fork of a logged relation in the default
+ * tablespace.
+ */
 static inline bool map_is_logged(const struct map_entry *entry)
 {
 	return entry->spc == DEFAULTTABLESPACE_OID && entry->fork == 0 && entry->source_fork == 0;
 }
-/* Whether the entry of a map that grows can get more blocks. */
+/* Returns whether this entry of a growing map can get more blocks. */
 static inline bool map_has_room(const struct map_header *header, const struct map_entry *entry)
 {
 	bool is_catalog = entry->rel < FirstNormalObjectId && entry->rel != LargeObjectRelationId;
 	return map_is_logged(entry) && !(is_catalog && (header->flags & MAP_FIXED_CATALOGS) != 0);
 }
-/* `end`, or the entry's count of blocks where that is less. */
+/* Returns `end`, clamped to the entry's block count. */
 static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 {
 	uint32_t blocks = entry->blocks;
 	return end < blocks ? end : blocks;
 }
 
-/* The state of a page that is absent again. It may have been written meanwhile, so it is never read from the base. */
+/*
+ * Returns the state for a page that becomes absent again. The page may have been written meanwhile, so it must never be
+ * read from the base.
+ */
 static inline uint8_t map_absent_state(const struct map_entry *entry) { return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT; }
 
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
-/* True when the map may grow by the file. */
+/* Returns true if the map may add an entry for this file when it grows. */
 static inline bool map_may_get(const struct file_key *key)
 {
 	return map_grows() && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0;
 }
-/* The file's entry, which is made if there is none, gets so many blocks; the new ones are present. By one process at a time, which seals the map afterwards. -1 and errno. */
+/*
+ * Extends the file's entry to `blocks`, and creates the entry if necessary. The new blocks are present. Only one
+ * process may call this at a time, and it must call `map_seal` afterwards. Returns -1 with errno set on failure.
+ */
 int map_extend(const struct file_key *key, uint32_t blocks);
 void map_seal(void);
-/* Room on the disk for the states of so many blocks: a full disk would otherwise kill whoever claims a page. -1 and errno. */
+/*
+ * Reserves disk space for the states of `blocks` blocks. Otherwise, a full disk would kill the process that claims a
+ * page. Returns -1 with errno set on failure.
+ */
 int map_reserve(const struct map_entry *entry, uint32_t blocks);
 
-/* True when the path is the folder of a database, and which. */
+/* Returns true if the path is a database directory, and sets `*spc` and `*db`. */
 bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db);
-/* True when the path is this file of the data directory. */
+/* Returns true if `path` refers to the file `name` in the data directory. */
 bool map_is_file(const char *path, const char *name);
-/* NULL past the last. */
+/* Returns the map entry with this index, or NULL past the last entry. */
 const struct map_entry *map_entry_at(uint32_t number);
 
 /* zlib's CRC-32, continued from `crc`. */
 uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length);
 
-/* What may happen again and again is logged by a process at most this often. */
+/* Each process logs a recurring problem at most once in this interval. */
 #define LOG_INTERVAL_MS 10000
-/* True the first time, and when so long has passed since `logged_ms`, which then becomes now. */
+/*
+ * Rate-limits a log message. Returns true, and sets `*logged_ms` to now, on the first call or if LOG_INTERVAL_MS has
+ * passed.
+ */
 bool log_is_due(int64_t *logged_ms);
 
-/* One line to standard error, which is the server's log. */
+/* Writes one line to standard error, which is the server's log. */
 void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* --- control.c --- */
 
-/* Where the file lies that Postgres knows under this name: the control file elsewhere, all others there. */
+/* Returns the control file's real location if `path` names the control file, and otherwise `path`. */
 const char *control_path(const char *path);
 
 /* --- relcache.c --- */
 
-/* True for a file that Postgres wants to remove at its start, and that is still good. */
+/* Returns true for a relation cache file that Postgres wants to delete at startup but that is still valid. */
 bool relcache_stays(const char *path);
 
 /* --- memory.c --- */
@@ -213,51 +234,59 @@ bool memory_limit_hint(char *hint, size_t size);
 
 /* --- files.c --- */
 
-/* The entry's file is about to be used under `path`: makes it when it is one that is made on first use. -1 and errno when that fails. */
+/*
+ * Call before using the entry's file as `path`. Creates the file if it is created on first use. Returns -1 with errno
+ * set on failure.
+ */
 int files_make(const struct map_entry *entry, const char *path);
-/* The folder is about to be listed: makes all of its files. */
+/* Call before listing a directory. Creates all of its mapped files that do not exist yet. */
 int files_make_all(const char *folder);
-/* The path of the entry's file in the folder of its database; false when it is too long. */
+/* Builds the path of the entry's file in its database directory. Returns false if the path is too long. */
 bool files_path(const struct map_entry *entry, const char *folder, char *path, size_t size);
-/* The name is to go: true when its file was never made, and now never will be. */
+/*
+ * Call before removing the entry's path. Returns true if the file was never created, and ensures that it never will be.
+ */
 bool files_forgo(const struct map_entry *entry);
 
 /* --- grow.c --- */
 
-/* Of a relation file that has no entry. It has no blocks. */
+/* The placeholder entry for relation files that are not in the map. It has no blocks. */
 extern const struct map_entry no_entry;
 
-/* By how many blocks; -1 and errno. */
+/* Adds new blocks and files to the map. Returns the number of blocks added, or -1 with errno set. */
 int64_t grow_map(void);
-/* Until grow_resume, the map does not grow. Several holds add up. */
+/* Blocks map growth until `grow_resume`. Holds nest. */
 void grow_hold(void);
 void grow_resume(void);
-/* Blocks [first, end) are about to be written. */
+/* Call before writing blocks [first, end). Counts those that the map does not cover yet. */
 void grow_count_write(int fd, uint32_t first, uint32_t end);
-/* Gives the descriptor the entry that its file may have got. */
+/* Attaches the file's map entry to the descriptor, if map growth has added one since the file was opened. */
 void grow_find_entry(int fd);
-/* Of a relation in the default tablespace; true too when that cannot be told. An index shows it only when it is built. */
+/*
+ * Returns true if a relation in the default tablespace is unlogged, or if that cannot be determined. An index is
+ * recognizable as unlogged only after it has been built.
+ */
 bool grow_is_unlogged(uint32_t db, uint32_t rel);
 
 /* --- pages.c --- */
 
-/* All but those of a crash or an immediate shutdown. */
+/* Blocks all signals except those of a crash or an immediate shutdown. */
 void block_signals(sigset_t *before);
 void restore_signals(const sigset_t *before);
 
-/* What is remembered of a descriptor of a relation file. */
+/* The shim's state for an open descriptor of a relation file. */
 struct open_file {
-	const struct map_entry *entry; /* NULL: not one */
-	int flags;                     /* of open */
+	const struct map_entry *entry; /* NULL if the descriptor is not a relation file */
+	int flags;                     /* flags passed to open() */
 	uint32_t read_end;             /* the block after the last read */
-	uint32_t streak;               /* blocks that were read consecutively up to read_end */
+	uint32_t streak;               /* number of blocks read consecutively up to read_end */
 	uint32_t miss_end;             /* the block after the last fetch that a read caused */
-	uint32_t run;                  /* pages of that fetch */
-	struct file_key key;           /* which file it is */
-	bool may_get_entry;            /* with no_entry: the map may grow by the file */
-	uint32_t seen_entries;         /* and how many entries there were when it had none */
-	uint32_t slot_count;           /* of its checksum file (checksums.c) */
-	_Atomic uint64_t *slots;       /* NULL until they are first needed */
+	uint32_t run;                  /* length of that fetch, in pages */
+	struct file_key key;           /* identifies the relation file */
+	bool may_get_entry;            /* with `no_entry`: map growth may add an entry for this file */
+	uint32_t seen_entries;         /* the map's entry count when the file was last looked up */
+	uint32_t slot_count;           /* number of mapped slots of the checksum file (checksums.c) */
+	_Atomic uint64_t *slots;       /* the mapped checksum slots; NULL until first needed */
 };
 
 extern struct open_file open_files[MAX_TRACKED_FD];
@@ -278,36 +307,46 @@ static inline uint64_t page_lsn(const void *page)
 	return (uint64_t)halves[0] << 32 | halves[1];
 }
 
-/* Where a page can be read, or where it is stored when it has been fetched. */
+/* Where a page can be read or, if it is missing, where it will be stored once fetched. */
 enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
 
-/* `block` is within the entry. */
+/* Returns where the block is. `block` must be within the entry's block count. */
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
-/* Absent blocks of [first, end) are no longer read from the base. */
+/* Marks the absent blocks of [first, end) as unshared, so that they are no longer read from the base. */
 void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
 
-/* Makes blocks [first, end) readable, in the file or in the base. -1 and errno (EIO, or what the local write failed with) when it cannot. */
+/*
+ * Makes blocks [first, end) readable, in the local file or in the base. On failure, returns -1 with errno set to EIO or
+ * to the error of the local write.
+ */
 int pages_ensure(int fd, uint32_t first, uint32_t end);
-/* After a read of what was made present: false when some of it may have left meanwhile, and the read has to be made again. */
+/*
+ * Call after reading pages. Returns false if any of them may have been evicted during the read, which must then be
+ * retried.
+ */
 bool pages_stayed(int fd);
-/* The same as pages_ensure, but all blocks are in the file, and none leaves as long as there is a hold (evict_hold). */
+/*
+ * Like `pages_ensure`, but puts all blocks in the local file and pins them. They are not evicted while the caller has
+ * an `evict_hold`.
+ */
 int pages_keep(int fd, uint32_t first, uint32_t end);
 
 /* Set by a process whose misses do not predict further reads. It never fetches whole chunks. */
 extern bool fetches_exactly;
 
-/* Asks for those of blocks [first, end) that are absent, without waiting and without claims. */
+/* Requests the absent blocks of [first, end), without waiting for them or claiming them. */
 void pages_prefetch(int fd, uint32_t first, uint32_t end);
-/* Until all that was asked for so is stored, or will not come. */
+/* Waits until every prefetch request has been stored or has failed. */
 void pages_await_prefetched(void);
 
-/* The descriptor is about to be closed: answers still under way may not be written through it. */
+/* Call before closing the descriptor, so that responses still in flight are not written through it. */
 void pages_forget_fd(int fd);
 
 /*
- * Claims every absent block of [first, end), waiting for claims of others; after it every block of the range is present or ours.
- * -1 with EIO when another's claim did not end in time (then nothing is claimed). Signals stay blocked until pages_release, which makes
- * the claimed blocks below `present_end` present and returns the rest to absent, or pages_release_cut.
+ * `pages_claim` claims every absent block of [first, end), and waits for other processes' claims. Afterwards, each
+ * block of the range is present or claimed by the caller. If another claim does not end in time, it claims nothing and
+ * returns -1 with EIO. Signals stay blocked until `pages_release` or `pages_release_cut`. `pages_release` marks the
+ * claimed blocks below `present_end` as present, and the rest as absent.
  */
 struct claim {
 	const struct map_entry *entry;
@@ -316,14 +355,17 @@ struct claim {
 };
 int pages_claim(struct claim *claim, const struct map_entry *entry, uint32_t first, uint32_t end);
 void pages_release(struct claim *claim, uint32_t present_end);
-/* The file ends before them, or is another one. */
+/* Releases a claim on blocks that no longer exist, because the file was truncated or replaced. */
 void pages_release_cut(struct claim *claim);
 
-/* True when all are in the file or in the base. */
+/* Returns true if all blocks of [first, end) are in the local file or in the base. */
 bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
-/* True when all are present, and none of them can leave before it is made clean. */
+/*
+ * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until they are marked
+ * clean again.
+ */
 bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end);
-/* By whoever has claimed them. */
+/* Sets the states of blocks [first, end). The caller must have claimed them. */
 void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
 
 /* --- base.c --- */
@@ -332,22 +374,22 @@ void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t en
 
 void base_load(void);
 bool base_owns_fd(int fd);
-/* The number is about to be given to another file. */
+/* Call before the descriptor number `fd` is reassigned to another file, in case the base is using it. */
 void base_leave_fd(int fd);
 uint64_t base_lsn(void);
-/* The place of a block whose state is PAGE_ABSENT. */
+/* Returns the place of a block whose state is PAGE_ABSENT. */
 enum page_place base_place(const struct map_entry *entry, uint32_t block);
-/* Stores pages that were fetched at base_lsn. Signals are blocked. */
+/* Stores pages that were fetched at `base_lsn`. Signals must be blocked. */
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
-/* Like evict_has_spare_room. */
+/* Like `evict_has_spare_room`, for the base. */
 bool base_has_spare_room(uint32_t count);
-/* Evicts about `most` pages at most, if the base exceeds its limit. Signals are blocked. */
+/* Evicts up to about `most` pages if the base exceeds its limit. Signals must be blocked. */
 void base_evict(uint32_t most);
-/* True when pages from this offset on may be in the base. The next two functions require it. */
+/* Returns true if pages from this offset on may be in the base. `base_read` and `base_advise` require this. */
 bool base_covers(int fd, off_t offset);
-/* Like checksums_read. `length` is the sum of the parts, and is not 0. */
+/* Like `checksums_read`, but also reads from the base. `length` is the sum of the parts' lengths, and must not be 0. */
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
-/* Like posix_fadvise with POSIX_FADV_WILLNEED. */
+/* Like posix_fadvise with POSIX_FADV_WILLNEED, for a range that may be in the base. */
 int base_advise(int fd, off_t offset, size_t length);
 /* True when the write only changes hints of a page that is in the base, and can be skipped. */
 bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset);
@@ -355,91 +397,115 @@ bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset);
 /* --- evict.c --- */
 
 void evict_load(void);
-/* So many pages are here that were not, or (below 0) not any more. */
+/* Adds `pages`, which may be negative, to the count of cached pages. */
 void evict_count(int64_t pages);
-/* So many were read, of which so many were not here. */
+/* Counts page reads, and the cache misses among them. */
 void evict_count_reads(uint32_t pages, uint32_t misses);
-/* Until evict_resume, what pages_keep has kept stays. Several holds add up. */
+/* Until `evict_resume`, pages that `pages_keep` has pinned are not evicted. Holds nest. */
 void evict_hold(void);
 void evict_resume(void);
-/* Evicts what is beyond the limit, if anything is. Holding no claims, with signals blocked. */
+/* Evicts pages if the cache exceeds its limit. The caller must hold no claims, and must have blocked signals. */
 void evict_surplus(void);
-/* For so many pages that nobody needs yet: those that somebody reads are not to leave for them. */
+/* Returns whether `count` prefetched pages fit within the limit. Prefetching must not evict pages that are in use. */
 bool evict_has_room(uint32_t count);
-/* The same, and no page has been evicted yet: each eviction leaves some room, which is not spare. */
+/*
+ * Like `evict_has_room`, but also requires that no page has been evicted yet. The room that an eviction leaves is not
+ * spare.
+ */
 bool evict_has_spare_room(uint32_t count);
 
 /* --- clean.c --- */
 
-/* The LSN at which absent pages are fetched. */
+/* Returns the LSN at which absent pages are fetched. */
 uint64_t clean_lsn(void);
-/* True when the path is a command, and clean_open does it; NULL and errno when it cannot. */
+/*
+ * `clean_is_command` tests whether the path is a cache command. `clean_open` executes the command, and returns NULL
+ * with errno set on failure.
+ */
 bool clean_is_command(const char *path);
 FILE *clean_open(const char *path);
 
 /* --- wal.c --- */
 
-/* A file is about to be opened: if it is a segment of WAL, to write to, waits until there is room for it. */
+/*
+ * Call before opening a file. If it is a WAL segment opened for writing, waits until the agent's WAL limit allows the
+ * segment.
+ */
 void wal_await_room(const char *path, int flags);
 
 /* --- disk.c --- */
 
 void disk_load(void);
-/* False, with errno ENOSPC, when a statement would extend a relation or temporary file on a nearly full disk. */
+/* Returns false, with errno ENOSPC, if a statement would extend a relation or temporary file on a nearly full disk. */
 bool disk_may_write(int fd, off_t offset);
-/* True when the path is that of a segment, `pg_wal/` and 8 digits each of the timeline and the two parts of its number; and where it begins. */
+/*
+ * Returns true if the path is a WAL segment, and sets `*start` to the segment's first LSN. Such a path is `pg_wal/`
+ * followed by 8 hex digits each for the timeline and the two parts of the segment number.
+ */
 bool wal_is_segment(const char *path, uint64_t *start);
 
 /* --- flush.c --- */
 
-/* The descriptor is, or will be, another file's. */
+/* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
 /* --- subscriber.c --- */
 
-/* This process is about to send. When that is for a subscription: waits until a quorum has all WAL that there is. -1 and errno when the server stops before. */
+/*
+ * Call before sending on a socket. In a subscription's worker, waits until a quorum has all WAL written so far. Returns
+ * -1 with errno set if the server stops first.
+ */
 int subscriber_settle(void);
-/* Waits until a quorum has the WAL before `end`, which is written; where this server's own is enough, until that is flushed. -1 and errno when the server stops before. */
+/*
+ * Waits until a quorum has the WAL before `end`, which must already be written. With `own_wal`, waits only for the
+ * local flush. Returns -1 with errno set if the server stops first.
+ */
 int quorum_await(uint64_t end);
 
 /* --- decoding.c --- */
 
-/* A file is about to get its name: -1 and errno when it must not. */
+/* Call before renaming a file. Returns -1 with errno set if the rename must not happen. */
 int decoding_before_rename(const char *from, const char *to);
 void decoding_renamed(const char *from, const char *to);
 void decoding_unlinked(const char *path);
-/* What `open` gave for the path, or what it gives after all. */
+/*
+ * Call with the result of `open`. Returns the descriptor to use, which may be that of a WAL segment that was just
+ * fetched.
+ */
 int decoding_opened(const char *path, int flags, int fd);
 void decoding_forget(int fd);
-/* The bytes are about to be read. -1 and errno when they cannot be had. */
+/*
+ * Call before a read. For WAL that is being decoded, waits until a quorum has the bytes. Returns -1 with errno set on
+ * failure.
+ */
 int decoding_before_read(int fd, off_t offset, size_t length);
 
 /* --- handover.c --- */
 
 void handover_load(void);
-/* Bytes that the proxy had read from this client; 0 when there are none left. */
+/* Reads the bytes that the proxy had already received from this client. Returns 0 when none are left. */
 ssize_t handover_read(int fd, void *bytes, size_t length, int flags);
-/* True when what is to be sent is an answer that the client has got from the proxy. */
+/* Returns true if the bytes to send are a response that the proxy has already sent to the client. */
 bool handover_is_sent(int fd, size_t length);
 /* True for a TLS client that is not authenticated yet. Sets its descriptor and that of the connection to the proxy. */
 bool handover_is_tls(int *client, int *proxy);
-/* This process is about to wait for something, or has closed a descriptor. */
+/* Call these before the process waits for an event, and after it has closed a descriptor. */
 void handover_sleep(void);
 void handover_closed(int fd);
 
 /* --- probe.c --- */
 
-/* Before any other hook is installed. Ends a server that the shim does not support. */
+/* Must be called before any other hook is installed. Terminates a server that the shim does not support. */
 void probe_load(void);
 
 /* --- owner.c --- */
 
 void owner_load(void);
 
-/* upgrade.c: instead of owner_load. */
+/* In upgrade.c. Called instead of `owner_load` under pg_upgrade. */
 void upgrade_load(void);
 
-/* shard.c: after owner_load. */
+/* In shard.c. Must be called after `owner_load`. */
 void shard_load(void);
 
 /* --- catalog.c --- */
@@ -449,7 +515,10 @@ void catalog_load(void);
 /* --- role.c --- */
 
 void role_load(void);
-/* A bit of the security context that Postgres has no use for: the shim runs these functions, and no user has a hand in them. */
+/*
+ * A security context bit that Postgres does not use. It marks queries that the shim runs itself, which contain no user
+ * code.
+ */
 #define WORK_OF_SHIM 0x4000
 
 /* --- prefetch.c --- */
@@ -459,7 +528,7 @@ void prefetch_load(void);
 /* --- outgoing.c --- */
 
 void outgoing_load(void);
-/* The libc's own connect, for the shim itself. */
+/* Calls libc's connect without the restrictions, for the shim's own connections. */
 int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length);
 bool outgoing_may_open(const char *path, int flags);
 
@@ -473,32 +542,44 @@ void refusal_load(void);
 bool forward_is_open(void);
 /* Whether the current statement must fail because it belongs on the primary. */
 bool forward_is_refusing(void);
-/* Postgres or one of its libraries connects this socket, or sends on it. The shim's own connections do not count. */
+/*
+ * Call when Postgres or one of its libraries connects this socket or sends on it. The shim's own connections do not
+ * count.
+ */
 void forward_note_socket_use(int fd);
 
 /* --- extension.c --- */
 
 void extension_load(void);
-/* The control file with what is added to it; NULL when that is nothing. */
+/* Opens an extension's control file with `trusted = true` appended. Returns NULL if the file needs no change. */
 FILE *extension_open(const char *path);
-/* Why an owner may not create the extension that Postgres' message names. False when nobody said. */
+/*
+ * Looks up why an owner may not create the extension that Postgres' message names. Returns false if no reason is
+ * configured.
+ */
 bool extension_refusal(const char *message, char *reason, size_t size);
 
 /* --- installed.c --- */
 
 void installed_load(void);
-/* The file of an installed package that stands in for `path`, or else `path`. Valid until the next call. */
+/*
+ * Returns the file of an installed package that stands in for `path`, or else `path`. The result is valid until the
+ * next call.
+ */
 const char *installed_path(const char *path);
 /* Whether `path` is the control file of the extension that a package is named after. */
 bool installed_is_main_control(const char *path);
 DIR *installed_opendir(const char *path);
-/* The hint for an error about a missing extension or library. False for other errors. */
+/* Builds the hint for an error about a missing extension or library. Returns false for other errors. */
 bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size);
 
 /* --- question.c --- */
 
 void question_load(void);
-/* True when the path is a question, and question_open gives its answer; NULL and errno when there is none. */
+/*
+ * `question_is` tests whether the path is a request to the platform. `question_open` returns a stream with the
+ * response, or NULL with errno set.
+ */
 bool question_is(const char *path);
 FILE *question_open(const char *path);
 
@@ -506,18 +587,24 @@ FILE *question_open(const char *path);
 
 enum wire_result { WIRE_OK, WIRE_LOST, WIRE_REFUSED };
 
-/* Connects if this process has no connection. WIRE_LOST: not reachable; WIRE_REFUSED: reached, and it does not want us. */
+/*
+ * Connects to the pageserver if this process has no connection. Returns WIRE_LOST if the pageserver is unreachable, and
+ * WIRE_REFUSED if it rejects the connection.
+ */
 enum wire_result wire_connect(int64_t deadline_ms);
 enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms);
 enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
-/* Connects, sends the request and receives its pages. Sets the request's op. No other request may be under way. */
+/* Connects, sends the request and receives its pages. Sets the request's op. No other request may be in flight. */
 enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms);
 void wire_drop(void);
-/* What to add to the op of a request for relation pages at this LSN, on the current connection. */
+/* Returns the hint flags to add to the op of a request for relation pages at this LSN, on the current connection. */
 uint32_t wire_hints(uint64_t lsn);
-/* The socket of this process, or -1. */
+/* Returns this process's pageserver socket, or -1. */
 int wire_fd(void);
-/* Grows by one with each connection that is dropped, and after a fork: what was asked before is not coming. */
+/*
+ * Returns a counter that increases when the connection is dropped, and after a fork. Requests from an earlier
+ * generation get no response.
+ */
 uint64_t wire_generation(void);
 int64_t now_ms(void);
 void pause_ms(int64_t duration_ms);

@@ -68,7 +68,7 @@ before(async () => {
 
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Version 0 of a page, as stress.c knows it. */
+/** Returns version 0 of the pages, as stress.c expects them. */
 function originalPages(range: PageRange): Buffer {
   assert.deepEqual(
     { spc: range.spc, db: range.db, rel: range.rel, fork: range.fork, lsn: range.lsn },
@@ -101,12 +101,12 @@ function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange
 
 interface TestBase {
   readonly directory: string;
-  /** For a compute at the base's LSN, and for one that starts later. */
+  /** The forks of a compute at the base's LSN, and of a compute that starts later. */
   readonly unchanged: readonly RelationFork[];
   readonly changed: readonly RelationFork[];
 }
 
-/** Another fork comes first, and the base has no room for the last blocks. */
+/** Creates a base in which another fork comes first, and which does not cover the file's last blocks. */
 function createBase(blocks: number): TestBase {
   const directory = join(root, randomBytes(16).toString('hex'));
   const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -135,7 +135,7 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
   return { dataDir, pageMap, env: { PATH: '/usr/bin:/bin', ...env } };
 }
 
-/** A compute of its own that copies the file to its standard output. */
+/** Starts a separate compute that copies the file to its standard output. */
 function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
   const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
   // Reads begin and end in the middle of pages.
@@ -146,7 +146,7 @@ function startReader(base: TestBase, relations: readonly RelationFork[], port: n
   return { child, output, dataDir, pageMap };
 }
 
-/** Other computes fill the base, also with the changed blocks, and are killed. */
+/** Starts other computes that fill the base, including the changed blocks, and kills them. */
 async function killFillers(base: TestBase, port: number): Promise<void> {
   for (let count = 0; count < 4; count++) {
     const { child, output, dataDir } = startReader(base, base.unchanged, port);
@@ -171,17 +171,22 @@ interface StressOptions {
   readonly rounds: number;
   readonly fault: () => Fault;
   readonly restartEveryMs?: number;
-  /** Pages that may be here. What is written goes to storage, and may leave too. */
+  /** The cache limit, in pages. With a limit, written pages go to storage and can be evicted too. */
   readonly limit?: number;
-  /** The file begins with fewer blocks than may be here, and in every other pair of rounds the map does not have it. */
+  /**
+   * If true, the file starts smaller than the limit and grows. In every other pair of rounds, it starts without a map
+   * entry.
+   */
   readonly grows?: boolean;
-  /** Pages that its base may hold; 0: all. Without it, there is no base. */
+  /** The base's limit in pages, or 0 for unlimited. If undefined, there is no base. */
   readonly baseLimit?: number;
   /** The libraries to preload instead of the ordinary shim. */
   readonly preload?: string;
 }
 
-/** Rounds are short, each with a file of which no page is there: only while pages are absent is there anything to get wrong. */
+/**
+ * Runs short rounds, each on a file whose pages are all absent, because the races only occur while pages are absent.
+ */
 async function stress(options: StressOptions): Promise<string> {
   const storage = join(root, `${options.name}.storage`);
   const storedPages = (range: PageRange): Buffer => {
@@ -337,7 +342,7 @@ describe('computes that share a base', () => {
   before(() => server.start());
   after(() => server.stop());
 
-  /** Returns the number of pages that the compute has in its own file afterwards. */
+  /** Reads the whole file, and returns the number of pages that the compute then has in its own file. */
   async function readAll(base: TestBase, extra = {}): Promise<number> {
     const { output, pageMap } = startReader(base, base.changed, server.port, extra);
     assert((await output).equals(expected), 'the file has the pages of the start LSN');

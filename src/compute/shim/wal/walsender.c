@@ -1,18 +1,24 @@
 /*
- * One message of little WAL at a time. A walsender sends what is there whenever a backend has flushed something, so with several clients almost every
- * commit is a message of its own, which wakes the walsender, then the proposer. But the proposer brings small appends to a quorum in rounds: what comes
- * before the last one is answered waits there. Here it waits in Postgres instead, costs nothing, and leaves as one message.
+ * Limits a walsender to one small message in flight. A walsender sends WAL whenever a backend has flushed some. With
+ * several clients, almost every commit is then a separate message, which wakes the walsender and then the proposer. But
+ * the proposer replicates small appends in rounds, so WAL that arrives during a round waits there anyway. With this
+ * code it waits in Postgres instead, at no cost, and is sent as one message.
  *
- * So after such a message the walsender waits until its client has said that it is flushed, and at most for MOST_WAIT_MS after the last that it said: a client that
- * says nothing, as pg_receivewal, gets WAL that much later. Signals with a handler end the wait. It waits at two places:
- *   - before it would sleep, in WalSndWait. It has prepared to sleep then, so its latch is set by who flushes WAL meanwhile, and ends the sleep that follows.
- *   - when it has read an answer to an earlier message and finds no other, in ProcessRepliesIfAny, right before it looks for WAL to send. Two messages under
- *     way, each sent when the one before it was answered, would go on for ever, and each commit would wait for three rounds instead of two.
+ * After a small message, the walsender waits until its client reports the message as flushed, but at most MOST_WAIT_MS
+ * after the client's last message. A client that sends no reports, such as pg_receivewal, gets WAL that much later.
+ * Signals with a handler end the wait. The walsender waits in two places:
+ * - Before it sleeps, in WalSndWait. It has already prepared to sleep, so a backend that flushes WAL meanwhile sets its
+ *   latch, which ends the following sleep.
+ * - In ProcessRepliesIfAny, after it has read the reply to an earlier message and found no other, just before it looks
+ *   for WAL to send. Otherwise two messages would stay in flight indefinitely, each sent on the reply to its
+ *   predecessor, and each commit would wait for three rounds instead of two.
  *
- * Where Postgres' own WAL is a copy of the log (own-wal.ts) no commit waits for the client, and each message would cost commits processor time. There one goes every BATCH_MS,
- * or when the client says something, as it does for whoever asks for the branch's head, and all the time while read-only computes follow (wal-push.ts).
+ * When Postgres' own WAL counts as a durable copy (own-wal.ts), no commit waits for the client, and each message takes
+ * CPU time from commits. A message is then sent every BATCH_MS, or when the client sends something. The client does so
+ * when the branch's head is requested, and continuously while read replicas follow (wal-push.ts).
  *
- * The messages: "Streaming Replication Protocol" in Postgres' documentation, and XLogSendPhysical in replication/walsender.c, which sends each by itself.
+ * For the messages, see "Streaming Replication Protocol" in the Postgres manual, and XLogSendPhysical in
+ * replication/walsender.c, which sends each message separately.
  */
 #define _GNU_SOURCE
 #include <endian.h>
@@ -26,13 +32,18 @@
 #include "../sessions/channel.h"
 #include "../shim.h"
 
-/* Bytes of the last messages, each counted half as much as the next; with more there is much WAL on its way, which is not slowed. */
+/*
+ * Threshold for the size of recent messages, each weighted half as much as its successor. Above it, WAL is streaming in
+ * bulk and is not delayed.
+ */
 #define MOST_RECENT_BYTES 32768
 #define MOST_WAIT_MS 2
 #define BATCH_MS 500
 
-/* CopyData is 'd', four bytes of length, and what it holds: 'w', the LSN, 16 bytes and WAL; or, from the client, 'r' and the LSNs written, flushed and applied,
- * and 9 bytes. */
+/*
+ * Offsets in a CopyData message, which is 'd', a four-byte length and a payload. A WAL payload is 'w', the LSN, 16
+ * bytes and the WAL. A client's status payload is 'r', the written, flushed and applied LSNs, and 9 bytes.
+ */
 #define KIND_OFFSET 5
 #define LSN_OFFSET 6
 #define WAL_OFFSET 30
@@ -40,11 +51,11 @@
 #define FLUSHED_OFFSET 14
 
 static int client_fd = -1;
-/* End of the last message of WAL, and what is not waited for any more. */
+/* The end LSN of the last WAL message, and the LSN up to which no reply is awaited any more. */
 static uint64_t sent_lsn, answered_lsn;
 static size_t recent_bytes;
 static int64_t sent_ms;
-/* The client does not take more for now: what waits is that it does. */
+/* True while the socket's send buffer is full. The walsender is then waiting for the socket to become writable. */
 static bool is_full;
 
 static bool is_physical_walsender(void)
@@ -61,7 +72,10 @@ static uint64_t big_endian(const unsigned char *at)
 
 static bool is_unanswered(void) { return answered_lsn < sent_lsn; }
 
-/* True when the client has said something; else nothing is waited for before the next message. */
+/*
+ * Waits briefly for a message from the client, and returns true if one arrives. After a timeout, the next WAL message
+ * is sent without waiting.
+ */
 static bool wait_for_client(void)
 {
 	struct pollfd client = {.fd = client_fd, .events = POLLIN};
@@ -71,10 +85,13 @@ static bool wait_for_client(void)
 	return false;
 }
 
-/* Postgres reads the first byte of a message by itself. What follows is the rest of it, and whole ones: of those that tell the status the last one counts. */
+/*
+ * Extracts the flushed LSN from the client's replies. Postgres reads a message's first byte separately, so `rest` has
+ * the remainder of that message and then whole messages. The last status message counts.
+ */
 static void read_answer(const unsigned char *rest, size_t length)
 {
-	size_t last = length + 1 - STATUS_BYTES; /* where the last message would begin, the byte before `rest` being 0 */
+	size_t last = length + 1 - STATUS_BYTES; /* Offset of the last message, where offset 0 is the byte before `rest`. */
 	bool is_status = length + 1 >= STATUS_BYTES && (length + 1) % STATUS_BYTES == 0 && rest[last + KIND_OFFSET - 1] == 'r';
 	answered_lsn = is_status ? big_endian(rest + last + FLUSHED_OFFSET - 1) : sent_lsn;
 }
