@@ -349,7 +349,7 @@ describe('computes that share a base', () => {
     return readCacheUse(pageMap)!.pages;
   }
 
-  test('fetch only the changed pages once the base is filled', async () => {
+  test('a compute fetches only the changed pages once the base is filled', async () => {
     const base = createBase(blocks);
     await startReader(base, base.unchanged, server.port).output;
     const fetched = server.pageCount;
@@ -357,7 +357,7 @@ describe('computes that share a base', () => {
     assert.equal(server.pageCount - fetched, privateBlocks.length);
   });
 
-  test('leave the pages of the next fork alone when they fetch the last chunk of a file that has grown', async () => {
+  test("fetching a grown file's last chunk leaves the base's next fork intact", async () => {
     const baseBlocks = 450;
     const directory = join(root, randomBytes(16).toString('hex'));
     const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -380,7 +380,7 @@ describe('computes that share a base', () => {
     assert.deepEqual([filled[0], filled.at(-1), filled.length], [384, baseBlocks - 1, baseBlocks - 384]);
   });
 
-  test('see no torn page after a kill or a full disk in the middle of a fill', async () => {
+  test('a kill or a full disk while filling the base leaves no torn page', async () => {
     const base = createBase(blocks);
     const LD_PRELOAD = `${shim} ${tornWrites}`;
     const killed = startReader(base, base.changed, server.port, { LD_PRELOAD, TORN_WRITE: 'kill' });
@@ -390,7 +390,7 @@ describe('computes that share a base', () => {
     assert.equal(await readAll(base), privateBlocks.length);
   });
 
-  test('do not wait for a compute that has stopped in the middle of a fill', async () => {
+  test('a compute does not wait for another that stalls while filling the base', async () => {
     const base = createBase(blocks);
     const extra = { LD_PRELOAD: `${shim} ${tornWrites}`, TORN_WRITE: 'stop' };
     const { child, output } = startReader(base, base.changed, server.port, extra);
@@ -403,14 +403,14 @@ describe('computes that share a base', () => {
     }
   });
 
-  test('read more than the limit of the base', async () => {
+  test("a compute can read more pages than the base's limit", async () => {
     const base = createBase(blocks);
     limitBase(base.directory, 100);
     assert.equal(await readAll(base), privateBlocks.length);
     assert(allocatedBaseBytes(base.directory) < 300 * BLOCK_SIZE);
   });
 
-  test('use their own files when the base is closed, cut, replaced or deleted, or its LSN is not retained', async () => {
+  test('a compute uses its own files if the base is unusable or has expired', async () => {
     const closed = createBase(blocks);
     closeBase(closed.directory);
     assert.equal(await readAll(closed), blocks);
