@@ -1,4 +1,4 @@
-/** What a primary or a read replica is started with, and the environment that this gives its page shim. */
+/** The options for starting a primary or a read replica, and the shim's environment that follows from them. */
 import { dirname, join } from 'node:path';
 import type { BackpressureLimits } from '../api/settings/backpressure-limits.ts';
 import type { ComputeSpec } from '../api/control.ts';
@@ -22,7 +22,7 @@ import type { TimelineAccess } from './timeline-credentials.ts';
 
 export interface ComputeEnvironment {
   readonly installation: PostgresInstallation;
-  /** Whom Postgres runs as; undefined: as we do. */
+  /** The Unix user that runs Postgres. Undefined means the current user. */
   readonly user: UnixUser | undefined;
   readonly shim: ShimLibrary;
   readonly sharedMemoryDir: string;
@@ -30,44 +30,44 @@ export interface ComputeEnvironment {
   readonly storageDir: string;
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: PageserverClient;
-  /** Where the shim asks for pages. */
+  /** The address from which the shim fetches pages. */
   readonly pageAddress: { readonly host: string; readonly port: number };
-  /** If present, Postgres reaches the pageserver and the safekeepers through it. */
+  /** If present, Postgres reaches the pageserver and the safekeepers through this relay. */
   readonly relay?: StorageRelay | undefined;
-  /** Extensions that owners may create besides those of any platform. */
+  /** Extensions that owners may create in addition to the defaults. */
   readonly allowedExtensions?: readonly string[] | undefined;
-  /** Local disk for pages that storage has; undefined: as much as there are. */
+  /** The cache limit: local disk space for pages that storage also has. Undefined means unlimited. */
   readonly cacheBytes?: number | undefined;
   readonly bases: Bases;
-  /** Other ports of the platform's own, to which no session is to connect. */
+  /** Other ports of the platform's services, to which sessions may not connect. */
   readonly servicePorts?: readonly number[];
-  /** Undefined when the scheduler decides. */
+  /** CPU affinity shared with the proposer. Undefined leaves placement to the kernel's scheduler. */
   readonly processors?: SharedProcessor | undefined;
   /** The tokens of the compute's timeline. */
   readonly access: TimelineAccess;
   readonly adminPassword: string;
-  /** When storage lags; those of api/settings/backpressure-limits.ts when absent. */
+  /** Limits on how far storage may lag. Defaults to those of api/settings/backpressure-limits.ts. */
   readonly backpressure?: BackpressureLimits;
   /** On a test platform, computes are short-lived, and a commit does not survive a crash of the machine. */
   readonly isForTests?: boolean;
-  /** Undefined: commits wait for the safekeepers. */
+  /** If present, commits wait only for Postgres' own WAL flush. If undefined, they wait for the safekeepers. */
   readonly ownWal?: OwnWal | undefined;
 }
 
 export interface ComputeOptions {
   readonly spec: ComputeSpec;
-  /** Folder of this endpoint's instances; exists, owned by the user. */
+  /** The directory for this endpoint's instances. It must exist and belong to the Postgres user. */
   readonly cacheDir: string;
-  /** Short path for the socket; exists, owned by the user. */
+  /** The socket directory, whose path must be short. It must exist and belong to the Postgres user. */
   readonly socketDir: string;
   readonly logFile: string;
   readonly cgroup: ComputeGroup;
-  /** What its Postgres shows to clients that use TLS. */
+  /** The certificate that Postgres presents to TLS clients. */
   readonly certificate: Promise<Certificate>;
   readonly environment: ComputeEnvironment;
-  /** Aborting ends a start; a compute that is up goes on. */
+  /** Cancels the start. It has no effect once the compute is running. */
   readonly signal?: AbortSignal;
-  /** Whether read-only computes follow this one now. */
+  /** Returns whether read replicas currently follow this compute. */
   readonly isFollowed?: () => boolean;
   readonly log: Logger;
 }
@@ -75,7 +75,7 @@ export interface ComputeOptions {
 export const SOCKET_NAME = '.s.PGSQL.5432';
 export const BASEBACKUP_TIMEOUT_MS = 120_000;
 
-/** Where a standby's WAL receiver connects. */
+/** Returns the addresses to which a standby's WAL receiver connects. */
 export function walAddresses({ relay, safekeepers }: ComputeEnvironment): readonly ServiceAddress[] {
   const addresses = addressesOf(safekeepers.current);
   return relay?.safekeeperAddresses.slice(0, addresses.length) ?? addresses;

@@ -1,13 +1,19 @@
 /**
- * One compute: an unmodified Postgres for one branch, from election to shutdown.
+ * A primary compute: an unmodified Postgres for one branch, from election to shutdown.
  *
- *   start    elect a proposer (the branch's WAL is then whole and committed up to E) → data directory at E, from the page store or from the
- *            kept cache → Postgres with the page shim → its WAL goes to the safekeepers
- *            The election takes about as long as what follows it, and E is nearly always where the kept cache or the pageserver ends. So a
- *            Postgres is started there meanwhile. Until the election has confirmed its LSN nobody is told of it and nothing of its WAL
- *            leaves it; when the branch ends elsewhere it is killed, with its directory, and another is started at E.
- *   suspend  clean shutdown; the last WAL is on a quorum before it counts as one; the directory is kept as a cache
- *   death    whoever finds that Postgres is gone, or that another compute leads the branch, ends this one at once
+ * Start: a proposer is elected, after which the branch's WAL is complete and committed up to an LSN E. A data directory
+ * at E is built from the pageserver or taken from the kept cache. Postgres starts with the shim, and its WAL streams to
+ * the safekeepers.
+ *
+ * The election takes about as long as the other steps, and E is nearly always where the kept cache or the pageserver
+ * ends. Postgres is therefore started speculatively at that LSN during the election. Until the election confirms the
+ * LSN, no client learns of this Postgres and none of its WAL is sent. If the branch ends elsewhere, this Postgres is
+ * killed, its directory is discarded, and another starts at E.
+ *
+ * Suspend: a clean shutdown, which counts as clean only once a quorum has the last WAL. The directory becomes the kept
+ * cache.
+ *
+ * Failure: the compute ends immediately when Postgres exits or when another compute leads the branch.
  */
 import { existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
@@ -64,12 +70,15 @@ import { boundWal } from './wal/wal-room.ts';
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
-/** Unlogged tables can leave no other way: a cache that is so many times larger than its limit is not kept. */
+/**
+ * A cache that exceeds its limit by more than this factor is discarded at suspend. That is the only way to evict
+ * unlogged tables.
+ */
 const KEPT_SHARE = 1.25;
-/** Who has woken the endpoint logs in meanwhile. */
+/** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
 const FIRST_CLIENT_MS = 10;
 const STALL_CHECK_MS = 250;
-/** query_canceled and lock_not_available. */
+/** The SQLSTATEs query_canceled and lock_not_available. */
 const TIMEOUT_STATES = ['57014', '55P03'];
 const LOGGED_PATHS_MAX = 10;
 
@@ -77,15 +86,15 @@ export class Compute extends BaseCompute {
   readonly maintenance: Maintenance;
   readonly #proposer: Proposer;
   readonly #walPush: WalPush;
-  /** Settles when Postgres streams to it, or never will. */
+  /** Settles when Postgres has started streaming WAL to the proposer, or has failed to. */
   readonly #streaming: Promise<void>;
   readonly #earlierWal: EarlierWal | undefined;
   readonly #startedAtMs: number;
   #adoption: AdoptionReport | undefined;
   #startCatalog: ClusterCatalog | undefined;
-  /** What this start has disabled, when it was asked to. */
+  /** The subscriptions that this start disabled. Undefined unless that was requested. */
   readonly disabledSubscriptions: readonly string[] | undefined;
-  /** Is on its way to the log, or there. */
+  /** The transfer of the final WAL to the safekeepers, once it has begun. */
   #lastWal: Promise<boolean> | undefined;
   /** The endpoint's settings, and the naptime that overrides them during maintenance. */
   #pgSettings: PgSettings;
@@ -119,14 +128,14 @@ export class Compute extends BaseCompute {
     this.#watch();
   }
 
-  /** Resolves when clients can connect. Throws coded errors; nothing is left running then. */
+  /** Resolves when clients can connect. On failure, throws a StrataError and leaves nothing running. */
   static async start(options: ComputeOptions): Promise<Compute> {
     const { spec, environment, log } = options;
     const times = new Stopwatch();
     const giveUp = new AbortController();
     const signal = options.signal === undefined ? giveUp.signal : AbortSignal.any([options.signal, giveUp.signal]);
     signal.throwIfAborted();
-    // From a kept cache Postgres is started before anybody is asked: it takes longest.
+    // Yield first, so that a Postgres with a kept cache, the slowest step, starts before any request is sent.
     const timeline = yieldToOthers().then(() => environment.pageserver.timelineIdentity(spec.timelineId, signal));
     const election = elect(options, timeline, signal);
     const branch = { options, timeline, election };
@@ -140,7 +149,7 @@ export class Compute extends BaseCompute {
       throw error;
     });
     let instance = await early;
-    const onAbort = (): void => instance?.postgres.kill(); // whatever waits for it then ends
+    const onAbort = (): void => instance?.postgres.kill(); // killing Postgres also ends any wait for it
     signal.addEventListener('abort', onAbort);
     try {
       instance ??= await startInstance(branch, proposer.startLsn, signal, times);
@@ -157,18 +166,20 @@ export class Compute extends BaseCompute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      // The slot keeps WAL that nobody has taken yet. Where it is there from an earlier start, clients need not wait for the stream: their commits do, if they have to.
+      // The replication slot retains WAL that has not been streamed yet. If the slot exists from an earlier start,
+      // clients can connect before the stream is up. Their commits wait for the stream if necessary.
       const { instanceDir, isKept } = instance;
       const hasSlot = existsSync(join(instanceDir, 'data', 'pg_replslot', PROPOSER_SLOT));
       const streaming = walPush.start(hasSlot && environment.ownWal !== undefined ? FIRST_CLIENT_MS : 0);
-      streaming.catch(() => {}); // The push is closed then, and the compute ends.
+      streaming.catch(() => {}); // A failure also closes the WAL push, which ends the compute.
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
-      // Who compares it asks for its databases next, when the others are up too.
+      // Connect early: a branch comparison lists this compute's databases as soon as its other computes are up.
       if (spec.hasNoClients) compute.sessions.kept().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
-        // A replica that starts at the shutdown checkpoint learns the locks of prepared transactions from this one.
+        // A replica that starts at the shutdown checkpoint learns the locks of prepared transactions from this new
+        // checkpoint.
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
       if (spec.adoption !== undefined) await times.lap('adoption', compute.#adopt(spec.adoption.owner));
@@ -198,12 +209,12 @@ export class Compute extends BaseCompute {
     }
   }
 
-  /** What the adoption found, when this start was one. */
+  /** The adoption report, if this start adopted an imported cluster. */
   get adoption(): AdoptionReport | undefined {
     return this.#adoption;
   }
 
-  /** What the cluster had when this start had applied its catalog. */
+  /** The cluster's roles and databases after this start applied its catalog changes. */
   get startCatalog(): ClusterCatalog | undefined {
     return this.#startCatalog;
   }
@@ -212,12 +223,15 @@ export class Compute extends BaseCompute {
     return this.#proposer.commitLsn;
   }
 
-  /** Everything acknowledged before the call is below it, and in the log. Rejects when the compute goes meanwhile. */
+  /**
+   * Returns an LSN that is on the safekeepers and covers every commit acknowledged before the call. Rejects if the
+   * compute stops meanwhile.
+   */
   async headLsn(): Promise<Lsn> {
     return this.options.environment.ownWal === undefined ? this.commitLsn : this.writtenLsn();
   }
 
-  /** Every record that Postgres has written before the call is below it, and in the log. */
+  /** Returns an LSN that is on the safekeepers and covers every record that Postgres wrote before the call. */
   async writtenLsn(stopping?: AbortSignal): Promise<Lsn> {
     const limit = {
       step: `sending the WAL of endpoint ${this.spec.endpointId} to the safekeepers`,
@@ -234,7 +248,10 @@ export class Compute extends BaseCompute {
     });
   }
 
-  /** Postgres may need pages to answer, and the pageserver may be away for longer than a statement of this session may take. */
+  /**
+   * Retries after statement timeouts, because Postgres may need pages to respond, and a pageserver outage can outlast
+   * the timeout.
+   */
   async #flushLsn(signal: AbortSignal): Promise<Lsn> {
     for (;;) {
       const client = await this.sessions.kept();
@@ -248,7 +265,7 @@ export class Compute extends BaseCompute {
     }
   }
 
-  /** What a hot standby that starts now has to replay begins here. */
+  /** Runs a checkpoint. A hot standby that starts afterwards replays WAL only from this point. */
   async checkpoint(): Promise<void> {
     await withAdminSession(this.sessions.address, ADMIN_DATABASE, (client) => client.query('CHECKPOINT'));
   }
@@ -306,7 +323,10 @@ export class Compute extends BaseCompute {
     });
   }
 
-  /** Whoever is told that they are disabled does not ask again. So it has to be on a quorum, as what was before a commit is when that returns. */
+  /**
+   * Makes the disabling of subscriptions durable before it is reported, because the control plane will not request it
+   * again. When the commit here returns, all earlier WAL is on a quorum.
+   */
   async #keepDisabled(subscriptions: readonly string[]): Promise<void> {
     const client = await this.sessions.open();
     try {
@@ -320,24 +340,24 @@ export class Compute extends BaseCompute {
     );
   }
 
-  /** For another process that opens such sessions. It contains a password. */
+  /** Lets another process open admin sessions. The address contains a password. */
   get adminAddress(): AdminAddress {
     return this.sessions.address;
   }
 
   /**
-   * Clean shutdown. When the safekeepers cannot take the last WAL in time, or for `stallMs` take none, it is an unclean one, which loses nothing
-   * acknowledged.
+   * Shuts down cleanly. The shutdown becomes unclean if the safekeepers do not accept the last WAL within `timeoutMs`,
+   * or accept none for `stallMs`. No acknowledged commit is lost in either case.
    */
   protected override async shutDown(timeoutMs = SUSPEND_TIMEOUT_MS, stallMs = timeoutMs): Promise<void> {
     const { log, cacheDir, environment } = this.options;
     if (this.spec.hasLogicalReplication) await this.sessions.endSubscribers().catch(() => {});
     await this.stopBackgroundWork();
-    await this.#streaming.catch(() => {}); // A Postgres that nobody streams from ends without having its last WAL taken.
+    await this.#streaming.catch(() => {}); // Without a WAL stream, Postgres would exit before its last WAL is sent.
     const stall = this.#killWhenStalled(stallMs);
     const isClean = await this.postgres.stop('fast', timeoutMs);
     clearInterval(stall);
-    // Its stream may have been broken as Postgres ended, and what was still to be read of it is in the files too.
+    // The stream may have broken when Postgres exited. Any WAL that was still unread is also in pg_wal.
     await this.#walPush.close();
     const isBrought = await this.#bringOwnWal();
     const { endLsn } = this.#proposer;
@@ -360,12 +380,16 @@ export class Compute extends BaseCompute {
       log.warn({ isClean, endLsn: formatLsn(endLsn), commitLsn: formatLsn(this.commitLsn) }, 'suspended uncleanly');
     }
     await this.close();
-    // Pages follow within 50 ms, and at once while somebody waits. A start without a cache that comes first would begin too early, and again.
+    // Make the pageserver catch up now instead of within 50 ms. Otherwise, an immediate start without a cache would
+    // begin at an outdated LSN and have to be repeated.
     environment.pageserver.waitLsn(this.timelineId, this.commitLsn, stallMs).catch(() => {});
     if (isTooLarge) await rm(this.instanceDir, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
   }
 
-  /** Where the branch ends then, and its data directory; undefined when that is not there. Without it, nothing acknowledged is lost. */
+  /**
+   * Appends the state that Postgres keeps outside WAL. Returns the LSN at which both the branch and the data directory
+   * then end, or undefined if they differ. A failure loses no acknowledged commit.
+   */
   async #saveShutdownState(timeoutMs: number): Promise<Lsn | undefined> {
     const proposer = this.#proposer;
     const { endLsn } = proposer;
@@ -413,7 +437,10 @@ export class Compute extends BaseCompute {
     await this.#proposer.close();
   }
 
-  /** What only this compute has, when there is any, goes to the log. False when it has to wait for the next start: nothing else may be written there before. */
+  /**
+   * Sends any WAL that only this compute has to the safekeepers. Resolves to false if that must wait for the next
+   * start. Nothing else may be appended to the timeline's WAL until then.
+   */
   #bringOwnWal(): Promise<boolean> {
     this.#lastWal ??= (async () => {
       const { environment, log } = this.options;
@@ -429,7 +456,7 @@ export class Compute extends BaseCompute {
   }
 }
 
-/** What is to be started. */
+/** The branch for which a Postgres is being started. */
 interface BranchToStart {
   readonly options: ComputeOptions;
   readonly timeline: Promise<TimelineIdentity>;
@@ -451,20 +478,21 @@ async function elect(
   });
 }
 
-/** A Postgres that runs, at a state that was the branch's at `lsn`. */
+/** A running Postgres that was started from the branch's state at `lsn`. */
 interface Instance extends RunningPostgres {
   readonly lsn: Lsn;
   readonly isKept: boolean;
-  /** Before Postgres wrote anything there; milliseconds since 1970. */
+  /** A time before Postgres wrote anything to the directory, in milliseconds since 1970. */
   readonly startedAtMs: number;
-  /** Undefined when nothing is decoded there. */
+  /** Serves WAL from before the start to logical decoding. Undefined without logical replication. */
   readonly earlierWal: EarlierWal | undefined;
-  /** Names of those that were disabled; undefined when nobody asked for it. */
+  /** The names of the subscriptions that were disabled. Undefined unless that was requested. */
   readonly disabledSubscriptions: readonly string[] | undefined;
 }
 
 /**
- * At `lsn`; undefined: wherever the kept cache ends, or else the pageserver. Resolves when the election is won and the branch ends there; throws when it ends elsewhere. Nothing is left
+ * Starts Postgres at `lsn`. If `lsn` is undefined, uses the end of the kept cache, or else the pageserver's latest LSN.
+ * Resolves once the election confirms that the branch ends there, and throws if it ends elsewhere. Leaves nothing
  * running when it throws.
  */
 async function startInstance(
@@ -476,7 +504,7 @@ async function startInstance(
   const { installation, user, shim, sharedMemoryDir, safekeepers, access } = options.environment;
   const shimFile = await shim.file();
   const directory = await times.lap('directory', prepareDirectory({ options, election }, lsn, signal));
-  directory.lease.catch(() => {}); // awaited below
+  directory.lease.catch(() => {}); // a rejection is handled where the lease is awaited below
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
   const process = {
@@ -533,8 +561,9 @@ async function startInstance(
 class EndsElsewhere extends Error {}
 
 /**
- * A start takes longer than the election: what that decides is done meanwhile. But a subscription goes on by itself as soon as Postgres runs, and tells its publisher to forget what it has got: then the
- * branch has to be ours first.
+ * Starts Postgres in parallel with the election, and resolves when the election has confirmed its LSN. If the cluster
+ * may have subscriptions, the election must be won first. Their workers start with Postgres, and tell the publisher to
+ * discard the changes that they have received.
  */
 async function startConfirmed(
   { spec, environment }: ComputeOptions,
@@ -566,7 +595,10 @@ async function startConfirmed(
   }
 }
 
-/** Its directory is no cache (takeCache took the mark away): the next one puts it aside. */
+/**
+ * Kills a speculatively started Postgres. Its directory is no longer a kept cache, because `takeCache` removed the
+ * mark, so the next start removes it.
+ */
 async function discard(instance: Instance | undefined): Promise<void> {
   instance?.lease.release();
   instance?.base?.release();
@@ -576,7 +608,10 @@ async function discard(instance: Instance | undefined): Promise<void> {
 }
 
 interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept' | 'base'> {
-  /** Rejects with `history-gone` for a cache whose absent pages are no longer kept, which is of no use then. */
+  /**
+   * Rejects with `history-gone` if the pageserver no longer retains a kept cache's absent pages. That cache is then
+   * unusable.
+   */
   readonly lease: Promise<LsnLease>;
   readonly mayHaveSubscriptions: boolean;
 }
@@ -621,7 +656,8 @@ async function prepareDirectory(
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // Its unlogged relations can be moved only now, so this start must not guess where the branch ends.
+  // Unlogged relations can be moved from the unusable cache only now, so wait for the election instead of guessing the
+  // LSN.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
@@ -657,7 +693,7 @@ async function replaceCache(
   log.warn({ paths }, `the kept compute cache is corrupt, and ${outcome}: check the disk`);
 }
 
-/** A transaction that a crash has left prepared. */
+/** Returns whether the data directory has prepared transactions, which a crash may have left behind. */
 function hasPrepared(instanceDir: string): boolean {
   return readdirSync(join(instanceDir, 'data', 'pg_twophase')).length > 0;
 }

@@ -1,4 +1,6 @@
-/** Where a platform makes the control groups of its computes, and what is done with groups alike in both versions of them. */
+/**
+ * The interface to the place where a platform creates its computes' cgroups, and helpers shared by cgroup v1 and v2.
+ */
 import { readdir, readFile, rmdir, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,7 +9,7 @@ import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
 
 export interface Place {
-  /** Of the group with that name: one in each hierarchy that has a part of its size. */
+  /** Returns the named cgroup's directories, one in each hierarchy that enforces part of its size. */
   directories(group: string): readonly string[];
   /** The files to which a process with one thread writes `0` to join the group. */
   entrances(group: string): readonly string[];
@@ -18,14 +20,17 @@ export interface Place {
   /** Sets the limit at which the kernel kills a process. False if the memory in use still requires a higher one. */
   capMemory(group: string, limitBytes: number | undefined): Promise<boolean>;
   usage(group: string): Promise<GroupUsage>;
-  /** Leaves everything as it was. */
+  /** Removes the platform's cgroups and restores the original hierarchy. */
   leave(): Promise<void>;
 }
 
 export const CPU_PERIOD_US = 20_000;
-/** What counts for one without a size, when processors are divided. The platform does too: computes wait for its pageserver, and Postgres without a size are in its group. */
+/**
+ * The CPU weight of a compute without a size limit. The platform's own cgroup has the same weight, because computes
+ * wait for its pageserver, and unsized Postgres servers run in it.
+ */
 export const UNLIMITED_WEIGHT_CU = 10;
-/** Processes that were killed are in their group until the system has buried them. */
+/** Removal of a cgroup is retried, because killed processes stay in it until the kernel has reaped them. */
 const REMOVE_TRIES = 50;
 const REMOVE_PAUSE_MS = 20;
 
@@ -45,7 +50,7 @@ export function readOnlyPlace(
   };
 }
 
-/** In a file of lines such as `anon 4096`; 0 when it has no such line. */
+/** Returns a value from a file with lines such as `anon 4096`, or 0 if the name is missing. */
 export function statistic(text: string | undefined, name: string): number {
   return Number(new RegExp(`^${name} (\\d+)`, 'm').exec(text ?? '')?.[1] ?? 0);
 }
@@ -62,7 +67,7 @@ export async function moveAll(from: string, to: string): Promise<void> {
   for (const pid of await processesIn(from)) await move(pid, to);
 }
 
-/** Children that it makes when it is there are there too. */
+/** Moves a process and its existing children to the cgroup. Children that it forks later start in that cgroup. */
 export async function moveWithChildren(pid: number, to: string): Promise<void> {
   if ((await processesIn(to)).includes(pid)) return;
   await move(pid, to);
@@ -99,7 +104,7 @@ export async function remove(group: string): Promise<void> {
   }
 }
 
-/** Empty when the process has ended. */
+/** Reads a file, and returns an empty string on failure, for example after the process has exited. */
 export function read(path: string): Promise<string> {
   return readFile(path, 'utf8').catch(() => '');
 }

@@ -20,14 +20,17 @@ import {
   UNLIMITED_WEIGHT_CU,
 } from './control-group-place.ts';
 
-/** As much as any process beside the groups has. */
+/** CPU shares per compute unit, equal to the weight of one process outside these cgroups. */
 const SHARES_PER_CU = 1024;
 const NO_LIMIT = -1;
 
-/** Directories of a process' groups. */
+/** The directory of a process's cgroup for each controller. */
 export type OwnGroups = Readonly<Record<'cpu' | 'cpuacct' | 'memory', string>>;
 
-/** `name`: no other platform of this machine has it. Undefined: the machine does not divide processors and memory by version 1. */
+/**
+ * `name` must be unique among the platforms on this machine. Returns undefined if the machine does not use cgroup v1
+ * for CPU and memory.
+ */
 export async function findPlaceV1(name: string): Promise<Place | undefined> {
   const own = await readOwnGroups();
   if (own === undefined) return undefined;
@@ -39,11 +42,11 @@ export async function findPlaceV1(name: string): Promise<Place | undefined> {
     });
   }
   const place = new PlaceV1(own, `strata-${name}-`);
-  await place.leave(); // What a platform that was killed has left.
+  await place.leave(); // Remove the cgroups that a killed platform left behind.
   return place;
 }
 
-/** The groups of this process, which are only read. Undefined as for `findPlaceV1`. */
+/** Returns a read-only place for this process's own cgroups, or undefined if the machine does not use cgroup v1. */
 export async function findContainerV1(): Promise<Place | undefined> {
   const own = await readOwnGroups();
   const place = own && new PlaceV1(own, '');
@@ -60,7 +63,10 @@ async function readOwnGroups(): Promise<OwnGroups | undefined> {
   return groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
 }
 
-/** From /proc/PID/cgroup and mountinfo; undefined when one of them is not to be seen. A container has its own group as the root of the mount. */
+/**
+ * Finds a process's cgroups from the contents of /proc/PID/cgroup and mountinfo. Returns undefined if any of them is
+ * not visible. In a container, the process's own cgroup is the root of the mount.
+ */
 export function groupsIn(groups: string, mounts: string): OwnGroups | undefined {
   const find = (controller: string): string | undefined => {
     const path = new RegExp(`^\\d+:(?:[^:]*,)?${controller}(?:,[^:]*)?:(.*)$`, 'm').exec(groups)?.[1];
@@ -78,7 +84,7 @@ export function groupsIn(groups: string, mounts: string): OwnGroups | undefined 
 class PlaceV1 implements Place {
   readonly #own: OwnGroups;
   readonly #prefix: string;
-  /** By group. */
+  /** The memory size and last sample of each cgroup, by name. */
   readonly #sizes = new Map<string, { readonly bytes: number; lastLook?: GroupUsage }>();
 
   constructor(own: OwnGroups, prefix: string) {
@@ -110,7 +116,8 @@ class PlaceV1 implements Place {
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
     await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'EINVAL') throw error;
-      return write('cpu.cfs_quota_us', NO_LIMIT); // More than a group above has is refused: then that one holds it.
+      // The kernel rejects a quota above an ancestor's. The ancestor's quota then applies.
+      return write('cpu.cfs_quota_us', NO_LIMIT);
     });
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));
   }
@@ -142,7 +149,7 @@ class PlaceV1 implements Place {
     for (const parent of new Set(Object.values(this.#own))) await removeAll(parent, this.#prefix);
   }
 
-  /** A file's name begins with its controller's. */
+  /** Returns the path of a cgroup file. The file name's prefix selects the controller's hierarchy. */
   #file(group: string, name: string): string {
     return join(this.#own[name.split('.')[0] as keyof OwnGroups], this.#prefix + group, name);
   }

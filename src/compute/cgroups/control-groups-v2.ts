@@ -26,19 +26,19 @@ import {
   UNLIMITED_WEIGHT_CU,
 } from './control-group-place.ts';
 
-/** What the processors are divided by when more is wanted than there is. */
+/** The cpu.weight per compute unit, which divides CPU time under contention. */
 const WEIGHT_PER_CU = 100;
-/** Where systemd runs, which it does in few containers. */
+/** An error hint for machines that run systemd. Few containers do. */
 const NEXT_STEP = existsSync('/run/systemd/system')
   ? '. Start Strata with: systemd-run --scope -p "Delegate=cpu memory" (add --user if you are not root)'
   : '';
 /** Above the memory in use, for shared buffers that fill, new sessions and the kernel. */
 const CAP_ROOM_BYTES = 256 * 2 ** 20;
 const CONTROLLERS = ['cpu', 'memory'];
-/** In the platform's own group. */
+/** The child of the platform's own cgroup to which the platform's processes move. */
 const PLATFORM_GROUP = 'platform';
 
-/** `name`: no other platform of this machine has it. Throws why there is none. */
+/** `name` must be unique among the platforms on this machine. Throws with the reason if cgroups cannot be created. */
 export async function findPlaceV2(name: string): Promise<Place> {
   const top = await mountPoint();
   const path = await ownPath();
@@ -52,7 +52,7 @@ export async function findPlaceV2(name: string): Promise<Place> {
   throw new Error(`Strata has no cgroup of its own: ${other} is also in ${own}${why}${NEXT_STEP}`);
 }
 
-/** The group of this process, which is only read. */
+/** Returns a read-only place for this process's own cgroup. */
 export async function findContainerV2(): Promise<Place> {
   const place = placeIn(join(await mountPoint(), await ownPath()), '', async () => {});
   return readOnlyPlace(() => place.usage(''));
@@ -62,7 +62,7 @@ async function ownPath(): Promise<string> {
   return /^0::(\/.*)$/m.exec(await readFile('/proc/self/cgroup', 'utf8'))?.[1] ?? '/';
 }
 
-/** `prefix`: of groups there that are the platform's. */
+/** `prefix` marks the names of the platform's cgroups in `parent`. */
 function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Place {
   const directory = (group: string): string => join(parent, prefix + group);
   return {
@@ -90,7 +90,8 @@ function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Pl
         atMs: Date.now(),
         cpuSeconds: statistic(cpu, 'usage_usec') / 1e6,
         cpuWaitSeconds: statistic(cpu, 'throttled_usec') / 1e6,
-        memoryWaitSeconds: Number(/^some .*total=(\d+)/m.exec(waits!)?.[1] ?? 0) / 1e6, // Absent in kernels that do not measure it.
+        // Some kernels do not measure memory pressure.
+        memoryWaitSeconds: Number(/^some .*total=(\d+)/m.exec(waits!)?.[1] ?? 0) / 1e6,
         workingSetBytes: statistic(memory, 'anon') + statistic(memory, 'shmem') + statistic(memory, 'active_file'),
       };
     },
@@ -111,7 +112,7 @@ async function mountPoint(): Promise<string> {
   throw new Error(`the cgroup v2 hierarchy in ${found} does not provide ${missing} on this machine`);
 }
 
-/** Which controllers a list of them has not; undefined: it has those that sizes need. */
+/** Names the required controllers that the list in `file` lacks. Returns undefined if none is missing. */
 async function missingIn(file: string): Promise<string | undefined> {
   const has = (await readFile(file, 'utf8')).trim().split(' ');
   const missing = CONTROLLERS.filter((each) => !has.includes(each));
@@ -134,14 +135,15 @@ async function ownGroup(own: string): Promise<Place> {
     await remove(platform);
   };
   try {
-    while ((await processesIn(own)).length > 0) await moveAll(own, platform); // Some may just have begun.
+    // Repeat, because new processes may have started meanwhile.
+    while ((await processesIn(own)).length > 0) await moveAll(own, platform);
     await writeFile(control, CONTROLLERS.map((each) => `+${each}`).join(' '));
     await writeFile(join(platform, 'cpu.weight'), String(UNLIMITED_WEIGHT_CU * WEIGHT_PER_CU));
   } catch (error) {
     await leave().catch(() => {});
     throw error;
   }
-  await removeAll(own, prefix); // Left by a platform that was killed.
+  await removeAll(own, prefix); // Remove the cgroups that a killed platform left behind.
   return placeIn(own, prefix, leave);
 }
 
@@ -161,7 +163,10 @@ async function topGroup(top: string, name: string): Promise<Place> {
   return placeIn(directory, '', leave);
 }
 
-/** A process in the group that neither is this one nor comes from it, with its name. */
+/**
+ * Describes a process in the cgroup that is neither this process nor a descendant of it. Returns undefined if there is
+ * none.
+ */
 async function otherIn(group: string): Promise<string | undefined> {
   for (const pid of await processesIn(group)) {
     if (!(await isOurs(pid))) return `process ${pid} (${(await read(`/proc/${pid}/comm`)).trim()})`;
@@ -173,7 +178,7 @@ async function isOurs(pid: number): Promise<boolean> {
   for (let each = pid; each > 0;) {
     if (each === process.pid) return true;
     const status = await read(`/proc/${each}/status`);
-    if (status === '') return true; // It has ended.
+    if (status === '') return true; // The process has exited.
     each = Number(/^PPid:\s+(\d+)/m.exec(status)?.[1]);
   }
   return false;

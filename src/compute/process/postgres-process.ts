@@ -1,5 +1,6 @@
 /**
- * One postmaster as a child process: start under the unprivileged user, wait until it accepts connections, stop.
+ * A postmaster as a child process: starts it as the unprivileged user, waits until it accepts connections, and stops
+ * it.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync, openSync, readFileSync } from 'node:fs';
@@ -17,9 +18,12 @@ export interface PostgresProcessOptions {
   readonly dataDir: string;
   readonly logFile: string;
   readonly user: UnixUser | undefined;
-  /** Added to a minimal environment. */
+  /** Variables to add to Postgres' minimal environment. */
   readonly env?: Readonly<Record<string, string>>;
-  /** Of makeSharedMemoryDir, for a Postgres with the shim; else it has the system's. */
+  /**
+   * The directory from `makeSharedMemoryDir`, for a Postgres with the shim. If undefined, Postgres uses the system's
+   * shared memory.
+   */
   readonly sharedMemoryDir?: string | undefined;
   /** The files through which the process joins its cgroups, before it executes Postgres. */
   readonly cgroupEntrances?: readonly string[] | undefined;
@@ -65,7 +69,10 @@ export class PostgresProcess {
     });
   }
 
-  /** Resolves when the postmaster says `ready` in its pid file. Throws `unavailable` with the end of its log when it dies before. */
+  /**
+   * Resolves when the postmaster reports `ready` in its PID file. Throws `unavailable` with the end of its log if it
+   * exits first.
+   */
   static async start(options: PostgresProcessOptions, signal?: AbortSignal): Promise<PostgresProcess> {
     const memory = lendSharedMemory(options.sharedMemoryDir, options.user);
     const child = spawnPostmaster(options, memory.env);
@@ -89,12 +96,15 @@ export class PostgresProcess {
     return this.#exit !== undefined;
   }
 
-  /** Has it read its configuration, and its certificate, anew. */
+  /** Makes Postgres reload its configuration and its certificate. */
   reload(): void {
     this.#child.kill('SIGHUP');
   }
 
-  /** Asks for a shutdown (SIGINT fast, SIGQUIT immediate) and waits; after `timeoutMs` it is killed. True when it went by itself. */
+  /**
+   * Requests a shutdown (SIGINT for fast, SIGQUIT for immediate) and waits. Kills Postgres after `timeoutMs`. Returns
+   * true if it exited without being killed.
+   */
   async stop(mode: ShutdownMode, timeoutMs: number): Promise<boolean> {
     if (this.hasExited) return true;
     this.#child.kill(mode === 'fast' ? 'SIGINT' : 'SIGQUIT');
@@ -110,12 +120,13 @@ export class PostgresProcess {
     return false;
   }
 
-  /** kill -9 of the postmaster and all of its children. */
+  /** Sends SIGKILL to the postmaster and all of its children. */
   kill(): void {
     const pid = this.#child.pid;
     if (pid === undefined || this.hasExited) return;
-    // Backends are in process groups of their own; those that are missed notice the postmaster's death themselves.
-    const children = childrenOf(pid); // read first: they are orphans afterwards
+    // Backends have their own process groups, so they are killed individually. Any that are missed notice the
+    // postmaster's death.
+    const children = childrenOf(pid); // list them first, because the kill orphans them
     this.#child.kill('SIGKILL');
     for (const child of children) killQuietly(child);
   }
@@ -229,6 +240,6 @@ function killQuietly(pid: number): void {
   try {
     process.kill(pid, 'SIGKILL');
   } catch {
-    // Gone already.
+    // The process has already exited.
   }
 }
