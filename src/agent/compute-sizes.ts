@@ -1,4 +1,6 @@
-/** Sizes of the computes of this host: what api/settings/compute-sizes.ts asks for, over compute/cgroups/control-groups.ts. */
+/**
+ * Implements the compute sizes of api/settings/compute-sizes.ts for this host, with compute/cgroups/control-groups.ts.
+ */
 import { appendFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { ComputeLoad, ComputeSizes } from '../api/settings/compute-sizes.ts';
@@ -11,7 +13,7 @@ export class LocalComputeSizes implements ComputeSizes {
   readonly #groups: ControlGroups;
   readonly #logsDir: string;
 
-  /** `computes`: by endpoint, those that run. */
+  /** `computes` has the running computes, by endpoint ID. */
   constructor(computes: ReadonlyMap<string, AnyCompute>, groups: ControlGroups, logsDir: string) {
     this.#computes = computes;
     this.#groups = groups;

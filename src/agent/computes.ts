@@ -35,11 +35,11 @@ import { replicaLagBytes } from './replica-lag.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
 import { WalSealer } from './wal-sealer.ts';
 
-/** Each holds one entry per endpoint. */
+/** The parent directories of the computes' files. Each holds one entry per endpoint. */
 export interface ComputeDirectories {
-  /** For data directories, which are caches. */
+  /** Holds the data directories, which are caches. */
   readonly computesDir: string;
-  /** A short path, for Unix sockets. */
+  /** Holds the Unix sockets, so its path must be short. */
   readonly runDir: string;
   readonly logsDir: string;
 }
@@ -58,30 +58,33 @@ export interface LocalComputesOptions {
   readonly disk: DiskMonitor;
   readonly installations: Installations;
   readonly certificates: CertificateSource;
-  /** `<endpoint id>.<domain>` is one of an endpoint's names. */
+  /** An endpoint has the host name `<endpoint id>.<domain>` for each of these domains. */
   readonly domains: readonly string[];
-  /** For all computes together. Undefined: the default for this host. */
+  /** The memory limit for all computes together. Undefined means the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
   /**
    * Present in a cluster, where each project has its own storage. Other agents may run computes of the same timelines
-   * there, so control decides when to seal their WAL.
+   * there, so the control plane decides when to seal their WAL.
    */
   readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
-  /** Is told what takes long. */
+  /** Receives progress messages about slow operations. */
   readonly progress?: (text: string) => void;
 }
 
-/** How long the platform's end waits for the last WAL of a compute to reach a quorum. What was acknowledged is there already. */
+/**
+ * How long a platform shutdown waits for a compute's last WAL to reach a quorum. Acknowledged commits are already
+ * there.
+ */
 const STOP_TIMEOUT_MS = 15_000;
-/** Less when nothing moves: there is no quorum. */
+/** The shorter timeout that applies when no WAL is being accepted, which means that there is no quorum. */
 const STOP_STALL_MS = 4_000;
-/** After which whoever waits for the end is told what it waits for. */
+/** After this delay, a shutdown reports what it is waiting for. */
 const STOP_NOTICE_MS = 1_500;
 const INGEST_STALL_MS = 30_000;
-/** Whoever speaks with a Postgres that dies may notice it first. */
+/** How long to wait for a compute's exit after a query has failed, because a session may notice a crash first. */
 const DEATH_NOTICE_MS = 1_000;
-/** More than a replica should have to replay at its start, when a checkpoint can spare it. */
+/** If a new replica would have to replay more WAL than this, the primary runs a checkpoint first. */
 const REPLAY_BYTES = 16 * 1024 * 1024;
 
 export type AnyCompute = Compute | Replica;
@@ -90,11 +93,14 @@ export class LocalComputes implements ComputeLifecycle {
   readonly bases: Bases;
   readonly #options: LocalComputesOptions;
   readonly #computes = new Map<string, AnyCompute>();
-  /** Those that were told to end, and have not yet. */
+  /** Computes that have been told to stop but have not exited yet. */
   readonly #ending = new Map<AnyCompute, Promise<void>>();
-  /** By timeline. */
+  /** Primaries that are starting, by timeline ID. */
   readonly #starting = new Map<string, Promise<Compute>>();
-  /** Starts and stops under way, with their endpoints: after them the computes that run are those of #computes. */
+  /**
+   * Starts and stops in progress, with their endpoint IDs. Once they have finished, `#computes` has exactly the running
+   * computes.
+   */
   readonly #changes = new Map<Promise<unknown>, string>();
   readonly #closing = new AbortController();
   readonly #exitListeners: ComputeExitListener[] = [];
@@ -152,7 +158,7 @@ export class LocalComputes implements ComputeLifecycle {
     }
   }
 
-  /** Calls `exited` when a compute that has started is gone. */
+  /** Starts a compute. Calls `exited` when a compute that has started exits. */
   async #launch(
     spec: ComputeSpec,
     own: Pick<ComputeEnvironment, 'access' | 'safekeepers'>,
@@ -165,7 +171,7 @@ export class LocalComputes implements ComputeLifecycle {
     makeFolderFor(environment.user, cacheDir);
     makeFolderFor(environment.user, socketDir);
     const certificate = certificates.for(this.#namesOf(spec));
-    certificate.catch(() => {}); // awaited by the start
+    certificate.catch(() => {}); // a rejection is handled where the start awaits it
     const options = {
       spec,
       cacheDir,
@@ -199,7 +205,7 @@ export class LocalComputes implements ComputeLifecycle {
       );
     const compute = await starting;
     this.#computes.set(spec.endpointId, compute);
-    void this.#renewCertificate(compute); // There may be another since the start began.
+    void this.#renewCertificate(compute); // The certificate may have been renewed since the start began.
     void compute.exited.then((reason) => {
       exited();
       if (this.#computes.get(spec.endpointId) === compute) this.#computes.delete(spec.endpointId);
@@ -236,23 +242,24 @@ export class LocalComputes implements ComputeLifecycle {
     return Replica.start(options);
   }
 
-  /** Does nothing unless the timeline's primary runs on this host. */
+  /** Prepares the timeline for a replica's start. Does nothing unless the timeline's primary runs on this host. */
   async prepareForReplica(timelineId: string): Promise<void> {
     const writer = this.#writerOf(timelineId);
     if (writer === undefined) return;
     await this.#prepareForReplica(writer).catch((error: unknown) => {
-      if (!writer.isStopping) throw error; // Else it is as if none had run.
+      if (!writer.isStopping) throw error; // A primary that is stopping is treated as absent.
     });
   }
 
-  /** Has a checkpoint in pages from which there is little to replay. */
+  /** Ensures that the pageserver has a recent checkpoint, so that a replica has little WAL to replay. */
   async #prepareForReplica(writer: Compute): Promise<void> {
     const { timelineId, pageserver } = writer;
     const ingested = async (): Promise<void> => {
       const lsn = await writer.writtenLsn();
       await pageserver.waitLsn(timelineId, lsn, INGEST_STALL_MS);
     };
-    await ingested(); // Its first record at least, which is a checkpoint: the log may not have an earlier one.
+    // This includes the primary's first record, a checkpoint. The timeline's WAL may have no earlier one.
+    await ingested();
     const start = await pageserver.standbyStart(timelineId);
     if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
       await writer.checkpoint();
@@ -267,7 +274,7 @@ export class LocalComputes implements ComputeLifecycle {
     return undefined;
   }
 
-  /** The timeline's log was made anew, and may lack what its replicas have replayed. */
+  /** Kills the timeline's replicas after its WAL was rebuilt, because the new WAL may lack what they have replayed. */
   endReplicas(timelineId: string): void {
     this.#sealer.unseal(timelineId);
     for (const compute of this.#computes.values()) {
@@ -286,12 +293,12 @@ export class LocalComputes implements ComputeLifecycle {
     return (await this.#computes.get(endpointId)?.configure(settings)) ?? false;
   }
 
-  /** By endpoint, those that run. */
+  /** The running computes, by endpoint ID. */
   get all(): ReadonlyMap<string, AnyCompute> {
     return this.#computes;
   }
 
-  /** Whether the endpoint's compute is starting, running or stopping. */
+  /** Returns whether the endpoint's compute is starting, running or stopping. */
   isInUse(endpointId: string): boolean {
     return this.#computes.has(endpointId) || [...this.#changes.values()].includes(endpointId);
   }
@@ -322,7 +329,8 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async suspend(endpointId: string, timeoutMs?: number, stallMs?: number): Promise<void> {
-    // Safekeepers without space take no more WAL, and a deletion may be waiting for this suspend.
+    // Safekeepers with a full disk accept no more WAL, and a deletion may be waiting for this suspend. Give up sooner
+    // in that case.
     const fullDiskStallMs = this.#options.disk.level === 'exhausted' ? STOP_STALL_MS : undefined;
     await this.#end(endpointId, (compute) => compute.suspend(timeoutMs, stallMs ?? fullDiskStallMs));
   }
@@ -383,8 +391,8 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   /**
-   * Everything acknowledged on the timeline is below this LSN; undefined when none of this host's computes writes it. Waits for one that is just
-   * starting or ending, which must not be disturbed by another election.
+   * Returns an LSN that covers all acknowledged commits of the timeline, or undefined if no compute on this host writes
+   * it. Waits for a primary that is starting or stopping, because another election would disturb it.
    */
   async commitLsnOf(timelineId: string): Promise<Lsn | undefined> {
     await this.#starting.get(timelineId)?.catch(() => {});
@@ -405,12 +413,15 @@ export class LocalComputes implements ComputeLifecycle {
     return undefined;
   }
 
-  /** From now on nothing starts, and starts that are under way end. */
+  /** Rejects all future starts, and cancels those in progress. */
   endStarts(): void {
     this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
   }
 
-  /** For good: ends starts, waits for stops that are under way, and suspends all that run, side by side. No Postgres is left then. */
+  /**
+   * Shuts down permanently: cancels starts, waits for stops in progress, and suspends all running computes
+   * concurrently. No Postgres is left afterwards.
+   */
   async suspendAll(): Promise<void> {
     this.endStarts();
     const waiting = new Set(this.#computes.keys());
@@ -422,12 +433,12 @@ export class LocalComputes implements ComputeLifecycle {
       await this.suspend(endpointId, STOP_TIMEOUT_MS, STOP_STALL_MS).finally(() => waiting.delete(endpointId));
     };
     await Promise.allSettled([...[...this.#computes.keys()].map(suspend), ...this.#changes.keys()]);
-    // A start that the abort came too late for.
+    // Also suspend computes whose start finished before it could be cancelled.
     await Promise.allSettled([...this.#computes.keys()].map(suspend));
     clearTimeout(notice);
   }
 
-  /** Those by which clients reach its Postgres. */
+  /** Returns the host names and addresses by which clients reach the compute. */
   #namesOf({
     endpointId,
     address,
@@ -463,14 +474,14 @@ export class LocalComputes implements ComputeLifecycle {
     }
   }
 
-  /** Throws `conflict` for a read replica. */
+  /** Returns the endpoint's running primary. Throws `conflict` for a read replica. */
   requireWriter(endpointId: string): Compute {
     const compute = this.require(endpointId);
     if (compute instanceof Compute) return compute;
     throw new StrataError('conflict', `endpoint "${endpointId}" is read-only`);
   }
 
-  /** Throws `unavailable` unless the compute is running. */
+  /** Returns the endpoint's compute. Throws `unavailable` unless it is running. */
   require(endpointId: string): AnyCompute {
     const compute = this.#computes.get(endpointId);
     if (compute === undefined || compute.isStopping)
@@ -483,7 +494,10 @@ function toRunning(endpointId: string, compute: AnyCompute): RunningCompute {
   return { endpointId, socketPath: compute.socketPath, tlsClients: compute.tlsClients };
 }
 
-/** A backend's is the postmaster. In `/proc/…/stat` it comes after the program's name in brackets, which may have any letter, and the state. */
+/**
+ * Returns a process's parent, which for a backend is the postmaster. In `/proc/…/stat`, it follows the state and the
+ * parenthesized program name, which may contain any character.
+ */
 function parentOf(processId: number): number | undefined {
   try {
     const status = readFileSync(`/proc/${processId}/stat`, 'latin1');

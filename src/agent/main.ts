@@ -15,9 +15,9 @@ import { DiskBudget } from './resources/disk-budget.ts';
 import { LocalComputeShards } from './shards/compute-shards.ts';
 
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups'> {
-  /** Holds what must survive a restart. */
+  /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
-  /** For all caches together. Undefined: the default for this host. */
+  /** The disk limit for all caches together. Undefined means the default for this host. */
   readonly diskLimitBytes?: number | undefined;
   readonly isInPod?: boolean;
 }
@@ -27,7 +27,10 @@ export interface LocalAgent extends Agent {
   readonly sizes: ComputeSizes;
 }
 
-/** Resolves when the safekeepers have all WAL that only a compute's disk had. From then on the head of a branch may be asked for. */
+/**
+ * Resolves when the safekeepers have all WAL that existed only on a compute's disk. Branch heads may be queried from
+ * then on.
+ */
 export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise<LocalAgent> {
   const { dataDirectory, directory, environment, installations, disk, log } = config;
   const { safekeepers, pageserver, tokens } = environment;
@@ -39,7 +42,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     tokens,
     log,
   });
-  // Safekeepers without space cannot take it. Whoever needs a branch's head then sends that branch's WAL first.
+  // Safekeepers with a full disk cannot accept the WAL. In that case, each branch's WAL is sent when its head is first
+  // needed.
   if (disk.level !== 'exhausted') await ownWal.bringAll();
   const groups = new ControlGroups(directory.runDir, log, config.isInPod);
   const computes = new LocalComputes({ ...config, ownWal, groups });
