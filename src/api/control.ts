@@ -1,9 +1,12 @@
 /**
- * The control plane's seams: what it needs of the world (Storage here, computes in agent.ts) and the file by which the command line finds a
- * running platform (PlatformFile). What it offers to the proxy is in wake.ts; the public HTTP API is Neon's API v2.
+ * The control plane's interfaces: its dependencies (`Storage` here, and computes in agent.ts), and the file through
+ * which the command line finds a running platform (`PlatformFile`). Its interface for the proxy is in wake.ts. The
+ * public HTTP API is Neon's API v2.
  *
- * Ids: projectId `adj-noun-12345678`, branchId `br-…`, endpointId `ep-…`; tenantId and timelineId are 32 lower-case hex digits.
- * Every method may reject with a StrataError; `unavailable` and `timeout` are tried again where that can help.
+ * IDs: projectId is `adj-noun-12345678`, branchId is `br-…`, and endpointId is `ep-…`. tenantId and timelineId are 32
+ * lower-case hex digits.
+ *
+ * Every method may reject with a StrataError. Callers retry `unavailable` and `timeout` where that can help.
  */
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -25,7 +28,7 @@ import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
 import type { TimelineUpgrades } from './upgrade/timelines.ts';
 
-/** A place in history: the state of a timeline with every record whose end is at or below `lsn`. */
+/** A point in history: the state of a timeline with every record that ends at or before `lsn`. */
 export interface BranchPoint {
   readonly timelineId: string;
   readonly lsn: Lsn;
@@ -46,42 +49,47 @@ export interface NewImport {
 }
 
 export interface TimelineStatus {
-  /** Where what is kept begins, in the timeline or the ancestors that it inherits from. Every LSN in [oldestLsn, newestLsn] can be read. */
+  /**
+   * The start of the retained history, in the timeline or its ancestors. Every LSN in [oldestLsn, newestLsn] can be
+   * read.
+   */
   readonly oldestLsn: Lsn;
-  /** The time whose state `oldestLsn` is, when older history is gone; milliseconds since 1970. */
+  /**
+   * The time that corresponds to `oldestLsn`, in milliseconds since 1970. Present if older history has been removed.
+   */
   readonly oldestTimeMs?: number;
   /** The last LSN that the pageserver has ingested. */
   readonly newestLsn: Lsn;
-  /** Of its own history: what it inherits is its ancestor's. */
+  /** The size of the timeline's own history. Inherited history counts towards its ancestor. */
   readonly storedBytes: number;
-  /** Bytes of all databases at the head; absent when not known without work. */
+  /** The size of all databases at the head. Absent if it would have to be computed. */
   readonly logicalSizeBytes?: number;
 }
 
-/** A timeline that somebody has, whether the state knows it or not. */
+/** A timeline that a storage service has, whether or not the metadata knows it. */
 export interface StoredTimeline {
   readonly timelineId: string;
-  /** Of a fresh cluster that projects branch from. */
+  /** True for a template, the fresh cluster from which projects branch. */
   readonly isTemplate: boolean;
-  /** `pageserver`, `safekeeper 1`. */
+  /** The services that have the timeline, such as `pageserver` and `safekeeper 1`. */
   readonly places: readonly string[];
-  /** Why it cannot be read, or goes on no more. */
+  /** Why the timeline cannot be read, or has stopped ingesting. */
   readonly failure?: string;
-  /** Of safekeepers that answer, and should have its log whole. */
+  /** The problems of reachable safekeepers that should have the timeline's complete WAL. */
   readonly logFaults: readonly LogFault[];
 }
 
 export interface LogFault {
   readonly safekeeper: number;
-  /** `refused`: it is whole, and cannot be written. */
+  /** `refused` means that the WAL is intact but cannot be written. */
   readonly kind: 'missing' | 'damaged' | 'refused';
   readonly reason?: string;
 }
 
-/** All timelines that there are, as far as their keepers answer. */
+/** All timelines on the storage services that responded. */
 export interface StoredTimelines {
   readonly timelines: readonly StoredTimeline[];
-  /** Why a place has not answered, by its name. */
+  /** The error of each service that did not respond, by its name. */
   readonly silent: ReadonlyMap<string, string>;
   readonly safekeeperCount: number;
 }
@@ -90,100 +98,140 @@ export interface StoredTimelines {
 export interface Storage {
   /** Absent in a cluster, where no host that holds storage credentials runs a project's Postgres. */
   readonly upgrades?: TimelineUpgrades | undefined;
-  /** Never rejects, and waits for nobody for long. */
+  /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
   listTimelines(): Promise<StoredTimelines>;
-  /** The fresh cluster of that Postgres version that new projects branch from; made on the first call (slow), then immediate. */
+  /**
+   * Returns the template from which new projects of this Postgres version branch. The first call creates it, which is
+   * slow.
+   */
   ensureTemplate(pgVersion: number): Promise<BranchPoint>;
-  /** Durable when it resolves. Repeatable: a timeline that exists with the same ancestor is success. */
+  /**
+   * Creates a branch's timeline, which is durable when this resolves. Idempotent: succeeds if the timeline exists with
+   * the same ancestor.
+   */
   createTimeline(timeline: NewTimeline): Promise<void>;
-  /** What a data directory holds. `bad-request`, with the reason and the next step, when it cannot be imported. */
+  /**
+   * Describes the cluster in a data directory. Throws `bad-request`, with the reason and a hint, if it cannot be
+   * imported.
+   */
   inspectImport(dataDirectory: string): Promise<ImportableCluster>;
-  /** A timeline without ancestor, from a stopped cluster's data directory. Durable when it resolves, with where its history begins; takes its time. */
+  /**
+   * Creates a timeline without an ancestor from a stopped cluster's data directory. This can take long. Resolves to the
+   * timeline's first LSN once it is durable.
+   */
   importTimeline(timeline: NewImport): Promise<Lsn>;
-  /** Has importTimeline fail, when it runs. */
+  /** Makes a running `importTimeline` fail. */
   cancelImport(timelineId: string): Promise<void>;
-  /** Undefined when the timeline is not being imported. */
+  /** Returns undefined if the timeline is not being imported. */
   importProgress(timelineId: string): Promise<ImportProgress | undefined>;
-  /** Repeatable: a timeline that does not exist is success. Rejects with `conflict` when it has children. */
+  /** Idempotent: succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
   deleteTimeline(tenantId: string, timelineId: string): Promise<void>;
-  /** Whether a hot standby can begin there: only where a compute that writes has been, and not when that is too long ago. */
+  /**
+   * Returns whether a hot standby can start on the timeline. That requires a primary to have run there, and not too
+   * long ago.
+   */
   canBeFollowed(timelineId: string): Promise<boolean>;
-  /** An LSN at or past every commit acknowledged before the call, which the pageserver has ingested. */
+  /** Returns an LSN that covers every commit acknowledged before the call, and that the pageserver has ingested. */
   headLsn(timelineId: string): Promise<Lsn>;
   /**
-   * For a timeline whose computes were stopped. When it resolves, the pageserver has all their commits, and a primary
-   * on an unreachable host can commit no more.
+   * Fences a timeline whose computes were stopped. When this resolves, the pageserver has all their commits, and a
+   * primary on an unreachable host can no longer commit.
    */
   endWrites(timelineId: string): Promise<void>;
-  /** The end of the last whole record at or below `lsn`. The caller has checked that `lsn` is in the timeline's range. */
+  /**
+   * Returns the end of the last complete record at or before `lsn`. The caller must have checked that `lsn` is in the
+   * timeline's range.
+   */
   resolveLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
   /**
-   * The LSN of the state of a time, over what is ingested: every commit that was acknowledged by then and none that is later. Microseconds since 1970,
-   * as commit records carry them. It may lie in an ancestor. `history-gone`, naming what there is, when that state is no longer kept.
-   * The state ends with its last commit. With `includesPrepared` it goes on to the next, and so has every transaction
-   * that was prepared by then.
+   * Returns the LSN of the state at a time, within the ingested WAL. That state has every commit acknowledged by then,
+   * and no later one. The time is in microseconds since 1970, as in commit records. The LSN may lie in an ancestor.
+   * Throws `history-gone`, with the available range, if that state is no longer retained.
+   *
+   * The state ends with its last commit. With `includesPrepared`, it extends to the next commit, and so has every
+   * transaction that was prepared by then.
    */
   lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared?: boolean): Promise<Lsn>;
-  /** When the latest commit of the state at `lsn` was made, ancestors' included; undefined when none is known. Microseconds since 1970. */
+  /**
+   * Returns the time of the latest commit at or before `lsn`, including ancestors, in microseconds since 1970. Returns
+   * undefined if none is known.
+   */
   timestampOfLsn(timelineId: string, lsn: Lsn): Promise<number | undefined>;
   status(timelineId: string): Promise<TimelineStatus>;
-  /** What each of these timelines takes; those that storage does not have are left out. */
+  /** Returns the sizes of these timelines. Timelines that storage does not have are omitted. */
   sizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]>;
-  /** How uploads to the object store are doing; undefined when there is none. */
+  /** Returns the status of uploads to the object store, or undefined if there is no object store. */
   objectStore(): Promise<ObjectStoreStatus | undefined>;
-  /** A page of what changed in a window that is ingested. `history-gone` when one of its LSNs is no longer kept. */
+  /**
+   * Returns one page of the changes in an ingested window. Throws `history-gone` if one of its LSNs is no longer
+   * retained.
+   */
   changes(request: ChangesRequest): Promise<ChangesPage>;
-  /** Which rows of a table are not the same at two LSNs. */
+  /** Returns the rows of a table that differ between two LSNs. */
   changedRows(request: ChangedRowsRequest): Promise<ChangedRows>;
-  /** The end of the last commit in the state at `lsn`; `lsn` itself when there is none near. */
+  /** Returns the end of the last commit at or before `lsn`, or `lsn` itself if no commit is near. */
   lastCommitLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
-  /** Where the histories of two timelines, each up to its LSN, part. */
+  /** Returns the LSN at which the histories of two points diverge. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * An LSN after which everything was written that the transactions had written which were open at the point and may commit later in the timeline's history.
-   * `history-gone` when that is no longer kept.
+   * Returns an LSN that precedes every write of the transactions that were open at the point and may commit later in
+   * the timeline. Throws `history-gone` if that LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
-  /** Where these transactions were committed in the timeline's own WAL after the point: all of them, or none. */
+  /** Finds the commits of these transactions in the timeline's own WAL after the point. Returns all of them or none. */
   findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
-  /** Frees now what of a project's history nobody can read any more; `unavailable` for a while after a start. */
+  /** Frees the project's history that can no longer be read. Throws `unavailable` for a while after a start. */
   collectGarbage(tenantId: string): Promise<void>;
-  /** How long the history of all branches of a project is kept. Windows that storage does not offer become the nearest that it does. */
+  /**
+   * Sets the retention period for all branches of a project. An unsupported period is rounded to the nearest supported
+   * one.
+   */
   setRetention(tenantId: string, retentionSeconds: number): Promise<void>;
 }
 
 export interface RoleSpec {
   readonly name: string;
-  /** `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`, as pg_authid holds it; empty: no password. */
+  /**
+   * The verifier as in pg_authid: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`. Empty means no password.
+   */
   readonly scramVerifier: string;
 }
 
-/** What the control plane was asked for and the cluster may lack. All else is as SQL left it: nothing that is gone is made again. */
+/**
+ * The changes that the control plane has accepted and the cluster may still lack. Everything else stays as SQL left it,
+ * and dropped objects are not recreated.
+ */
 export interface CatalogSpec {
-  /** What a project begins with. A cluster that is still the template, which nobody could enter yet, has its role and its database named so. */
+  /**
+   * The project's first role and database. If the cluster is still an unused template, its role and database are
+   * renamed to these.
+   */
   readonly first?: { readonly role: RoleSpec; readonly databaseName: string };
-  /** New passwords; of roles that do not exist any more they are left out. */
+  /** New passwords. Those of roles that no longer exist are skipped. */
   readonly passwords: readonly RoleSpec[];
-  /** Of a state of the past: nobody else may log in there any more. */
+  /** For a point-in-time state: the only roles that may still log in. */
   readonly logins?: readonly string[];
 }
 
-/** What a cluster has, whoever made it. */
+/** The roles and databases of a cluster, however they were created. */
 export interface ClusterCatalog {
-  /** But for Postgres' and the platform's own. */
+  /** All roles except those of Postgres and the platform. */
   readonly roles: readonly ClusterRole[];
-  /** Those that let clients in, the one to be taken for the default first. Without an owner: the platform's. */
+  /**
+   * The databases that accept connections, with the default one first. A database without `ownerName` belongs to the
+   * platform.
+   */
   readonly databases: readonly { readonly name: string; readonly oid?: number; readonly ownerName?: string }[];
 }
 
 export interface ClusterRole extends RoleSpec {
-  /** Absent: it may log in. */
+  /** Absent if the role can log in. */
   readonly cannotLogIn?: true;
 }
 
-/** One thing that is asked of a cluster, as if it were said with SQL. */
+/** One change to a cluster's roles or databases, equivalent to an SQL statement. */
 export type CatalogChange =
-  /** With the rights of an owner. */
+  /** Creates a role with a project owner's privileges. */
   | { readonly kind: 'create-role'; readonly role: ClusterRole }
   | { readonly kind: 'drop-role'; readonly name: string }
   | { readonly kind: 'create-database'; readonly name: string; readonly ownerName: string }
@@ -197,85 +245,104 @@ export type CatalogChange =
 
 export interface ComputeSpec {
   readonly endpointId: string;
-  /** Of the endpoint alone, on this machine; absent when it has none. */
+  /** The endpoint's own address on this machine, if it has one. */
   readonly address?: string;
-  /** The read-only endpoint of whose computes it is one: clients come by that one's names too. */
+  /** The load-balanced endpoint that this compute serves. Clients also connect under that endpoint's names. */
   readonly replicaOf?: Pick<ComputeSpec, 'endpointId' | 'address'>;
   readonly projectId: string;
   readonly branchId: string;
   readonly tenantId: string;
   readonly timelineId: string;
-  /** Saves an agent on another host a round trip. When absent, the agent asks for them. */
+  /** The timeline's tokens, which save an agent on another host a round trip. If absent, the agent requests them. */
   readonly tokens?: TimelineTokens;
-  /** Present in a cluster. */
+  /** The project's pageserver and safekeepers. Present in a cluster. */
   readonly route?: StorageRoute;
   readonly pgVersion: number;
-  /** Names; what the build has not is left out. */
+  /** The names of the libraries to preload. Those that the build lacks are skipped. */
   readonly preloadLibraries?: readonly string[];
-  /** Checked; over those that every compute has. */
+  /** Validated settings that override the defaults of every compute. */
   readonly pgSettings?: PgSettings;
   /** The greatest size of an endpoint that has a size. A query that needs more than its memory fails. */
   readonly greatestCu?: number;
-  /** Present when others may subscribe to it. */
+  /** Present if the project has logical replication enabled. */
   readonly hasLogicalReplication?: true;
   /**
-   * Present when the cluster may lack it, or when nobody has looked yet at what it has. To be done before `start` resolves. Absent: nothing to do.
+   * Catalog changes to apply before `start` resolves. Present if the cluster may lack them, or if its catalog has never
+   * been read.
    */
   readonly catalog?: CatalogSpec;
   /**
-   * Present, with `catalog`, when the cluster was made elsewhere and may still be as it was there: the platform's role, owners' rights and ownership are to be set
-   * right, and every superuser but the platform's is to cease to be one.
+   * Present, with `catalog`, if the cluster was imported and may not be adopted yet. Adoption sets up the platform's
+   * role, owner privileges and ownership, and demotes every other superuser.
    */
   readonly adoption?: { readonly owner: RoleSpec };
-  /** Present when the cluster is a copy that never ran: its subscriptions are to be disabled before anything can connect, as the original goes on with them. */
+  /**
+   * Present if the cluster is a copy that has never run. Its subscriptions must be disabled before anything can
+   * connect, because the original still uses them.
+   */
   readonly disableSubscriptions?: true;
-  /** Present when the sequences are to give out other numbers than those of where the cluster was copied from: so many steps further (postgres/sequence-steps.ts). */
+  /**
+   * Present if the sequences must not repeat the values of the cluster that this one was copied from. They advance by
+   * this many steps (postgres/sequence-steps.ts).
+   */
   readonly sequenceSteps?: number;
-  /** Present when changes of several databases at once, of which only some were committed there, are to be taken as not made (postgres/joint-commit.ts). */
+  /**
+   * Present if changes that span several databases, and were committed in only some of them, must be rolled back
+   * (postgres/joint-commit.ts).
+   */
   readonly undoesJointCommits?: true;
-  /** Present when no client will come: the pages that clients used last are not fetched (compute/pgdata/warm-pages.ts). */
+  /** Present if no client will connect, so that the cache is not prewarmed (compute/pgdata/warm-pages.ts). */
   readonly hasNoClients?: true;
-  /** Present for a hot standby, which shows what the branch's other compute writes. Then nothing of the four above is. */
+  /**
+   * Present for a hot standby, which follows the branch's primary. The fields above that modify the cluster do not
+   * apply to it.
+   */
   readonly readOnly?: true;
   /** Present for a hot standby of a past state. No transaction ends there, so it needs no locks of prepared ones. */
   readonly isPointInTime?: true;
   /** Present for a primary or a replica of a sharded branch, including its home shard. */
   readonly shard?: ShardSpec;
-  /** A cluster spreads the shards of a branch over its hosts. */
+  /** The timelines of the branch's other shards, so that a cluster can spread the shards over its hosts. */
   readonly otherShardTimelineIds?: readonly string[];
 }
 
-/** What was found in a cluster that was made elsewhere. */
+/** The findings from adopting an imported cluster. */
 export interface AdoptionReport {
-  /** What is not as it was there, for people. */
+  /** Notes for the user about what differs from the source cluster. */
   readonly notes: readonly string[];
 }
 
 export interface StartedCompute extends RunningCompute {
-  /** Its host has none of its pages yet. */
+  /** True if the compute's host has none of its pages yet. */
   readonly isCold?: boolean;
-  /** Present when the specification had a catalog. */
+  /** The resulting roles and databases. Present if the ComputeSpec had a catalog. */
   readonly catalog?: ClusterCatalog;
-  /** Present when it was asked for. */
+  /** Present if the ComputeSpec requested adoption. */
   readonly adoption?: AdoptionReport;
-  /** Present when it was asked for: the names of those that were enabled. */
+  /** The names of the subscriptions that this start disabled. Present if the ComputeSpec requested that. */
   readonly disabledSubscriptions?: readonly string[];
 }
 
-/** What a compute is doing at one moment, for the decision to suspend it. */
+/** A snapshot of a compute's activity, used to decide whether to suspend it. */
 export interface ActivitySample {
-  /** Connections of clients, replication included, whatever they do, and jobs that run for users; the platform's own are none. */
+  /**
+   * Client connections, including idle and replication ones, and jobs that run for users. The platform's own sessions
+   * do not count.
+   */
   readonly clientCount: number;
-  /** Of the enabled ones, sorted, whether their publishers are there or not. */
+  /** The names of the enabled subscriptions, sorted, whether or not their publishers are reachable. */
   readonly subscriptionNames: readonly string[];
   readonly autovacuumWorkerCount: number;
-  /** Up to where it has written, or shows the branch. */
+  /** A primary's flush LSN, or a replica's replay LSN. */
   readonly lsn?: string;
-  /** When a client was last noticed that has come and gone between two samples, in milliseconds since 1970; absent when there was none. */
+  /**
+   * When a client was last detected that connected and disconnected between two samples, in milliseconds since 1970.
+   * Absent if there was none.
+   */
   readonly lastVisitMs?: number;
 }
 
-/** A compute of a project, as the view neon_local_pg.compute_nodes has it. */
+/** A project's compute, as a row of the view neon_local_pg.compute_nodes. */
 export interface ComputeNode {
   readonly endpoint: string;
   readonly branch: string;
@@ -285,29 +352,33 @@ export interface ComputeNode {
   readonly address: string | null;
   readonly started: string | null;
   readonly last_active: string | null;
-  /** Up to where it had written, or shows the branch. */
+  /** A primary's flush LSN, or a replica's replay LSN, when last sampled. */
   readonly lsn: string | null;
 }
 
 /**
- * Goes up with every change of what owners are granted (compute/admin/owner-rights.ts), and of what each database has of the platform's (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters of an earlier one
- * get the rest at their next start.
+ * Increment this with every change to owner privileges (compute/admin/owner-rights.ts), or to the platform's objects in
+ * each database (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters with an earlier revision are updated
+ * at their next start.
  */
 export const RIGHTS_REVISION = 5;
 
-/** Of an SQL function, about the project of its endpoint (compute/admin/branch-functions.ts). Those of earlier versions are still asked. */
+/**
+ * A request from an SQL function about its endpoint's project (compute/admin/branch-functions.ts). Functions installed
+ * by earlier releases still send their older requests.
+ */
 export interface SqlQuestion {
   readonly kind: 'tables' | 'rows' | 'schema';
   readonly database: string;
-  /** Name or id; null: the endpoint's. */
+  /** A branch name or ID. Null means the endpoint's branch. */
   readonly branch: string | null;
-  /** With which it is compared; null: with what it was when it began. */
+  /** The branch to compare with. Null means the state at which `branch` was created. */
   readonly base: string | null;
   readonly table?: string | null;
   readonly max_rows?: number | null;
 }
 
-/** As in Neon's API. */
+/** A table's description, in the format of Neon's API. */
 export interface DescribedTable {
   readonly schema: string;
   readonly name: string;
@@ -317,7 +388,7 @@ export interface DescribedTable {
 
 export interface SqlAnswer {
   readonly rows: readonly object[];
-  /** What else is to be said. */
+  /** Additional notices for the user. */
   readonly notes: readonly string[];
 }
 
@@ -325,29 +396,29 @@ export type SqlAnswerer = (endpointId: string, question: SqlQuestion, signal: Ab
 
 export type ComputeExitListener = (endpointId: string, reason: string) => void;
 
-/** Who keeps the WAL, and how far they are. */
+/** The safekeepers, and how far each is behind. */
 export interface SafekeeperListing {
-  /** Of the membership configuration. */
+  /** The version of the membership configuration. */
   readonly version: number;
   readonly safekeepers: readonly {
     readonly id: number;
-    /** Only in a cluster. */
+    /** The safekeeper's group. Present only in a cluster. */
     readonly group?: number;
     readonly address: string;
     readonly state: 'up' | 'down';
     readonly role: 'member' | 'joining' | 'leaving';
     readonly timelineCount: number;
-    /** Timelines of which it has less than another, or nothing. */
+    /** The number of timelines that this safekeeper lacks, or on which it is behind another. */
     readonly behindCount: number;
     readonly behindBytes: number;
   }[];
-  /** The change under way. */
+  /** The membership change in progress. */
   readonly change?: {
     readonly members: readonly number[];
     readonly movedTimelines: number;
-    /** 0: not known yet. */
+    /** The number of timelines to move, or 0 if it is not known yet. */
     readonly timelineCount: number;
-    /** Why it does not go on. */
+    /** The error that is blocking the change. */
     readonly lastError?: string;
   };
 }
@@ -355,40 +426,47 @@ export interface SafekeeperListing {
 export type SafekeeperChange =
   | { readonly kind: 'add'; readonly count: number }
   | { readonly kind: 'remove'; readonly ids: readonly number[] }
-  /** Each by a new one. */
+  /** Replaces each of these safekeepers with a new one. */
   | { readonly kind: 'replace'; readonly ids: readonly number[] };
 
-/** What was done, or would be, about logs that are lost with safekeepers that are given up. */
+/** The result, or the plan, of rebuilding the WAL that was lost with abandoned safekeepers. */
 export interface SafekeeperRebuild {
   readonly isDone: boolean;
   readonly logs: readonly {
     readonly timelineId: string;
-    /** Everything before it is kept. */
+    /** All WAL before this LSN is preserved. */
     readonly keptLsn: Lsn;
-    /** When the last commit that is kept was made, where that is known. */
+    /** The time of the last preserved commit, if known. */
     readonly lastCommitMs: number | undefined;
-    /** The highest LSN that was acknowledged, as the pageserver was told, or may have been, as the safekeepers say that are there: what is not kept up to there is lost. */
+    /**
+     * The highest LSN that was acknowledged according to the pageserver, or may have been according to the remaining
+     * safekeepers. WAL between `keptLsn` and this LSN is lost.
+     */
     readonly heardLsn: Lsn | undefined;
-    /** Who has most of it. */
+    /** The source that has the most of the timeline's WAL. */
     readonly source: string;
-    /** Who is given the log. */
+    /** The safekeepers that receive the rebuilt WAL. */
     readonly safekeepers: readonly number[];
-    /** What was found damaged, and what is done about it. */
+    /** The corruption that was found, and how each case is handled. */
     readonly damage?: readonly RebuildDamage[];
   }[];
-  /** Nothing is done about these, for now. */
+  /** The timelines that cannot be rebuilt for now. */
   readonly failed: readonly { readonly timelineId: string; readonly reason: string }[];
 }
 
 export interface SafekeeperAdmin {
   list(): Promise<SafekeeperListing>;
-  /** Begins a change and returns the ids of the members after it. Throws `conflict` when another is under way, `bad-request`. */
+  /**
+   * Begins a membership change, and returns the IDs of the resulting members. Throws `conflict` if another change is in
+   * progress, and `bad-request` for an invalid one.
+   */
   change(change: SafekeeperChange): Promise<readonly number[]>;
-  /** Back to the members before the change under way. Throws `conflict` when there is none. */
+  /** Reverts the membership change in progress. Throws `conflict` if there is none. */
   cancel(): Promise<void>;
   /**
-   * Gives up those safekeepers, which do not answer, perhaps none, and makes the logs anew that a majority has lost, with them or before. Unless `acceptsLoss` it only says what would be
-   * done. Throws `bad-request`, `conflict` when they are there or nothing is lost, `unavailable` when others are silent too.
+   * Abandons these unreachable safekeepers, if any, and rebuilds each timeline's WAL that a majority has lost. Unless
+   * `acceptsLoss`, only returns the plan. Throws `bad-request` for invalid IDs, `conflict` if the safekeepers are
+   * reachable or nothing is lost, and `unavailable` if other safekeepers do not respond either.
    */
   rebuild(ids: readonly number[], acceptsLoss: boolean): Promise<SafekeeperRebuild>;
 }
@@ -399,12 +477,15 @@ export interface PlatformFile {
   readonly host: string;
   readonly httpPort: number;
   readonly pgPort: number;
-  /** Where the platform's services listen, for those who have its secret. */
+  /** The addresses of the platform's services, for tools that have its secret. */
   readonly pageserver: { readonly host: string; readonly port: number };
   readonly safekeepers: readonly { readonly id?: number; readonly host: string; readonly port: number }[];
-  /** Its URL, which has no secrets; absent when there is none. */
+  /** The object store's URL, which contains no secrets. Absent if there is no object store. */
   readonly objectStore?: string;
-  /** How much WAL of one branch may wait on safekeepers' disks; absent: the default (api/settings/backpressure-limits.ts). */
+  /**
+   * How much WAL of one branch may accumulate on the safekeepers' disks. If absent, the default of
+   * api/settings/backpressure-limits.ts applies.
+   */
   readonly walLimitBytes?: number;
   /** The Postgres binaries that computes are started from, one for each major. */
   readonly installations: readonly {
@@ -414,15 +495,15 @@ export interface PlatformFile {
   }[];
   /** Where computes look for installed extensions. Absent in the file of an earlier release. */
   readonly extensionsDir?: string;
-  /** The page shim, and the folder for shared memory, of every Postgres that it starts. */
+  /** The shim library and the shared memory directory for every Postgres that the platform starts. */
   readonly shim: string;
   readonly sharedMemoryDir: string;
-  /** Milliseconds since 1970. */
+  /** The platform's start time, in milliseconds since 1970. */
   readonly startedAtMs: number;
   readonly version: string;
 }
 
-/** How long an endpoint is idle before it suspends, where nobody says otherwise. */
+/** The default time for which an endpoint is idle before it suspends. */
 export const DEFAULT_SUSPEND_TIMEOUT_SECONDS = 300;
 
 export const PLATFORM_FILE_NAME = 'platform.json';

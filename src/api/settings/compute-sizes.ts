@@ -1,8 +1,11 @@
-/** Holding computes to their sizes, which are in compute units (control/endpoints/compute-size.ts), and what they do with them. */
+/**
+ * Enforcement of compute sizes, and measurement of compute load. Sizes are in compute units
+ * (control/endpoints/compute-size.ts).
+ */
 
-/** Memory of one unit. */
+/** The memory of one compute unit. */
 export const BYTES_PER_CU = 4 * 2 ** 30;
-/** The smallest size, and the step between sizes. */
+/** The smallest compute size, which is also the step between sizes. */
 export const LEAST_CU = 0.25;
 export const GREATEST_CU = 64;
 
@@ -12,23 +15,25 @@ export interface ComputeSizes {
    * cannot be. `reason` goes to the compute's log. `greatestCu` is as in ComputeSpec.
    */
   resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
-  /** Why computes take what they want, whatever their size; undefined before one was to be held to it. */
+  /** The reason why compute sizes cannot be enforced. Always undefined before the first attempt to enforce a size. */
   readonly refusal: string | undefined;
-  /** Undefined when the compute does not run, or is held to no size. */
+  /** Returns undefined if the compute is not running or has no size limit. */
   load(endpointId: string): Promise<ComputeLoad | undefined>;
 }
 
 export interface ComputeLoad {
-  /** Milliseconds since 1970. */
+  /** The time of the measurement, in milliseconds since the Unix epoch. */
   readonly atMs: number;
-  /** Processor time since the compute has a size. */
+  /** CPU time used since the compute was first given a size. */
   readonly cpuSeconds: number;
-  /** Time in which its processes were ready to run and its size held them back, since then; summed over the processors on which they were. */
+  /**
+   * Cumulative time for which the compute's runnable processes were throttled by its CPU limit, summed over all CPUs.
+   */
   readonly cpuWaitSeconds: number;
-  /** Time in which some of its processes waited for memory, since then. */
+  /** Cumulative time for which at least one of the compute's processes was stalled waiting for memory. */
   readonly memoryWaitSeconds: number;
-  /** Memory that it uses again and again: that of its processes, and the part of the cache of files that was read more than once. */
+  /** The memory of the compute's processes, plus the part of the OS page cache that was read more than once. */
   readonly workingSetBytes: number;
-  /** Of clients; undefined when its Postgres does not say. */
+  /** The number of client sessions. Undefined if Postgres did not report it. */
   readonly sessionCount: number | undefined;
 }
