@@ -31,7 +31,8 @@ export class LocalComputeSizes implements ComputeSizes {
     if (reason === undefined) return;
     const time = new Date().toISOString().replace('T', ' ').replace('Z', ' UTC');
     const line = `${time} [strata] LOG:  size ${sizeCu} CU: ${reason}\n`;
-    await appendFile(join(this.#logsDir, `${endpointId}.log`), line).catch(() => {}); // The disk may be full.
+    // A failed write to the compute's log is ignored, because the disk may be full.
+    await appendFile(join(this.#logsDir, `${endpointId}.log`), line).catch(() => {});
   }
 
   async load(endpointId: string): Promise<ComputeLoad | undefined> {

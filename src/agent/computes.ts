@@ -37,9 +37,9 @@ import { WalSealer } from './wal-sealer.ts';
 
 /** The parent directories of the computes' files. Each holds one entry per endpoint. */
 export interface ComputeDirectories {
-  /** Holds the data directories, which are caches. */
+  /** The parent of the computes' data directories, which are caches. */
   readonly computesDir: string;
-  /** Holds the Unix sockets, so its path must be short. */
+  /** The directory of the computes' Unix sockets. Its path must be short. */
   readonly runDir: string;
   readonly logsDir: string;
 }
@@ -73,11 +73,14 @@ export interface LocalComputesOptions {
 }
 
 /**
- * How long a platform shutdown waits for a compute's last WAL to reach a quorum. Acknowledged commits are already
- * there.
+ * How long a platform shutdown waits for a compute's last WAL to reach a quorum. Acknowledged commits are durable
+ * regardless.
  */
 const STOP_TIMEOUT_MS = 15_000;
-/** The shorter timeout that applies when no WAL is being accepted, which means that there is no quorum. */
+/**
+ * A shutdown stops waiting for a compute's last WAL if the safekeepers accept none for this long, which means that
+ * there is no quorum.
+ */
 const STOP_STALL_MS = 4_000;
 /** After this delay, a shutdown reports what it is waiting for. */
 const STOP_NOTICE_MS = 1_500;
@@ -258,7 +261,8 @@ export class LocalComputes implements ComputeLifecycle {
       const lsn = await writer.writtenLsn();
       await pageserver.waitLsn(timelineId, lsn, INGEST_STALL_MS);
     };
-    // This includes the primary's first record, a checkpoint. The timeline's WAL may have no earlier one.
+    // Wait until the pageserver has ingested the primary's first record, a checkpoint. The timeline's WAL may have no
+    // earlier checkpoint.
     await ingested();
     const start = await pageserver.standbyStart(timelineId);
     if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
