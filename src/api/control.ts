@@ -96,7 +96,10 @@ export interface StoredTimelines {
 
 /** Safekeepers and pageserver as the control plane sees them. */
 export interface Storage {
-  /** Absent in a cluster, where no host that holds storage credentials runs a project's Postgres. */
+  /**
+   * Major upgrades of timelines. Absent in a cluster, where no host that holds storage credentials runs a project's
+   * Postgres.
+   */
   readonly upgrades?: TimelineUpgrades | undefined;
   /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
   listTimelines(): Promise<StoredTimelines>;
@@ -127,8 +130,8 @@ export interface Storage {
   /** Idempotent: succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
   deleteTimeline(tenantId: string, timelineId: string): Promise<void>;
   /**
-   * Returns whether a hot standby can start on the timeline. That requires a primary to have run there, and not too
-   * long ago.
+   * Returns whether a hot standby can start on the timeline, which requires that a primary has run on it recently
+   * enough.
    */
   canBeFollowed(timelineId: string): Promise<boolean>;
   /** Returns an LSN that covers every commit acknowledged before the call, and that the pageserver has ingested. */
@@ -298,7 +301,10 @@ export interface ComputeSpec {
    * apply to it.
    */
   readonly readOnly?: true;
-  /** Present for a hot standby of a past state. No transaction ends there, so it needs no locks of prepared ones. */
+  /**
+   * Present for a hot standby of a past state. No transaction ends on such a standby, so it does not need the locks of
+   * prepared transactions.
+   */
   readonly isPointInTime?: true;
   /** Present for a primary or a replica of a sharded branch, including its home shard. */
   readonly shard?: ShardSpec;

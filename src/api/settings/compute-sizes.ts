@@ -17,7 +17,7 @@ export interface ComputeSizes {
   resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
   /** The reason why compute sizes cannot be enforced. Always undefined before the first attempt to enforce a size. */
   readonly refusal: string | undefined;
-  /** Returns undefined if the compute is not running or has no size limit. */
+  /** Returns the compute's load, or undefined if the compute is not running or has no size limit. */
   load(endpointId: string): Promise<ComputeLoad | undefined>;
 }
 
