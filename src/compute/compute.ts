@@ -178,8 +178,8 @@ export class Compute extends BaseCompute {
       if (spec.hasNoClients) compute.sessions.kept().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
-        // A replica that starts at the shutdown checkpoint learns the locks of prepared transactions from this new
-        // checkpoint.
+        // Run a checkpoint, so that a replica that starts at the earlier shutdown checkpoint learns the locks of
+        // prepared transactions.
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
       if (spec.adoption !== undefined) await times.lap('adoption', compute.#adopt(spec.adoption.owner));
@@ -353,7 +353,8 @@ export class Compute extends BaseCompute {
     const { log, cacheDir, environment } = this.options;
     if (this.spec.hasLogicalReplication) await this.sessions.endSubscribers().catch(() => {});
     await this.stopBackgroundWork();
-    await this.#streaming.catch(() => {}); // Without a WAL stream, Postgres would exit before its last WAL is sent.
+    // Wait for the WAL stream to start. Otherwise, Postgres would exit before its last WAL is sent.
+    await this.#streaming.catch(() => {});
     const stall = this.#killWhenStalled(stallMs);
     const isClean = await this.postgres.stop('fast', timeoutMs);
     clearInterval(stall);
@@ -616,7 +617,10 @@ interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKe
   readonly mayHaveSubscriptions: boolean;
 }
 
-/** The kept directory if it is intact and the branch is exactly where it was left, and otherwise a new one. */
+/**
+ * Prepares the data directory. Reuses the kept cache if it is intact and the branch has not changed since, and
+ * otherwise builds a new directory.
+ */
 async function prepareDirectory(
   { options, election }: Pick<BranchToStart, 'options' | 'election'>,
   lsn: Lsn | undefined,
@@ -656,8 +660,8 @@ async function prepareDirectory(
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // Unlogged relations can be moved from the unusable cache only now, so wait for the election instead of guessing the
-  // LSN.
+  // If the kept cache is unusable, wait for the election instead of guessing the LSN, because this is the only chance
+  // to move its unlogged relations.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);

@@ -135,7 +135,7 @@ async function ownGroup(own: string): Promise<Place> {
     await remove(platform);
   };
   try {
-    // Repeat, because new processes may have started meanwhile.
+    // Repeat until the cgroup is empty, because new processes may start while others are being moved.
     while ((await processesIn(own)).length > 0) await moveAll(own, platform);
     await writeFile(control, CONTROLLERS.map((each) => `+${each}`).join(' '));
     await writeFile(join(platform, 'cpu.weight'), String(UNLIMITED_WEIGHT_CU * WEIGHT_PER_CU));

@@ -126,7 +126,7 @@ export class PostgresProcess {
     if (pid === undefined || this.hasExited) return;
     // Backends have their own process groups, so they are killed individually. Any that are missed notice the
     // postmaster's death.
-    const children = childrenOf(pid); // list them first, because the kill orphans them
+    const children = childrenOf(pid); // List the backends before the kill, which orphans them.
     this.#child.kill('SIGKILL');
     for (const child of children) killQuietly(child);
   }
