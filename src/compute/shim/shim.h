@@ -56,7 +56,7 @@ struct shim_config {
 	char data_dir[PATH_MAX];
 	char data_dir_real[PATH_MAX];
 	char control_file[PATH_MAX];
-	char wal_socket[108]; /* empty if this server does no logical decoding */
+	char wal_socket[108]; /* The socket that serves earlier WAL. Empty if this server does no logical decoding. */
 	dev_t data_dir_dev;
 	ino_t data_dir_ino;
 	pid_t postmaster; /* PID of the server's first process, or 0 */
@@ -126,7 +126,7 @@ static inline void ready(void)
 /* --- map.c --- */
 
 extern const struct map_header *map;
-extern struct map_use *map_use; /* NULL if there is no page map */
+extern struct map_use *map_use; /* the page map's usage block; NULL if there is no page map */
 
 struct file_key {
 	uint32_t spc, db, rel, fork, segment;
@@ -281,9 +281,9 @@ struct open_file {
 	uint32_t read_end;             /* the block after the last read */
 	uint32_t streak;               /* number of blocks read consecutively up to read_end */
 	uint32_t miss_end;             /* the block after the last fetch that a read caused */
-	uint32_t run;                  /* length of that fetch, in pages */
+	uint32_t run;                  /* length of the last fetch, in pages */
 	struct file_key key;           /* identifies the relation file */
-	bool may_get_entry;            /* with `no_entry`: map growth may add an entry for this file */
+	bool may_get_entry;            /* true if the file has no map entry yet, but map growth may add one */
 	uint32_t seen_entries;         /* the map's entry count when the file was last looked up */
 	uint32_t slot_count;           /* number of mapped slots of the checksum file (checksums.c) */
 	_Atomic uint64_t *slots;       /* the mapped checksum slots; NULL until first needed */
@@ -489,7 +489,9 @@ ssize_t handover_read(int fd, void *bytes, size_t length, int flags);
 bool handover_is_sent(int fd, size_t length);
 /* True for a TLS client that is not authenticated yet. Sets its descriptor and that of the connection to the proxy. */
 bool handover_is_tls(int *client, int *proxy);
-/* Call these before the process waits for an event, and after it has closed a descriptor. */
+/*
+ * Call `handover_sleep` before the process waits for an event, and `handover_closed` after it has closed a descriptor.
+ */
 void handover_sleep(void);
 void handover_closed(int fd);
 
@@ -502,10 +504,10 @@ void probe_load(void);
 
 void owner_load(void);
 
-/* In upgrade.c. Called instead of `owner_load` under pg_upgrade. */
+/* Installs the hooks of upgrade.c. Called instead of `owner_load` under pg_upgrade. */
 void upgrade_load(void);
 
-/* In shard.c. Must be called after `owner_load`. */
+/* Installs the hooks of shard.c. Must be called after `owner_load`. */
 void shard_load(void);
 
 /* --- catalog.c --- */

@@ -529,7 +529,8 @@ int posix_fallocate64(int fd, off_t offset, off_t length) EXPORT_ALIAS("posix_fa
 EXPORT int fallocate(int fd, int mode, off_t offset, off_t length)
 {
 	ready();
-	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0) { /* These modes would change page contents. */
+	/* Reject the fallocate modes that would change page contents. */
+	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0) {
 		errno = EOPNOTSUPP;
 		return -1;
 	}

@@ -87,7 +87,7 @@ function originalPages(range: PageRange): Buffer {
 /** Whether the block differs between the base and the start of the computes that are checked. */
 const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 500;
 
-/** At the base's LSN, changed blocks have other bytes. */
+/** Wraps a page source so that changed blocks have different bytes at the base's LSN. */
 function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange) => Buffer {
   return (range) => {
     if (range.lsn !== BASE_LSN) return atStart(range);
@@ -138,7 +138,7 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
 /** Starts a separate compute that copies the file to its standard output. */
 function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
   const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
-  // Reads begin and end in the middle of pages.
+  // The block size makes reads begin and end in the middle of pages.
   const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], { cwd: dataDir, env, stdio: ['ignore', 'pipe', 'ignore'] });
   const chunks: Buffer[] = [];
   child.stdout.on('data', (chunk: Buffer) => chunks.push(chunk));
