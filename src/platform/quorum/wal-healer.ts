@@ -1,11 +1,13 @@
 /**
- * Makes safekeepers equal where no compute does: one that was down while a branch was written, or has lost its disk, is brought on from the others' disks
- * although the branch sleeps. A running compute's proposer does that for its own branch; here a proposer is elected for the others, for as long as it
- * takes. It yields to any leader, and so never disturbs a compute. A log that a majority has lost is rebuilt (log-rebuild.ts).
+ * Repairs the safekeepers' WAL for suspended branches. A safekeeper that was down while a branch was written, or has
+ * lost its disk, catches up from the others. A running compute's proposer does this for its own branch. For other
+ * branches, a temporary proposer is elected, which yields to any leader and so never disturbs a compute. WAL that a
+ * majority has lost is rebuilt (log-rebuild.ts).
  *
- * Committed WAL on the disks is looked at too, each log's some time after the start and then every hour, and mended from the others (safekeeper/mended-wal.ts).
+ * Committed WAL on disk is also verified, some time after startup and then hourly, and corrupt ranges are repaired from
+ * the other safekeepers (safekeeper/mended-wal.ts).
  *
- * Safekeepers tell the LSNs of all their timelines in one message, so a look at thousands of equal ones costs little.
+ * Each safekeeper reports the LSNs of all its timelines in one message, so checking thousands of timelines is cheap.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { PageserverClient } from '../../api/pageserver.ts';
@@ -25,34 +27,34 @@ export interface WalHealerOptions {
   readonly pageserver: Pick<PageserverClient, 'timelineIdentity' | 'listTimelines'>;
   readonly token: Token;
   readonly log: Logger;
-  /** For logs that a majority has lost; without it they stay lost. */
+  /** Rebuilds WAL that a majority has lost. If absent, such WAL stays lost. */
   readonly rebuild?: LogRebuild;
   readonly onRebuilt?: (rebuilt: RebuiltLog) => void;
-  /** Told once of each log that is not rebuilt before somebody accepts what is lost with that. */
+  /** Called once for each timeline whose rebuild needs an operator to accept data loss. */
   readonly onLoss?: (reason: string) => void;
   readonly intervalMs?: number;
 }
 
 const INTERVAL_MS = 30_000;
 const SECOND_LOOK_MS = 1_000;
-/** Each waits for the object store, and there may be thousands. */
+/** Number of concurrent rebuilds. Each waits for the object store, and there may be thousands. */
 const REBUILT_AT_A_TIME = 16;
 const HEALING_TIMEOUT_MS = 120_000;
-/** After which what is on the disks is looked at again. */
+/** Interval at which each timeline's WAL on disk is verified. */
 const MEND_INTERVAL_MS = 3_600_000;
-/** After which no further log is begun with before the next look. */
+/** Time budget of one pass for verifying WAL on disk. After it, no further timeline is started. */
 const MENDING_MS = 1_000;
 
 interface Unequal {
   readonly timelineId: string;
-  /** Where the safekeepers stand; a timeline whose compute is at work moves on between two looks. */
+  /** The safekeepers' commit LSNs. They change between two passes if the timeline's compute is writing. */
   readonly positions: string;
 }
 
 export class WalHealer {
   readonly #options: WalHealerOptions;
   #seen = new Map<string, string>();
-  /** How many timelines each safekeeper had at the last look: fewer means that some are lost, or deleted. */
+  /** Each safekeeper's timeline count at the last pass. A lower count means that timelines were lost or deleted. */
   #counts: readonly number[] | undefined;
   readonly #toldLosses = new Set<string>();
   #clients: readonly SafekeeperClient[] = [];
@@ -61,7 +63,7 @@ export class WalHealer {
   readonly #timer: NodeJS.Timeout;
   #healing: Promise<void> | undefined;
   #mending: Promise<void> | undefined;
-  /** When the WAL of a timeline was looked at on a safekeeper, by `timeline id/node id`. */
+  /** When each safekeeper's WAL was last verified, keyed by `timeline id/node id`. */
   readonly #mendedAtMs = new Map<string, number>();
   #lookCount = 0;
 
@@ -73,16 +75,22 @@ export class WalHealer {
     this.#timer.unref();
   }
 
-  /** Looks once, and heals what was unequal in the same way at the last look too. Never rejects. */
+  /**
+   * Runs one pass, and repairs the timelines whose safekeepers differ exactly as they did at the previous pass. Never
+   * rejects.
+   */
   heal(): Promise<void> {
     this.#healing ??= this.#heal().finally(() => (this.#healing = undefined));
     return this.#healing;
   }
 
-  /** Does not wait for two intervals, during which the loss of one more disk would leave a single copy. Never rejects. */
+  /**
+   * Runs two passes now instead of waiting two intervals, during which one more disk loss would leave a single copy.
+   * Never rejects.
+   */
   async healSoon(): Promise<void> {
     const { signal } = this.#closing;
-    await this.#healing; // It may have looked too early.
+    await this.#healing; // A pass that is already running may have seen an outdated state.
     if (!signal.aborted) await this.heal();
     if (await sleep(SECOND_LOOK_MS, true, { signal }).catch(() => false)) await this.heal();
   }
@@ -104,7 +112,7 @@ export class WalHealer {
     await this.#mending;
   }
 
-  /** Resolves when the looking at disks that a look has begun has ended. */
+  /** Resolves when the WAL verification that a pass started has finished. */
   async mended(): Promise<void> {
     await this.#mending;
   }
@@ -116,11 +124,12 @@ export class WalHealer {
   }
 
   async #look(): Promise<void> {
-    if (this.#options.safekeepers.current.configuration.newMembers !== undefined) return; // They are made equal by who changes them.
+    // The membership change synchronizes the safekeepers itself.
+    if (this.#options.safekeepers.current.configuration.newMembers !== undefined) return;
     const lists = await Promise.all(this.#clients.map((client) => client.list().catch(() => undefined)));
     const answers = lists.filter((list) => list !== undefined);
-    if (answers.length < lists.length) return; // What is down will be unequal when it is back.
-    // Who has just been started has other things to do.
+    if (answers.length < lists.length) return; // A safekeeper is down, and will be repaired when it returns.
+    // Skip the verification in the first pass, because the safekeepers are busy just after startup.
     if (this.#lookCount++ > 0) this.#mending ??= this.#mend(answers).finally(() => (this.#mending = undefined));
     await this.#rebuildLost(answers);
     const unequal = unequalTimelines(answers);
@@ -129,16 +138,20 @@ export class WalHealer {
     for (const { timelineId } of stuck) {
       if (this.#closing.signal.aborted) return;
       await this.#healOne(timelineId).catch((error: unknown) => {
-        if (toStrataError(error).code === 'conflict') return; // A leader is there.
+        if (toStrataError(error).code === 'conflict') return; // Another leader is active, and does the repair.
         this.#options.log.warn({ timelineId, err: error }, 'could not synchronize the safekeepers');
       });
     }
   }
 
-  /** `lists` are those of the members, in their order. */
+  /**
+   * Verifies and repairs the WAL on each safekeeper's disk. `lists` has each member's timelines, in configuration
+   * order.
+   */
   async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
-    if (this.#mendedAtMs.size > 2 * lists.flat().length) this.#mendedAtMs.clear(); // Most of them are gone.
+    // Most entries belong to deleted timelines.
+    if (this.#mendedAtMs.size > 2 * lists.flat().length) this.#mendedAtMs.clear();
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,
       address: safekeepers.current.addresses.get(nodeId)!,
@@ -146,7 +159,7 @@ export class WalHealer {
     }));
     const startedAtMs = performance.now();
     for (const [index, { nodeId, address }] of members.entries()) {
-      // Others are not kept waiting by one that takes long.
+      // Use a separate connection, so that a slow verification does not block other calls.
       const client = new SafekeeperClient({ address, token });
       const onClosing = (): void => client.close();
       this.#closing.signal.addEventListener('abort', onClosing);
@@ -168,7 +181,7 @@ export class WalHealer {
             }));
           const count = await client.mendWal({ tenantId, timelineId, sources }).catch((error: unknown) => {
             const { code, message } = toStrataError(error);
-            // One that was deleted, or is given anew, meanwhile.
+            // `not-found` and `conflict` mean that the timeline was deleted or recreated meanwhile.
             if (code !== 'not-found' && code !== 'conflict' && !this.#closing.signal.aborted)
               log.error({ timelineId, nodeId, reason: message }, 'could not repair corrupt WAL on a safekeeper');
             return 0;
@@ -248,7 +261,8 @@ function unequalTimelines(lists: readonly (readonly TimelineProgress[])[]): Uneq
   }
   const unequal: Unequal[] = [];
   for (const [timelineId, all] of byTimeline) {
-    // An unopened timeline's flush LSN is only a lower bound, so commit LSNs are compared, which a clean end leaves equal.
+    // Compare commit LSNs, which a clean shutdown leaves equal. The flush LSN of an unopened timeline is only a lower
+    // bound.
     const isEqual = all.length === lists.length && all.every(({ commitLsn }) => commitLsn === all[0]!.commitLsn);
     if (!isEqual) unequal.push({ timelineId, positions: all.map(({ commitLsn }) => commitLsn).join() });
   }
