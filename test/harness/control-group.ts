@@ -1,12 +1,12 @@
-/** What the kernel says of the control group of a process, in either version. */
+/** Reads the limits and statistics of a process's cgroup, with cgroup v1 or v2. */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { groupsIn } from '../../src/compute/cgroups/control-groups-v1.ts';
 
 export interface ControlGroup {
   readonly directories: readonly string[];
-  /** What `limits` has for a size in bytes: version 1 holds no memory. */
+  /** Returns the memory limit that `limits` reports for a size in bytes. With cgroup v1, memory is not limited. */
   held(bytes: number): number;
-  /** `weight`: 1 is that of a group for which nothing is said. */
+  /** Returns the cgroup's limits. A `weight` of 1 is the default CPU weight. */
   limits(): { processors: number; weight: number; bytes: number };
   throttledCount(): number;
   usedBytes(): number;

@@ -21,7 +21,7 @@ const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end
 
 const CONSOLE = endToEnd('platform/console', 'shards/console');
 const PACKAGE = endToEnd('platform/install', 'platform/start');
-/** Tests of what is stored, and of what reads it back. */
+/** Tests of the stored data and of the code that reads it. */
 const STORAGE = [
   ...['src/pageserver/', 'src/platform/', 'src/compute/', 'src/cluster/'],
   ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
@@ -37,7 +37,7 @@ const PLATFORM = [
 const OWNER_AND_POOL = endToEnd('compute/owner', 'pool/pool');
 
 export const ROWS: readonly Row[] = [
-  // Documents, and files that only their own commands use.
+  // Documentation, and files that no test uses.
   { paths: ['docs/', 'ARCHITECTURE.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md'], tests: [] },
   {
     paths: ['bench/', 'test/kubernetes/', 'test/vm/', 'test/hosts', 'test/majors', 'test/runner/durations.json'],
@@ -58,7 +58,7 @@ export const ROWS: readonly Row[] = [
   { paths: ['test/postgres-headers'], tests: ['src/compute/shim/internals/'] },
   { paths: ['examples/', 'LICENSE'], tests: PACKAGE },
 
-  // Features.
+  // Feature areas.
   { paths: ['src/console/', 'tools/build-console.ts'], tests: CONSOLE },
   { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
   {
@@ -69,7 +69,7 @@ export const ROWS: readonly Row[] = [
       ...endToEnd('compute/extensions', 'compute/installed-extensions', 'compute/host-resources', 'cluster/tools'),
     ],
   },
-  // Schema-only branches and imports use it too.
+  // Schema-only branches and imports also use the merge core.
   { paths: ['src/merge/core/'], tests: endToEnd('branches/', 'data/', 'connect/neonctl') },
   {
     paths: ['src/sharding/'],
@@ -101,7 +101,7 @@ export const ROWS: readonly Row[] = [
     tests: [...STORAGE, 'src/consensus/', 'src/proposer/', 'src/safekeeper/', 'src/object-store/', 'test/simulation/'],
   },
 
-  // What every platform runs.
+  // Code that every platform runs.
   { paths: ['src/compute/', 'src/agent/'], tests: [...PLATFORM, 'src/compute/', 'src/agent/'] },
   { paths: ['src/compute/shim/'], tests: [], onEveryMajor: OWNER_AND_POOL },
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },

@@ -1,4 +1,7 @@
-/** An endpoint's size holds its Postgres, and changes while clients are connected; where the machine has no control groups for it, that is said. */
+/**
+ * Tests that an endpoint's size limits its Postgres, and can change while clients are connected. Without usable
+ * cgroups, Strata must report that the size is not enforced.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
@@ -94,7 +97,7 @@ describe('a size in compute units', () => {
       const { size_refusal: refusal } = await setSize('0.5');
       if (refusal !== undefined) return context.skip(refusal);
       const group = groupOf(rows[0]!.pid);
-      // 1.2 GB, in the session's own memory.
+      // Allocate 1.2 GB of session-local memory.
       await client.query(`SET temp_buffers = '1200MB'`);
       await client.query('CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)');
       await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
