@@ -26,7 +26,7 @@ describe('a size in compute units', () => {
 
   const setSize = (size: string) => platform.cliJson<Sized>(['endpoints', 'set', 'main', '--cu', size]);
 
-  test('is held by the control group of its Postgres while that runs, and where it cannot be, that is said', async (context) => {
+  test('a compute size is enforced by a cgroup, or is reported as not enforced', async (context) => {
     const client = await platform.connect();
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
     const { id, size_refusal: refusal } = await setSize('0.25');
@@ -88,7 +88,7 @@ describe('a size in compute units', () => {
   });
 
   test(
-    'grows for memory, and becomes smaller than what is in use, while no process ends',
+    'a compute grows under memory pressure, and shrinks without killing a process',
     { skip: unlessAll },
     async (context) => {
       await platform.start();
