@@ -20,7 +20,7 @@ export class ComputeSpecs {
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
   readonly #shards: ShardEndpoints;
-  /** The branches for which `withoutJointCommits` is running. */
+  /** The branches whose computes must roll back a merge's prepared transactions at startup (`withoutJointCommits`). */
   readonly #beforeCommits = new Set<string>();
 
   constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords, shards: ShardEndpoints) {

@@ -64,12 +64,15 @@ export interface HeldDoor {
 }
 
 export class EndpointLifecycle {
-  /** Undefined on a single machine, where every client passes through `admit`. */
+  /**
+   * Controls admission at the agents' gateways. Undefined on a single machine, where every client passes through
+   * `admit`.
+   */
   doors: RemoteDoors | undefined;
   readonly temporary: TemporaryEndpoints;
   readonly wakes: WakeQueue;
   readonly shardStarts: ShardStarts;
-  /** Undefined if compute sizes are not enforced. */
+  /** Applies size limits to computes. Undefined if compute sizes are not enforced. */
   sizes: ComputeSizes | undefined;
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
@@ -318,7 +321,7 @@ export class EndpointLifecycle {
       retry: true,
       onFinished: () => state.run(db.deleteFrom('endpoints').where('id', '=', id)),
     });
-    const ended = done.catch(() => {}); // The caller gets the error through `done`.
+    const ended = done.catch(() => {}); // The caller receives any error from the endpoint's removal through `done`.
     if (type === 'read_write') void this.#removals.run(branchId, () => ended);
     return done;
   }
@@ -362,7 +365,8 @@ export class EndpointLifecycle {
   async makeFollowable(branchId: string): Promise<void> {
     const { state, storage, log } = this.#context;
     const branch = state.byId('branches', branchId);
-    if (branch?.state !== 'ready' || branch.deleted_at !== null) return; // The replica's start reports the error.
+    // Do nothing for a branch that is deleted or not ready: the replica's start reports that error.
+    if (branch?.state !== 'ready' || branch.deleted_at !== null) return;
     try {
       // A shard may have prepared transactions, which only the start of its primary resolves.
       const isSettled = this.#catalog.isSettled(branch) && !isShard(branch);
@@ -538,7 +542,7 @@ export class EndpointLifecycle {
         const started = this.#records.row(endpointId);
         if (started === undefined) return;
         this.#nodes.showTo(projectId, endpointId);
-        // The first client does not wait for the resize.
+        // Resize the compute in the background, so that its first client does not wait.
         void this.#applySize(endpointId);
         if (isCold === true) void inheritHotPages(this.#context, this.#records, started);
       },
@@ -564,7 +568,7 @@ export class EndpointLifecycle {
     const { operations, computes, state, now } = this.#context;
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
-      // No new client can connect, so this reads the final roles and databases.
+      // Read the final roles and databases before the suspend, now that no new client can connect.
       if (endpoint?.type === 'read_write') await this.#observer.look(endpoint.branch_id);
       await computes.suspend(endpointId);
     };
@@ -597,7 +601,7 @@ export class EndpointLifecycle {
     try {
       this.noteStopped(endpointId);
     } catch (error) {
-      // The idle monitor retries the update.
+      // The idle monitor later retries marking the endpoint as idle.
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }
