@@ -90,7 +90,8 @@ export class WalHealer {
    */
   async healSoon(): Promise<void> {
     const { signal } = this.#closing;
-    await this.#healing; // A pass that is already running may have seen an outdated state.
+    // Wait for a running repair pass instead of relying on it, because it may have seen an outdated state.
+    await this.#healing;
     if (!signal.aborted) await this.heal();
     if (await sleep(SECOND_LOOK_MS, true, { signal }).catch(() => false)) await this.heal();
   }
@@ -124,11 +125,11 @@ export class WalHealer {
   }
 
   async #look(): Promise<void> {
-    // The membership change synchronizes the safekeepers itself.
+    // Skip repair during a membership change, which synchronizes the safekeepers itself.
     if (this.#options.safekeepers.current.configuration.newMembers !== undefined) return;
     const lists = await Promise.all(this.#clients.map((client) => client.list().catch(() => undefined)));
     const answers = lists.filter((list) => list !== undefined);
-    if (answers.length < lists.length) return; // A safekeeper is down, and will be repaired when it returns.
+    if (answers.length < lists.length) return; // Skip the pass if a safekeeper is down. It is repaired when it returns.
     // Skip the verification in the first pass, because the safekeepers are busy just after startup.
     if (this.#lookCount++ > 0) this.#mending ??= this.#mend(answers).finally(() => (this.#mending = undefined));
     await this.#rebuildLost(answers);
@@ -138,7 +139,8 @@ export class WalHealer {
     for (const { timelineId } of stuck) {
       if (this.#closing.signal.aborted) return;
       await this.#healOne(timelineId).catch((error: unknown) => {
-        if (toStrataError(error).code === 'conflict') return; // Another leader is active, and does the repair.
+        // A conflict means that another proposer leads the timeline, and repairs it.
+        if (toStrataError(error).code === 'conflict') return;
         this.#options.log.warn({ timelineId, err: error }, 'could not synchronize the safekeepers');
       });
     }
@@ -150,7 +152,7 @@ export class WalHealer {
    */
   async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
-    // Most entries belong to deleted timelines.
+    // Clear the verification times once most of them belong to deleted timelines.
     if (this.#mendedAtMs.size > 2 * lists.flat().length) this.#mendedAtMs.clear();
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,
