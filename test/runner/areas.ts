@@ -11,7 +11,7 @@ import { PG_VERSIONS } from '../../src/postgres/version.ts';
 export interface Row {
   readonly paths: readonly string[];
   readonly tests: readonly string[];
-  /** These tests also run on each of OTHER_MAJORS. */
+  /** Tests that also run on each Postgres major version in OTHER_MAJORS. */
   readonly onEveryMajor?: readonly string[];
 }
 
