@@ -18,7 +18,7 @@ interface Sized {
 
 const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 2000000)';
 
-describe('a size in compute units', () => {
+describe('compute sizes', () => {
   let platform: TestPlatform;
 
   before(async () => (platform = await TestPlatform.start()));
