@@ -53,7 +53,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     'files',
     'settings',
   ],
-  base: ['process', 'net', 'trust', 'heap', 'native-library.ts', 'disk', '.'],
+  base: ['process', 'net', 'trust', 'heap', 'native-library.ts', 'disk', '.', 'concurrency'],
   cli: ['.', 'leases', 'admin', 'data', 'shards', 'branches', 'projects', 'shell', 'client'],
   cluster: ['.', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: [

@@ -17,7 +17,7 @@ import {
 } from 'node:fs';
 import { stat } from 'node:fs/promises';
 import { pipeline } from 'node:stream/promises';
-import { SingleRun } from './single-run.ts';
+import { SingleRun } from './concurrency/single-run.ts';
 
 export const OLD_LINES = '.old';
 

@@ -1,6 +1,6 @@
 /** Connects a starting compute to a base (pgdata/bases.ts). */
 import type { Basebackup } from '../api/basebackup.ts';
-import { ownTurn } from '../base/process/own-turn.ts';
+import { ownTurn } from '../base/concurrency/own-turn.ts';
 import type { ComputeOptions } from './compute-options.ts';
 import type { Bases, BaseUse, BaseUser } from './pgdata/bases.ts';
 import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data-directory.ts';

@@ -18,7 +18,7 @@ import {
   type RunningCompute,
   type WakeService,
 } from '../api/wake.ts';
-import { forEachLimited } from '../base/all-done.ts';
+import { forEachLimited } from '../base/concurrency/all-done.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
@@ -28,7 +28,7 @@ import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import type { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig, ControlContext } from './core/context.ts';
-import { Lanes } from '../base/lanes.ts';
+import { Lanes } from '../base/concurrency/lanes.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/questions.ts';

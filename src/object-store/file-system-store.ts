@@ -29,7 +29,7 @@ import { link, open, readdir, rename, rmdir, stat, unlink } from 'node:fs/promis
 import type { FileHandle } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { pipeline } from 'node:stream/promises';
-import { allDone } from '../base/all-done.ts';
+import { allDone } from '../base/concurrency/all-done.ts';
 import { makeMissingDirectories } from '../base/disk/directories.ts';
 import { CountingStream } from './counting-stream.ts';
 import {

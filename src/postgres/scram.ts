@@ -10,7 +10,8 @@
  */
 import { createHash, createHmac, pbkdf2, pbkdf2Sync, randomBytes, timingSafeEqual } from 'node:crypto';
 import { promisify } from 'node:util';
-import { Allowances } from '../base/allowances.ts';
+import { Lanes } from '../base/concurrency/lanes.ts';
+import { Semaphore } from '../base/concurrency/semaphore.ts';
 import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
 
@@ -24,8 +25,8 @@ const ITERATIONS_MAX = 1_000_000;
  * other threads free for ordinary logins.
  */
 const QUICK_ITERATIONS_MAX = 20_000;
-const slowHashesBySalt = new Allowances(1);
-const slowHashes = new Allowances(1);
+const slowHashesBySalt = new Lanes();
+const slowHashes = new Semaphore(1);
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;
 const VERIFIER = /^SCRAM-SHA-256\$(\d+):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
@@ -189,18 +190,10 @@ async function deriveKeys(password: Password, salt: string, iterations: number):
         'lower scram_iterations and set the password again',
     );
   }
-  const done = new AbortController();
-  try {
-    if (iterations > QUICK_ITERATIONS_MAX) {
-      await slowHashesBySalt.take(salt, 1, done.signal);
-      await slowHashes.take('', 1, done.signal);
-    }
-    return keysOf(
-      await promisify(pbkdf2)(saslprep(password), Buffer.from(salt, 'base64'), iterations, KEY_BYTES, 'sha256'),
-    );
-  } finally {
-    done.abort();
-  }
+  const hash = () =>
+    promisify(pbkdf2)(saslprep(password), Buffer.from(salt, 'base64'), iterations, KEY_BYTES, 'sha256');
+  const isSlow = iterations > QUICK_ITERATIONS_MAX;
+  return keysOf(await (isSlow ? slowHashesBySalt.run(salt, () => slowHashes.run(hash)) : hash()));
 }
 
 function keysOf(saltedPassword: Buffer): ScramKeys {

@@ -22,7 +22,7 @@ import { type AcceptorState, blankState } from '../consensus/acceptor.ts';
 import { type Configuration, NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { lastLogTerm } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
-import { forEachLimited } from '../base/all-done.ts';
+import { forEachLimited } from '../base/concurrency/all-done.ts';
 import { syncDirectory } from '../base/disk/durable-file.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import { CONTROL_FILE_NAME, type ControlFile, readControlFile, writeControlFile } from './control-file.ts';

@@ -5,7 +5,7 @@ import { availableParallelism, constants, setPriority } from 'node:os';
 import { join } from 'node:path';
 import { run } from 'node:test';
 import { parseArgs } from 'node:util';
-import { forEachLimited } from '../../src/base/all-done.ts';
+import { forEachLimited } from '../../src/base/concurrency/all-done.ts';
 import { provideInstallation } from '../../src/compute/process/installation.ts';
 import { buildShim } from '../../src/compute/shim/build.ts';
 import { PG_VERSIONS } from '../../src/postgres/version.ts';

@@ -6,7 +6,7 @@ import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import { mergerService } from './remote-merger.ts';
 
 export interface ReportedCompute extends Pick<

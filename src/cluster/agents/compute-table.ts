@@ -14,7 +14,7 @@ import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import { db } from '../../control/state/query.ts';
 import type { State } from '../../control/state/state.ts';
 import type { Lsn } from '../../postgres/lsn.ts';

@@ -6,7 +6,7 @@
  */
 import { existsSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';

@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import { SafekeeperClient } from '../../api/safekeeper.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import { LogRebuild, type LogRebuildOptions } from '../../platform/quorum/log-rebuild.ts';

@@ -1,5 +1,6 @@
 /** The platform's own sessions in one running Postgres. Frequent queries share one long-lived session. */
 import type { Client } from 'pg';
+import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import type { ActivitySample, ClusterCatalog } from '../../api/control.ts';
 import type { RoleLogin } from '../../api/wake.ts';
 import {
@@ -56,8 +57,8 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Settles when the last queued `activity` or `visit` call has finished. */
-  #turn: Promise<unknown> = Promise.resolve();
+  /** Samples and visits run one at a time. */
+  readonly #mutex = new Semaphore(1);
 
   constructor(address: AdminAddress) {
     this.address = address;
@@ -74,12 +75,12 @@ export class AdminSessions {
   }
 
   activity(): Promise<ActivitySample> {
-    return this.#inTurn(async () => (await this.#monitoring()).activity.sample());
+    return this.#mutex.run(async () => (await this.#monitoring()).activity.sample());
   }
 
   /** Runs `use` in a short session that does not count as activity. */
   visit<T>(database: string, use: (client: Client) => Promise<T>): Promise<T> {
-    return this.#inTurn(async () => {
+    return this.#mutex.run(async () => {
       const { activity } = await this.#monitoring();
       const client = await this.open(database);
       activity.ignoreSession();
@@ -110,12 +111,6 @@ export class AdminSessions {
 
   async close(): Promise<void> {
     await this.#monitor?.then(({ client }) => client.end()).catch(() => {});
-  }
-
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(work);
-    this.#turn = done.catch(() => {});
-    return done;
   }
 
   #monitoring(): Promise<Monitor> {

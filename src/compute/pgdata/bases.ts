@@ -14,7 +14,7 @@ import { BASE_LEASE_KIND, type BaseChoice, type BasePoint } from '../../api/base
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { ownTurn } from '../../base/process/own-turn.ts';
+import { ownTurn } from '../../base/concurrency/own-turn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import {

@@ -33,7 +33,7 @@ import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { idsAheadAt, takeIdsAhead } from './ids-apart.ts';
 import { newBranchId } from '../core/ids.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import {

@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto';
 import type { CatalogChange, ClusterCatalog } from '../../api/control.ts';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import type { SharedChange } from '../../api/shards/service.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';

@@ -3,7 +3,7 @@
  * of the home branch, and become ready with it. The operation that creates the branch therefore also resumes the shards
  * after a crash.
  */
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import type { ControlContext } from '../core/context.ts';
 import { newBranchId } from '../core/ids.ts';
 import type { Catalog } from '../endpoints/catalog.ts';

@@ -4,7 +4,7 @@
  * for the short phase in which the operation changes the layout.
  */
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
 export class ShardLanes {

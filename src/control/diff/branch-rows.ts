@@ -7,7 +7,7 @@ import type { EndpointMerge } from '../../api/agent.ts';
 import type { ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
 import type { ComparisonQuery } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
-import { holdAll, type Holder } from '../../base/hold-all.ts';
+import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';

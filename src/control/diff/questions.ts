@@ -6,7 +6,7 @@ import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Lanes } from '../../base/lanes.ts';
+import type { Lanes } from '../../base/concurrency/lanes.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow } from '../state/state.ts';

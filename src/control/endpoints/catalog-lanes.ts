@@ -4,7 +4,7 @@
  * running changes, and new changes are rejected until it ends.
  */
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
 export class CatalogLanes {

@@ -15,7 +15,7 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import { db } from '../state/query.ts';
 import { isShard } from '../state/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';

@@ -5,7 +5,7 @@
 import type { CommitPoint, MergeConflictKind, MergeEnd, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
-import { holdAll, type Holder } from '../../base/hold-all.ts';
+import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import {
   forgetStarted,

@@ -1,6 +1,6 @@
 /** The dependencies and result types that merges and fast-forwards share. */
 import type { MergeOutcome } from '../../api/row-comparison.ts';
-import type { Lanes } from '../../base/lanes.ts';
+import type { Lanes } from '../../base/concurrency/lanes.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { Catalog } from '../endpoints/catalog.ts';

@@ -4,7 +4,7 @@
  * shard, and only to look up the outcome of a two-phase commit.
  */
 import { expressionBuilder } from 'kysely';
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import { IS_LIVE_ENDPOINT, IS_SHARD } from '../state/conditions.ts';
 import { db, lit, prepared } from '../state/query.ts';
 import { currentLayout, homeOf, isShard, type Layout } from '../state/shard-layouts.ts';

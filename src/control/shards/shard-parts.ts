@@ -1,5 +1,5 @@
 /** The dependencies and the common steps of the shard operations. */
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';

@@ -1,6 +1,6 @@
 /** The operations on the shards of a branch (docs/internals/sharding.md). A branch runs one operation at a time. */
 import type { Declaration } from '../../api/shards/layout.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { counters, histograms } from '../../base/metrics.ts';
 import { branchesWithLayouts, branchOfShard, currentLayout, servingShards } from '../state/shard-layouts.ts';

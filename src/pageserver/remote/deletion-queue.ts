@@ -6,7 +6,7 @@
  */
 
 import type { Logger } from '../../base/log.ts';
-import { SingleRun } from '../../base/single-run.ts';
+import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { listAll } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { setTimeout as sleep } from 'node:timers/promises';

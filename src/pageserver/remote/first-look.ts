@@ -22,7 +22,7 @@ import { mkdir, open, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import type { Generations } from '../../api/generations.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';

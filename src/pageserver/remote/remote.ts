@@ -19,7 +19,7 @@ import type { ObjectStoreStatus } from '../../api/pageserver.ts';
 import { renameDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { SingleRun } from '../../base/single-run.ts';
+import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { LayerAbsentError } from '../layers/block.ts';
@@ -36,7 +36,7 @@ import { objectNameOf } from './remote-index.ts';
 import { indexesInStore, newestIndex, readIndex } from './timeline-objects.ts';
 import { GenerationTakenError, TimelineUpload } from './timeline-upload.ts';
 import type { Loss, Pass, UploadedTimeline } from './timeline-upload.ts';
-import { TurnQueue } from './turn-queue.ts';
+import { Semaphore } from '../../base/concurrency/semaphore.ts';
 
 export interface RemoteOptions {
   readonly store: ObjectStore;
@@ -67,8 +67,8 @@ export interface Remotes {
 
 /** Limits the layers that are uploaded and downloaded at a time. */
 export class Transfers {
-  readonly uploads = new TurnQueue(LAYER_UPLOADS_MAX);
-  readonly fetches = new TurnQueue(FETCHES_MAX);
+  readonly uploads = new Semaphore(LAYER_UPLOADS_MAX);
+  readonly fetches = new Semaphore(FETCHES_MAX);
 }
 
 const PASSES_MAX = 4;
@@ -308,7 +308,7 @@ export class Remote implements Remotes {
     if (fetching === undefined) {
       const name = objectNameOf(timeline.index, stored);
       fetching = this.#transfers.fetches
-        .inTurn(() => this.#download(name, path, layer.sizeBytes, stored.crc32))
+        .run(() => this.#download(name, path, layer.sizeBytes, stored.crc32))
         .finally(() => this.#fetches.delete(path));
       this.#fetches.set(path, fetching);
     }
@@ -330,7 +330,7 @@ export class Remote implements Remotes {
     if (stored === undefined) return undefined;
     const name = objectNameOf(timeline.index, stored);
     const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS };
-    return this.#transfers.fetches.inTurn(() => this.#options.store.getRange(name, start, end, options));
+    return this.#transfers.fetches.run(() => this.#options.store.getRange(name, start, end, options));
   }
 
   /**
@@ -368,7 +368,7 @@ export class Remote implements Remotes {
         store,
         generation,
         since,
-        inTurn: (work) => this.#transfers.uploads.inTurn(work),
+        inTurn: (work) => this.#transfers.uploads.run(work),
         onDamage: (damage) => this.onDamage?.(damage),
         ...(onStep === undefined ? {} : { onStep }),
       });

@@ -16,7 +16,7 @@
  */
 
 import { stat } from 'node:fs/promises';
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';

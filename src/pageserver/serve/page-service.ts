@@ -23,6 +23,7 @@ import {
   PAGE_RESPONSE_HEADER_BYTES,
 } from '../../api/pages.ts';
 import type { PageRequest } from '../../api/pages.ts';
+import { ownTurn } from '../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { counters, histograms } from '../../base/metrics.ts';
@@ -39,7 +40,6 @@ import type { Timelines } from '../store/timelines.ts';
 import { setHintBits } from './hint-bits.ts';
 import type { PageThreads } from './page-threads.ts';
 import { ResponseMemory } from './response-memory.ts';
-import { Turns } from './turns.ts';
 import { RepairBound } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 
@@ -96,14 +96,13 @@ export class PageService {
   readonly #server: Server;
   readonly #connections = new Set<PageConnection>();
   readonly #memory = new ResponseMemory();
-  readonly #turns = new Turns();
 
   private constructor(options: PageServiceOptions) {
     this.#options = options;
     this.#server = createRoleServer(options.identity, (socket) => {
       // Drop a connection whose TLS handshake completed after `close`.
       if (!this.#server.listening) return void socket.destroy();
-      const connection = new PageConnection(socket, this.#options, this.#memory, this.#turns);
+      const connection = new PageConnection(socket, this.#options, this.#memory);
       this.#connections.add(connection);
       socket.once('close', () => this.#connections.delete(connection));
     });
@@ -138,7 +137,6 @@ class PageConnection {
   readonly #socket: Socket;
   readonly #options: PageServiceOptions;
   readonly #memory: ResponseMemory;
-  readonly #turns: Turns;
   readonly #gone = new AbortController();
   readonly #helloTimer: NodeJS.Timeout;
   #input: Buffer = Buffer.alloc(0);
@@ -152,11 +150,10 @@ class PageConnection {
   /** The time at which work on the current request began. */
   #takenUpMs = 0;
 
-  constructor(socket: Socket, options: PageServiceOptions, memory: ResponseMemory, turns: Turns) {
+  constructor(socket: Socket, options: PageServiceOptions, memory: ResponseMemory) {
     this.#socket = socket;
     this.#options = options;
     this.#memory = memory;
-    this.#turns = turns;
     socket.setNoDelay(true);
     this.#helloTimer = setTimeout(() => socket.destroy(), HELLO_TIMEOUT_MS);
     socket.on('error', () => socket.destroy());
@@ -290,7 +287,7 @@ class PageConnection {
     const { lsn, blk, count } = request;
     const response = this.#memory.take(count);
     for (let done = 0; done < count; done += PIECE_PAGES) {
-      await this.#turns.next();
+      await ownTurn();
       if (this.#socket.destroyed) return;
       try {
         const pieceCount = Math.min(PIECE_PAGES, count - done);

@@ -14,7 +14,7 @@ import { mkdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { BASE_LEASE_KIND } from '../../api/bases.ts';
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { formatLsn } from '../../postgres/lsn.ts';

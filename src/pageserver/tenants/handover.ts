@@ -5,7 +5,7 @@
 import { once } from 'node:events';
 import { basename, join } from 'node:path';
 import type { Handover } from '../../api/cluster/attachments.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';

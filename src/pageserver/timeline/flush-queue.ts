@@ -4,7 +4,7 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { SingleRun } from '../../base/single-run.ts';
+import { SingleRun } from '../../base/concurrency/single-run.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { MemoryLayer } from '../layers/memory-layer.ts';

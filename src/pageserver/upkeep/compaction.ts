@@ -16,7 +16,7 @@
  */
 
 import type { Logger } from '../../base/log.ts';
-import { SingleRun } from '../../base/single-run.ts';
+import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { deltaRuns, mayWait, planMerge } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';

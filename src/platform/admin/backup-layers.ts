@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto';
 import { closeSync, openSync } from 'node:fs';
 import { rm, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import { isObjectError, listAll, type ObjectStore } from '../../object-store/object-store.ts';

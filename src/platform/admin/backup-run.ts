@@ -22,7 +22,7 @@
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';

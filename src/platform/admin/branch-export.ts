@@ -24,7 +24,7 @@ import {
 import { userInfo } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';

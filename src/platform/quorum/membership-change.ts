@@ -20,7 +20,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SafekeeperClient, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';

@@ -14,7 +14,7 @@ import type { PageserverClient } from '../../api/pageserver.ts';
 import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import { SafekeeperClient, type TimelineProgress } from '../../api/safekeeper.ts';
 import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';

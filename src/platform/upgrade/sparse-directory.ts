@@ -13,7 +13,7 @@ import { utimesSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
-import { forEachLimited } from '../../base/all-done.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { decodeFilenodeMap, rowVersions } from '../../postgres/catalog/catalog-files.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { BLOCKS_PER_SEGMENT, databasePath, FORK_MAIN, relationSegmentPath } from '../../postgres/relation.ts';

@@ -20,9 +20,9 @@ import type {
   UpgradeReport,
   UpgradeRequest,
 } from '../../api/upgrade/timelines.ts';
-import { allDone } from '../../base/all-done.ts';
+import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { Lanes } from '../../base/concurrency/lanes.ts';
 import type { Logger } from '../../base/log.ts';
 import { Cleanup } from '../../base/process/cleanup.ts';
 import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';

@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { rmSync } from 'node:fs';
 import type { IncomingMessage, Server, ServerResponse } from 'node:http';
 import type { Duplex } from 'node:stream';
-import { Allowances } from '../../base/allowances.ts';
+import { Allowances } from '../../base/concurrency/allowances.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { isLoopback } from '../../base/net/addresses.ts';

@@ -5,7 +5,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { Socket } from 'node:net';
 import { duplexPair } from 'node:stream';
-import type { Allowances } from '../../base/allowances.ts';
+import type { Allowances } from '../../base/concurrency/allowances.ts';
 import { StrataError } from '../../base/errors.ts';
 import { onceClosed } from '../../base/net/pipelining.ts';
 import { encodeCancelRequest, PROTOCOL_3_0 } from '../../postgres/wire.ts';

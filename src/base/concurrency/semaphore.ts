@@ -1,5 +1,5 @@
 /** Limits the number of concurrent tasks. Further tasks wait in FIFO order. */
-export class TurnQueue {
+export class Semaphore {
   readonly #countMax: number;
   readonly #waiting: (() => void)[] = [];
   #count = 0;
@@ -8,7 +8,7 @@ export class TurnQueue {
     this.#countMax = countMax;
   }
 
-  async inTurn<T>(work: () => Promise<T>): Promise<T> {
+  async run<T>(work: () => Promise<T>): Promise<T> {
     if (this.#count >= this.#countMax) await new Promise<void>((resolve) => this.#waiting.push(resolve));
     else this.#count++;
     try {
