@@ -32,19 +32,19 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
           const next = 'use --data-dir on one machine, and a read replica or logical replication in a cluster';
           throw new StrataError('not-implemented', `WAL cannot be streamed through STRATA_API_URL: ${next}`);
         }
-        const { branchWalConnection } = await import('./platform/storage/branch-wal.ts');
+        const { branchWalConnection } = await import('./orchestration/storage/branch-wal.ts');
         return branchWalConnection({ ...platform, timelineId });
       },
     },
     walLags: async (platform) => {
-      const { readWalLags } = await import('./platform/storage/branch-wal.ts');
+      const { readWalLags } = await import('./orchestration/storage/branch-wal.ts');
       return readWalLags(platform);
     },
     packages: async () => (await import('./compute/admin/package-installer.ts')).packageInstaller,
     export: exportDirectory,
     scrub: async ({ platform, ...rest }) => {
       if (!isLocal(platform)) return (await remoteStorage()).scrubRemotely(platform.api, rest);
-      const { scrubPlatform } = await import('./platform/admin/scrub.ts');
+      const { scrubPlatform } = await import('./orchestration/admin/scrub.ts');
       return scrubPlatform({ ...platform, ...rest });
     },
   });
@@ -69,7 +69,7 @@ async function dump(...[place, filter, onRecords]: Parameters<WalTools['dump']>)
   return withCodedErrors(async () => {
     const { startLsn } = filter;
     const { openWalDirectory } = await import('./pageserver/verify/wal-directory.ts');
-    const { openBranchWal } = await import('./platform/storage/branch-wal.ts');
+    const { openBranchWal } = await import('./orchestration/storage/branch-wal.ts');
     const { dumpWal } = await import('./pageserver/verify/wal-dump.ts');
     const source =
       place.kind === 'directory'
@@ -89,8 +89,8 @@ async function exportDirectory(...[request]: Parameters<ExportTool>): ReturnType
     interrupted.abort(new StrataError('unavailable', 'the export was interrupted, and its partial output was removed'));
   process.once('SIGINT', onSignal);
   process.once('SIGTERM', onSignal);
-  const { exportBranch } = await import('./platform/admin/branch-export.ts');
-  const { localSource, remoteSource } = await import('./platform/admin/export-sources.ts');
+  const { exportBranch } = await import('./orchestration/admin/branch-export.ts');
+  const { localSource, remoteSource } = await import('./orchestration/admin/export-sources.ts');
   await using source = isLocal(platform)
     ? await localSource(platform.dataDirectory, platform.file)
     : remoteSource((await remoteStorage()).remotePageserver(platform.api));

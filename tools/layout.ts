@@ -23,13 +23,17 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   library: ['base', 'postgres', 'api'],
   cli: ['base', 'postgres', 'api', 'pg-tools', 'sharding', 'library'],
   console: ['base', 'postgres', 'api'],
+  orchestration: [
+    ...['base', 'postgres', 'consensus', 'api', 'object-store', 'pg-tools', 'proposer'],
+    ...['compute', 'merge', 'agent', 'safekeeper', 'pageserver', 'control'],
+  ],
   platform: [
     ...['base', 'postgres', 'consensus', 'api', 'object-store', 'pg-tools', 'proposer'],
-    ...['compute', 'merge', 'agent', 'safekeeper', 'pageserver', 'proxy', 'control', 'library'],
+    ...['compute', 'merge', 'agent', 'safekeeper', 'pageserver', 'proxy', 'control', 'library', 'orchestration'],
   ],
   cluster: [
     ...['base', 'postgres', 'consensus', 'api', 'object-store', 'compute', 'agent'],
-    ...['safekeeper', 'pageserver', 'proxy', 'control', 'platform'],
+    ...['safekeeper', 'pageserver', 'proxy', 'control', 'orchestration'],
   ],
 };
 
@@ -92,12 +96,13 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   ],
   library: ['.', 'broker'],
   merge: ['.', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
+  orchestration: ['.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],
   ],
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],
-  platform: ['private', '.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
+  platform: ['private', '.', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', 'catalog', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],
   sharding: ['check.ts', 'route.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],

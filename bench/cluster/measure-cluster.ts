@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import type { BranchCreated } from '../../src/api/v2/branches.ts';
 import type { ProjectCreated } from '../../src/api/v2/projects.ts';
-import { LOCAL_DOMAIN } from '../../src/platform/host/certificates.ts';
+import { LOCAL_DOMAIN } from '../../src/orchestration/host/certificates.ts';
 import { CONDA_BIN_DIR } from '../../test/clients/programs.ts';
 import { TestCluster } from '../../test/harness/cluster.ts';
 import { waitUntil } from '../../test/harness/platform.ts';

@@ -10,8 +10,8 @@ import { freePort } from '../../src/base/net/free-port.ts';
 import { ADMIN_ROLE, encodeSettings } from '../../src/compute/process/settings.ts';
 import { findInstallation, makeFolderFor, unprivilegedUser } from '../../src/compute/process/installation.ts';
 import { PostgresProcess } from '../../src/compute/process/postgres-process.ts';
-import { openClientAuthority } from '../../src/platform/host/client-authority.ts';
-import { withFreshCluster } from '../../src/platform/storage/template.ts';
+import { openClientAuthority } from '../../src/orchestration/host/client-authority.ts';
+import { withFreshCluster } from '../../src/orchestration/storage/template.ts';
 
 export interface Vanilla {
   /** Connects over TCP, with TLS by default. */

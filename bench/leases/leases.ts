@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { findPlatform } from '../../src/cli/client/platform.ts';
-import { runDirectoryOf } from '../../src/platform/host/platform-directory.ts';
+import { runDirectoryOf } from '../../src/orchestration/host/platform-directory.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
 import { withVanilla } from '../harness/vanilla.ts';

@@ -1,4 +1,4 @@
-/** The API's view of backups. platform/admin/backups.ts creates them. */
+/** The API's view of backups. orchestration/admin/backups.ts creates them. */
 import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BackupStatus {

@@ -1,4 +1,4 @@
-/** The API's view of database imports from a server or a dump. platform/admin/database-imports.ts runs them. */
+/** The API's view of database imports from a server or a dump. orchestration/admin/database-imports.ts runs them. */
 import type { Readable } from 'node:stream';
 
 export interface DatabaseImportStatus {

@@ -27,10 +27,10 @@ import type { Host } from './host/prepare-host.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import { generationMethods, type Settings } from '../control/state/settings.ts';
 import { type ChildService } from './host/child-service.ts';
-import type { PlatformDirectory } from './host/platform-directory.ts';
+import type { PlatformDirectory } from '../orchestration/host/platform-directory.ts';
 import { servicePorts } from './host/ports.ts';
-import { chooseSafekeepers, directoryOf, Safekeepers } from './quorum/safekeepers.ts';
-import { isInPostgres } from './host/state-location.ts';
+import { chooseSafekeepers, directoryOf, Safekeepers } from './safekeepers.ts';
+import { isInPostgres } from '../orchestration/host/state-location.ts';
 
 export interface ServicesConfig {
   readonly options: StartOptions;

@@ -9,10 +9,10 @@ import type { ObjectStore } from '../object-store/object-store.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
-import { endBackup } from './admin/backup-directory.ts';
-import { LogRebuild } from './quorum/log-rebuild.ts';
-import { rebuildWithout } from './quorum/lost-safekeepers.ts';
-import { WalHealer } from './quorum/wal-healer.ts';
+import { endBackup } from '../orchestration/admin/backup-directory.ts';
+import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
+import { rebuildWithout } from './lost-safekeepers.ts';
+import { WalHealer } from '../orchestration/quorum/wal-healer.ts';
 
 export interface WalRepairConfig {
   readonly host: Host;

@@ -12,7 +12,7 @@ import { Client } from 'pg';
 import type { EndpointRequest } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
-import { openClientAuthority } from '../platform/host/client-authority.ts';
+import { openClientAuthority } from '../orchestration/host/client-authority.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { startProxy } from './proxy.ts';
 

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setDefaultCACertificates } from 'node:tls';
-import { openClientAuthority } from '../../src/platform/host/client-authority.ts';
+import { openClientAuthority } from '../../src/orchestration/host/client-authority.ts';
 import { executable } from '../harness/cli.ts';
 import { AMCHECK } from './checked-load.ts';
 import { cluster, run } from './commands.ts';

@@ -23,14 +23,14 @@ const CONSOLE = endToEnd('platform/console', 'shards/console');
 const PACKAGE = endToEnd('platform/install', 'platform/start');
 /** Tests of the stored data and of the code that reads it. */
 const STORAGE = [
-  ...['src/pageserver/', 'src/platform/', 'src/compute/', 'src/cluster/'],
+  ...['src/pageserver/', 'src/orchestration/', 'src/platform/', 'src/compute/', 'src/cluster/'],
   ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
   ...endToEnd('connect/wake', 'connect/suspend', 'platform/doctor', 'platform/metrics', 'platform/stop'),
   ...endToEnd('platform/consumption', 'platform/tokens'),
 ];
 /** Tests that run a platform. The areas are listed by name, so that a new area needs a decision. */
 const PLATFORM = [
-  ...['src/platform/', 'src/cluster/'],
+  ...['src/orchestration/', 'src/platform/', 'src/cluster/'],
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'data/', 'library/', 'merge/', 'platform/'),
   ...endToEnd('pool/', 'shards/', 'storage/'),
 ];
@@ -92,7 +92,10 @@ export const ROWS: readonly Row[] = [
     ],
   },
   { paths: ['src/proxy/pool/'], tests: [], onEveryMajor: OWNER_AND_POOL },
-  { paths: ['src/cluster/'], tests: ['src/cluster/', 'src/platform/', 'tools/chart', ...endToEnd('cluster/')] },
+  {
+    paths: ['src/cluster/'],
+    tests: ['src/cluster/', 'src/orchestration/', 'src/platform/', 'tools/chart', ...endToEnd('cluster/')],
+  },
 
   // Storage. Diffs and merges ask the pageserver which pages have changed.
   { paths: ['src/pageserver/'], tests: [...STORAGE, ...endToEnd('merge/', 'library/')] },
@@ -105,7 +108,7 @@ export const ROWS: readonly Row[] = [
   { paths: ['src/compute/', 'src/agent/'], tests: [...PLATFORM, 'src/compute/', 'src/agent/'] },
   { paths: ['src/compute/shim/'], tests: [], onEveryMajor: OWNER_AND_POOL },
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
-  { paths: ['src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
+  { paths: ['src/orchestration/', 'src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
 
   // Data and scripts of tests. A module also selects the tests that import it.
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'library/', 'merge/', 'platform/', 'pool/', 'shards/')

@@ -3,7 +3,7 @@
  * advances step by step with compare-and-set. It may die between any two steps, and several coordinators may run at
  * once. Each continues from the configuration that it finds.
  *
- * It follows the order of src/platform/quorum/safekeepers.ts:
+ * It follows the order of src/platform/safekeepers.ts:
  * - Step 1: Ask the new members whether they have the log, and for their incarnation.
  * - Step 2: Set the joint configuration, or renew a joint configuration that another coordinator left behind.
  * - Step 3: Give an empty log to the members that had none, valid only for that incarnation. The log begins where the
@@ -146,7 +146,7 @@ function* give(
   }
 }
 
-/** Returns the initial state of a new member's log, as platform/quorum/membership-change.ts computes it. */
+/** Returns the initial state of a new member's log, as orchestration/quorum/membership-change.ts computes it. */
 function newLog(world: ChangerWorld, configuration: Configuration): AcceptorState | undefined {
   const blank = blankState(LOG_START, configuration);
   if (!world.removesWal) return blank;

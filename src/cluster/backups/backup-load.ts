@@ -19,13 +19,13 @@ import { openObjectStore, withAbilities } from '../../object-store/open-object-s
 import { crc32OfFile } from '../../pageserver/remote/first-look.ts';
 import type { RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import { listIndexes, readIndex } from '../../pageserver/remote/timeline-objects.ts';
-import { inspectBackup, OBJECT_STORE } from '../../platform/admin/backup-directory.ts';
-import { layersOf, sizeOf } from '../../platform/admin/backup-layers.ts';
-import { readKeyFiles } from '../../platform/admin/backup-source.ts';
-import { contains, realPathOf } from '../../platform/admin/backups.ts';
-import { assertKind, readSecrets, SECRETS_FILE_NAME } from '../../platform/host/platform-directory.ts';
-import { isInPostgres } from '../../platform/host/state-location.ts';
-import { claimEmptyObjectStore } from '../../platform/storage/object-store.ts';
+import { inspectBackup, OBJECT_STORE } from '../../orchestration/admin/backup-directory.ts';
+import { layersOf, sizeOf } from '../../orchestration/admin/backup-layers.ts';
+import { readKeyFiles } from '../../orchestration/admin/backup-source.ts';
+import { contains, realPathOf } from '../../orchestration/admin/backups.ts';
+import { assertKind, readSecrets, SECRETS_FILE_NAME } from '../../orchestration/host/platform-directory.ts';
+import { isInPostgres } from '../../orchestration/host/state-location.ts';
+import { claimEmptyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { expectLoadedWal } from './loaded-wal.ts';
 
 const OBJECTS_AT_A_TIME = 4;

@@ -11,8 +11,8 @@ import { publicCode, StrataError } from '../../base/errors.ts';
 import { backupResponse } from '../../control/admin-routes/backup-routes.ts';
 import { CountingStream } from '../../object-store/counting-stream.ts';
 import { ObjectStoreError } from '../../object-store/object-store.ts';
-import { type BackupSource, KEY_FILES } from '../../platform/admin/backup-source.ts';
-import { Backups } from '../../platform/admin/backups.ts';
+import { type BackupSource, KEY_FILES } from '../../orchestration/admin/backup-source.ts';
+import { Backups } from '../../orchestration/admin/backups.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 
 const TIMEOUT_MS = 10 * 60_000;

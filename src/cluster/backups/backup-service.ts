@@ -11,8 +11,8 @@ import { formatTimestampMs } from '../../control/core/timestamps.ts';
 import { STATE_FILE_NAME } from '../../control/state/state.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { type BackupSource, backupSource, type BackupSourceOptions } from '../../platform/admin/backup-source.ts';
-import { verifyObjectStore } from '../../platform/storage/object-store.ts';
+import { type BackupSource, backupSource, type BackupSourceOptions } from '../../orchestration/admin/backup-source.ts';
+import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
 

@@ -11,7 +11,7 @@ import { SafekeeperClient } from '../../api/safekeeper.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Settings } from '../../control/state/settings.ts';
-import { LogRebuild, type LogRebuildOptions } from '../../platform/quorum/log-rebuild.ts';
+import { LogRebuild, type LogRebuildOptions } from '../../orchestration/quorum/log-rebuild.ts';
 import { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import { openBucket } from './backup-service.ts';

@@ -58,7 +58,7 @@ export interface Welcome extends Enrollment {
 
 export interface ClusterObjectStore {
   readonly url: string;
-  /** The ID that the store's identity object must contain (platform/storage/object-store.ts). */
+  /** The ID that the store's identity object must contain (orchestration/storage/object-store.ts). */
   readonly id: string;
 }
 

@@ -8,7 +8,7 @@ import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import type { Settings } from '../../control/state/settings.ts';
-import { templateTimelineId } from '../../platform/storage/template.ts';
+import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { ClusterPageservers } from './cluster-pageservers.ts';
 
 /** The service `templates`. initdb runs on a pageserver's host, because the pageserver imports from a directory. */

@@ -17,7 +17,7 @@ import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/proces
 import { startStorageRelay, type StorageRelay } from '../../compute/relay/storage-relay.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { TimelineCredentials } from '../../compute/timeline-credentials.ts';
-import { computeMetrics, COMPUTES_MAX } from '../../platform/metrics.ts';
+import { computeMetrics, COMPUTES_MAX } from '../../orchestration/metrics.ts';
 import { loadNativeSockets } from '../../proxy/native/native.ts';
 import { AgentService } from '../agents/agent-service.ts';
 import { AgentStorage } from '../agents/agent-storage.ts';

@@ -5,7 +5,7 @@ import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { PlatformAdmin } from '../../control/main.ts';
-import { processMetrics } from '../../platform/metrics.ts';
+import { processMetrics } from '../../orchestration/metrics.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { nodeAdmin, type NodeAdminOptions } from './control-nodes.ts';
 import type { NodeService } from './node.ts';

@@ -19,8 +19,13 @@ import type { Doors } from '../../control/doors/doors.ts';
 import { ControlRole } from '../../control/main.ts';
 import { db, lit } from '../../control/state/query.ts';
 import { generationMethods, Settings } from '../../control/state/settings.ts';
-import { listenForApi } from '../../platform/host/api-listener.ts';
-import { type Certificates, LOCAL_DOMAIN, openCertificates, withLocalNames } from '../../platform/host/certificates.ts';
+import { listenForApi } from '../../orchestration/host/api-listener.ts';
+import {
+  type Certificates,
+  LOCAL_DOMAIN,
+  openCertificates,
+  withLocalNames,
+} from '../../orchestration/host/certificates.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
 import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { IdentityForPods } from '../kubernetes/pod-tokens.ts';

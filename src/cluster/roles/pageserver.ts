@@ -7,7 +7,7 @@ import { provideInstallation, reachableInstallation } from '../../compute/proces
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
-import { verifyObjectStore } from '../../platform/storage/object-store.ts';
+import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import type { TemplateService } from '../pageservers/templates.ts';
 import { scrubService } from '../tools/scrub-service.ts';
@@ -71,7 +71,7 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
   return {
     create: (pgVersion, adminPassword, importTimeline) => {
       const created = previous.then(async () => {
-        const { importTemplate } = await import('../../platform/storage/template.ts');
+        const { importTemplate } = await import('../../orchestration/storage/template.ts');
         const found = await provideInstallation({ pgVersion }, progress, signal);
         const installation = reachableInstallation(found, user, runDir);
         await importTemplate({ importTimeline }, { installation, user, runDir, adminPassword });

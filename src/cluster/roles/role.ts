@@ -9,7 +9,7 @@ import { listen } from '../../base/net/rpc.ts';
 import type { Cleanup } from '../../base/process/cleanup.ts';
 import type { Resting } from '../../base/process/resting.ts';
 import { type UnixUser, unprivilegedUser } from '../../compute/process/installation.ts';
-import { openPlatformDirectory, type PlatformDirectory } from '../../platform/host/platform-directory.ts';
+import { openPlatformDirectory, type PlatformDirectory } from '../../orchestration/host/platform-directory.ts';
 import { formatAddress } from '../link/protocol.ts';
 
 export interface RoleContext {

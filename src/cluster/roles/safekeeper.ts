@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
-import { verifyObjectStore } from '../../platform/storage/object-store.ts';
+import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { runSafekeeper } from '../../safekeeper/main.ts';
 import { SAFEKEEPER_COUNT } from '../link/protocol.ts';
 import { openNode } from './node.ts';

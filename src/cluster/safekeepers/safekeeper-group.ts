@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
-import { Membership, type MembershipOptions } from '../../platform/quorum/membership.ts';
+import { Membership, type MembershipOptions } from '../../orchestration/quorum/membership.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { HEARTBEAT_MS, toSafekeeperSet } from '../link/protocol.ts';

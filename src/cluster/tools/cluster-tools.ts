@@ -6,8 +6,8 @@ import { API_KEY_FILE_NAME, type Storage } from '../../api/control.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import type { Logger } from '../../base/log.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
-import { DatabaseImports } from '../../platform/admin/database-imports.ts';
-import { openTimelineWal } from '../../platform/storage/branch-wal.ts';
+import { DatabaseImports } from '../../orchestration/admin/database-imports.ts';
+import { openTimelineWal } from '../../orchestration/storage/branch-wal.ts';
 import type { ClusterScrubOptions } from './cluster-scrub.ts';
 import { Uploads } from './uploads.ts';
 

@@ -28,7 +28,7 @@ export function scrubService(dataDirectory: string, store: ObjectStore, identity
   rmSync(scratchDirectory, { recursive: true, force: true });
   return {
     run: async ({ generation, call, walAccess, onProgress, ...job }) => {
-      const { scrubPageserver } = await import('../../platform/admin/scrub.ts');
+      const { scrubPageserver } = await import('../../orchestration/admin/scrub.ts');
       mkdirSync(scratchDirectory, { recursive: true, mode: 0o700 });
       return scrubPageserver({
         ...job,

@@ -19,11 +19,11 @@ import {
   unprivilegedUser,
 } from '../../compute/process/installation.ts';
 import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/process/shared-memory.ts';
-import { type Certificates, openCertificates, withLocalNames } from './certificates.ts';
+import { type Certificates, openCertificates, withLocalNames } from '../../orchestration/host/certificates.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { type ListenOptions, loopbackRefusal } from '../../proxy/listener.ts';
-import { assertOwnHost } from './api-listener.ts';
+import { assertOwnHost } from '../../orchestration/host/api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
   assertKind,
@@ -32,7 +32,7 @@ import {
   openPlatformDirectory,
   type PlatformDirectory,
   type Secrets,
-} from './platform-directory.ts';
+} from '../../orchestration/host/platform-directory.ts';
 
 export interface Host {
   /** The user that runs Postgres, or undefined for the current user. */

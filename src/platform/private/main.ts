@@ -22,7 +22,7 @@ import {
   SESSIONS_DIRECTORY,
   socketPath,
 } from '../../library/session-socket.ts';
-import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../host/platform-directory.ts';
+import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../../orchestration/host/platform-directory.ts';
 import type { PrivatePlatform } from './private-platform.ts';
 
 /**

@@ -9,7 +9,7 @@ import { StrataError } from '../../base/errors.ts';
 import { connectAdmin, NO_PASSWORD, OWNER_RIGHTS } from '../../compute/admin/admin.ts';
 import type { BrokerHost, Database } from '../../library/broker/session.ts';
 import { ExplicitClient } from '../../postgres/explicit-client.ts';
-import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
+import { readSecrets, runDirectoryOf } from '../../orchestration/host/platform-directory.ts';
 
 /** The role with which a diff reads rows. It must be an owner that is not a superuser (merge/core/users-rights.ts). */
 const DIFF_ROLE = 'strata_diff';

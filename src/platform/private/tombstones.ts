@@ -7,7 +7,7 @@ import { globSync, rmSync } from 'node:fs';
 import { join, relative } from 'node:path';
 import { parseIndexName } from '../../pageserver/remote/object-names.ts';
 import { CONTROL_FILE_NAME, readControlFile } from '../../safekeeper/control-file.ts';
-import { directoryOf } from '../quorum/safekeepers.ts';
+import { directoryOf } from '../safekeepers.ts';
 
 const STORE = 'object-store';
 const ID = /[0-9a-f]{32}/g;

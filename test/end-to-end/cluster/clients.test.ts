@@ -14,7 +14,7 @@ import * as neon from '@neondatabase/serverless';
 import { Client } from 'pg';
 import { WebSocket } from 'ws';
 import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
-import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
+import { openClientAuthority } from '../../../src/orchestration/host/client-authority.ts';
 import { encodeCancelRequest } from '../../../src/postgres/wire.ts';
 import { CONDA_BIN_DIR, noCondaPostgres, noMinio } from '../../clients/programs.ts';
 import { testsAll } from '../../extent.ts';

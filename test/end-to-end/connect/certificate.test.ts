@@ -15,7 +15,7 @@ import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import type { Certificate } from '../../../src/base/trust/certificate.ts';
-import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
+import { openClientAuthority } from '../../../src/orchestration/host/client-authority.ts';
 import { encodeSslRequest } from '../../../src/postgres/wire.ts';
 import { noPsql } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';

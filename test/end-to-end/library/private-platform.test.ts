@@ -10,7 +10,7 @@ import { Client } from 'pg';
 import { findPlatform } from '../../../src/cli/client/platform.ts';
 import { failureReport } from '../../../src/library/fixtures.ts';
 import { leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
-import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
+import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { unlessAll } from '../../extent.ts';
 import { executable, runCommand } from '../../harness/cli.ts';
 import { isAlive, kill, waitUntil } from '../../harness/platform.ts';

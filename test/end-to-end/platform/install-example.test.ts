@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
-import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
+import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { newMachine, run } from './new-machine.ts';
 
 const { folder, clone, env, pack } = await newMachine();

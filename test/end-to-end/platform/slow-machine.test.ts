@@ -21,7 +21,7 @@ import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import { groupsIn } from '../../../src/compute/cgroups/control-groups-v1.ts';
-import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
+import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { unlessAll } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';

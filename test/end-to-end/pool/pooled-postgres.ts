@@ -9,7 +9,7 @@ import type { WakeService } from '../../../src/api/wake.ts';
 import { createLog } from '../../../src/base/log.ts';
 import { readRoleLogin } from '../../../src/compute/admin/admin.ts';
 import { buildShim } from '../../../src/compute/shim/build.ts';
-import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
+import { openClientAuthority } from '../../../src/orchestration/host/client-authority.ts';
 import { Connections } from '../../../src/proxy/native/connections.ts';
 import { loadNativeSockets } from '../../../src/proxy/native/native.ts';
 import type { PoolOptions } from '../../../src/proxy/pool/pool.ts';

@@ -34,7 +34,7 @@ import {
   RM_SPGIST,
 } from '../../../src/postgres/rmgr.ts';
 import type { PgVersion } from '../../../src/postgres/version.ts';
-import { templateTimelineId } from '../../../src/platform/storage/template.ts';
+import { templateTimelineId } from '../../../src/orchestration/storage/template.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { differenceOf, type Image, imagesOf, nameOf, PAGE_HEADER_BYTES, readRecords } from '../../redo/page-images.ts';
 

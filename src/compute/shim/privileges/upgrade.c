@@ -9,7 +9,7 @@
  *
  * The hooks of owner.c are loaded too. They skip event triggers, and let an owner of the project own one.
  *
- * This file also supplies the column versions that an older pg_dump omits (platform/upgrade/column-versions.ts).
+ * This file also supplies the column versions that an older pg_dump omits (orchestration/upgrade/column-versions.ts).
  */
 #define _GNU_SOURCE
 #include <stdio.h>

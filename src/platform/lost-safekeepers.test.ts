@@ -1,9 +1,9 @@
 /** Tests which safekeepers may be abandoned, and when. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { SafekeeperListing } from '../../api/control.ts';
-import type { ListedTimeline } from '../../api/pageserver.ts';
-import { createLog } from '../../base/log.ts';
+import type { SafekeeperListing } from '../api/control.ts';
+import type { ListedTimeline } from '../api/pageserver.ts';
+import { createLog } from '../base/log.ts';
 import { type LostSafekeepersWorld, rebuildWithout } from './lost-safekeepers.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });

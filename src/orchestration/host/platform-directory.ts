@@ -17,7 +17,7 @@
  *   imports/        dumps uploaded through the API, until they are imported
  *   pageserver/     the pageserver's data
  *   safekeeper-N/   each safekeeper's data
- *   object-store/   every branch's history, unless it is stored elsewhere (platform/storage/object-store.ts)
+ *   object-store/   every branch's history, unless it is stored elsewhere (orchestration/storage/object-store.ts)
  *   own-wal/        marks the computes that may have commits that no safekeeper has yet (compute/wal/own-wal.ts)
  *   computes/       one cache directory per endpoint (may be elsewhere, see `computesDir`)
  *   strata-shim-*   the page shim (may be elsewhere, see `libraryDirs`)

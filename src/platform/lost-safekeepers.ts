@@ -12,12 +12,12 @@
  * The command can also run without abandoning any safekeeper. It then accepts the loss for WAL that automatic repair
  * does not rebuild because a survivor is corrupt. No rebuild preserves less than the preview reported.
  */
-import type { SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
-import type { PageserverClient } from '../../api/pageserver.ts';
-import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { Logger } from '../../base/log.ts';
-import type { LogRebuild } from './log-rebuild.ts';
+import type { SafekeeperListing, SafekeeperRebuild } from '../api/control.ts';
+import type { PageserverClient } from '../api/pageserver.ts';
+import type { RebuiltLog } from '../api/files/rebuilt-logs.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
+import type { Logger } from '../base/log.ts';
+import type { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import type { Safekeepers } from './safekeepers.ts';
 
 export interface LostSafekeepersWorld {

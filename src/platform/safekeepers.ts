@@ -7,17 +7,17 @@
  */
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import type { SafekeeperAdmin, SafekeeperChange } from '../../api/control.ts';
-import type { SafekeeperAddress } from '../../api/safekeeper.ts';
-import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
-import { freePort } from '../../base/net/free-port.ts';
-import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
-import type { Settings } from '../../control/state/settings.ts';
-import type { ChildService } from '../host/child-service.ts';
-import type { PostgresCheck } from '../host/state-location.ts';
-import { Membership, type MembershipOptions } from './membership.ts';
-import { keepSafekeeperPort } from '../host/ports.ts';
+import type { SafekeeperAdmin, SafekeeperChange } from '../api/control.ts';
+import type { SafekeeperAddress } from '../api/safekeeper.ts';
+import type { SafekeeperDirectory } from '../api/safekeeper-set.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
+import { freePort } from '../base/net/free-port.ts';
+import { type Configuration, nodesOf } from '../consensus/configuration.ts';
+import type { Settings } from '../control/state/settings.ts';
+import type { ChildService } from './host/child-service.ts';
+import type { PostgresCheck } from '../orchestration/host/state-location.ts';
+import { Membership, type MembershipOptions } from '../orchestration/quorum/membership.ts';
+import { keepSafekeeperPort } from './host/ports.ts';
 
 export interface SafekeepersOptions extends MembershipOptions {
   readonly hasStateInPostgres: boolean;

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { after, afterEach, before, beforeEach, test } from 'node:test';
 import type { Client } from 'pg';
-import { oneSafekeeperCheck } from '../quorum/safekeepers.ts';
+import { oneSafekeeperCheck } from '../../platform/safekeepers.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { Settings } from '../../control/state/settings.ts';
 import { openState } from './state-location.ts';
