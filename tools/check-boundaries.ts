@@ -8,7 +8,7 @@ import { basename, dirname, join, resolve } from 'node:path';
 import { tableViolations } from '../test/runner/affected.ts';
 import { quickSuiteViolations } from '../test/runner/quick-suite.ts';
 import { allFiles } from '../test/runner/tiers.ts';
-import { ALLOWED, MAX_FILES_PER_FOLDER, SUBFOLDERS } from './layout.ts';
+import { ALLOWED, MAX_FILES_PER_DIRECTORY, SUBDIRECTORIES } from './layout.ts';
 import { brokenLinks } from './links.ts';
 
 interface Import {
@@ -37,7 +37,7 @@ const violations = [
   ...paths.filter((path) => path.endsWith('.test.tsx')).map((path) => `src/${path}: the runner finds only *.test.ts`),
   ...modules.flatMap(defaultExports),
   ...forbidden,
-  ...crowdedFolders(),
+  ...crowdedDirectories(),
   ...tableViolations(testFiles),
   ...quickSuiteViolations(testFiles),
   // Report cycles only if there is no forbidden import, because one such import can close dozens of cycles.
@@ -74,7 +74,7 @@ function whyForbidden(path: string, target: string): string | undefined {
   if (folder !== targetFolder) {
     return ALLOWED[folder]?.includes(targetFolder) ? undefined : `${folder}/ does not depend on ${targetFolder}/`;
   }
-  const order = SUBFOLDERS[folder] ?? ['.'];
+  const order = SUBDIRECTORIES[folder] ?? ['.'];
   const [from, to] = [path, target].map((file) => rowOf(file, order)) as [string, string];
   const unlisted = [from, to].find((row) => !order.includes(row));
   if (unlisted !== undefined) return `${folder}/${unlisted} is not listed in tools/layout.ts`;
@@ -87,14 +87,14 @@ function rowOf(path: string, order: readonly string[]): string {
   return below !== undefined || order.includes(name!) ? name! : '.';
 }
 
-function crowdedFolders(): string[] {
+function crowdedDirectories(): string[] {
   const sources = globSync('{src,bench,test,tools}/**/*.{ts,tsx,c,h}', {
     cwd: root,
     exclude: ['**/node_modules'],
   }).filter((path) => !/\.(test|test-data|contract|d)\.tsx?$/.test(path));
   return [...Map.groupBy(sources, dirname)]
-    .filter(([, files]) => files.length > MAX_FILES_PER_FOLDER)
-    .map(([folder, files]) => `${folder}: ${files.length} source files, at most ${MAX_FILES_PER_FOLDER} allowed`);
+    .filter(([, files]) => files.length > MAX_FILES_PER_DIRECTORY)
+    .map(([folder, files]) => `${folder}: ${files.length} source files, at most ${MAX_FILES_PER_DIRECTORY} allowed`);
 }
 
 /** Returns one message for each import that closes a cycle in a depth-first search. */

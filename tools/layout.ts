@@ -1,7 +1,7 @@
 /** The directories of src/ and the direction of imports between them. check-boundaries.ts enforces it. */
 
 /** Maximum number of source files per directory. Tests and their data do not count. */
-export const MAX_FILES_PER_FOLDER = 25;
+export const MAX_FILES_PER_DIRECTORY = 25;
 
 /** For each directory of src/, the other directories that it may import. A service never imports another service. */
 export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
@@ -41,7 +41,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * The subdirectories of each directory, from the top layer down. An entry may import only the entries after it. `.`
  * stands for the files directly in the directory, except those that are listed by name.
  */
-export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
+export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   agent: ['main.ts', 'door', 'shards', '.', 'merging', 'resources'],
   api: [
     'agent.ts',

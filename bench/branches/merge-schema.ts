@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../../test/harness/platform.ts';
-import { elapsedMs, median, processorSeconds, type Row } from '../harness/measure.ts';
+import { elapsedMs, median, processTreeCpuSeconds, type Row } from '../harness/measure.ts';
 
 const TABLES_PER_TRANSACTION = 50;
 
@@ -88,10 +88,10 @@ async function measureMerge(platform: TestPlatform, { project, branch }: Created
   await platform.psql(`ALTER TABLE t${7 + round} ADD z text`, source.connection_uris[0]!.connection_uri);
   const merge = () =>
     call(platform, 'POST', `${branches}/${branch.id}/merge`, { merge: { source_branch_id: source.branch.id } });
-  const cpuBefore = processorSeconds(platform.pid);
+  const cpuBefore = processTreeCpuSeconds(platform.pid);
   let mergeMs = 0;
   const connections = await connectionTimes(platform, async () => (mergeMs = await elapsedMs(merge)));
-  const cpuMs = (processorSeconds(platform.pid) - cpuBefore) * 1000;
+  const cpuMs = (processTreeCpuSeconds(platform.pid) - cpuBefore) * 1000;
   const worker = platform.descendants().find(({ command }) => command.includes('merge-worker'))!;
   const workerMb = Number(/^VmHWM:\s+(\d+)/m.exec(readFileSync(`/proc/${worker.pid}/status`, 'utf8'))![1]) / 1024;
   process.kill(worker.pid, 'SIGKILL');

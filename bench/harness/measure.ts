@@ -60,7 +60,7 @@ export function cpuSeconds(work: () => void): number {
 }
 
 /** Returns the total CPU seconds of a process and its descendants, including those that have exited. */
-export function processorSeconds(pid: number): number {
+export function processTreeCpuSeconds(pid: number): number {
   let stat: string;
   let children: string;
   try {
@@ -73,7 +73,7 @@ export function processorSeconds(pid: number): number {
   // utime, stime, cutime and cstime are fields 14 to 17 in proc(5). `fields` starts at field 3.
   const ticks = fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0);
   const below = children.split(' ').filter((child) => child !== '');
-  return below.reduce((sum, child) => sum + processorSeconds(Number(child)), ticks / TICKS_PER_SECOND);
+  return below.reduce((sum, child) => sum + processTreeCpuSeconds(Number(child)), ticks / TICKS_PER_SECOND);
 }
 
 export function formatTable(rows: readonly Row[]): string {

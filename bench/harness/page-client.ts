@@ -36,7 +36,7 @@ const BATCH = 64;
 const OUTPUT_BYTES_MAX = 64 * 1024 * 1024;
 
 /** Compiles and runs page-client.c in a temporary directory. */
-export class PageAsker implements Disposable {
+export class PageClientProcess implements Disposable {
   readonly #directory = mkdtempSync(join(tmpdir(), 'strata-page-client-'));
   readonly #program = join(this.#directory, 'page-client');
   #count = 0;

@@ -17,7 +17,7 @@ import { elapsedMs } from './measure.ts';
  * How long storage must stay idle to count as caught up. Compaction starts after a pause, which is detected within ten
  * seconds.
  */
-const IDLE_LOOK_MS = 12_000;
+const IDLE_CHECK_MS = 12_000;
 /** Storage counts as idle if all its processes together use less than this fraction of a core. */
 const IDLE_SHARE = 0.03;
 
@@ -151,8 +151,8 @@ export class BenchedPlatform {
       const isDone = wal.every((lag) => lag.not_in_pages_size === 0) && (store?.pending_size ?? 0) === 0;
       const busySeconds = this.#storageCpuSeconds();
       const waitedMs = performance.now() - beginMs;
-      await sleep(IDLE_LOOK_MS);
-      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_LOOK_MS / 1000)) return waitedMs;
+      await sleep(IDLE_CHECK_MS);
+      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_CHECK_MS / 1000)) return waitedMs;
     }
   }
 

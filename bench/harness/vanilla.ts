@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import type { Certificate } from '../../src/base/trust/certificate.ts';
 import { freePort } from '../../src/base/net/free-port.ts';
 import { ADMIN_ROLE, encodeSettings } from '../../src/compute/process/settings.ts';
-import { findInstallation, makeFolderFor, unprivilegedUser } from '../../src/compute/process/installation.ts';
+import { findInstallation, makeDirectoryFor, unprivilegedUser } from '../../src/compute/process/installation.ts';
 import { PostgresProcess } from '../../src/compute/process/postgres-process.ts';
 import { openClientAuthority } from '../../src/orchestration/host/client-authority.ts';
 import { withFreshCluster } from '../../src/orchestration/storage/template.ts';
@@ -36,7 +36,7 @@ export async function withVanilla<T>(
 ): Promise<T> {
   const user = unprivilegedUser();
   const runDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
-  makeFolderFor(user, runDir);
+  makeDirectoryFor(user, runDir);
   const port = await freePort();
   const options = { installation, user, runDir, adminPassword: PASSWORD };
   return withFreshCluster(options, async (dataDir) => {

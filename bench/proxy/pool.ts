@@ -10,7 +10,7 @@ import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { buildShim } from '../../src/compute/shim/build.ts';
 import { RawSession } from '../../test/clients/raw-session.ts';
-import { inTurns, median, percentile, processorSeconds, type Row } from '../harness/measure.ts';
+import { inTurns, median, percentile, processTreeCpuSeconds, type Row } from '../harness/measure.ts';
 import { load, tpsOf } from '../harness/pgbench.ts';
 import { type PgBouncer, pgBouncerVersion, startPgBouncer } from './pgbouncer.ts';
 import { type ProxyProcess, startProxyProcess } from './proxy-process.ts';
@@ -43,9 +43,9 @@ export async function pool({ quick }: { readonly quick: boolean }): Promise<Row[
           const costs: number[][] = [[], []];
           const args = ['-S', '-c', String(clients), '-j', '2'];
           const ask = async (index: number, pooler: ProxyProcess | PgBouncer, uri: string): Promise<number> => {
-            const before = processorSeconds(pooler.pid);
+            const before = processTreeCpuSeconds(pooler.pid);
             const rate = await tpsOf(uri, args, transactions / clients);
-            costs[index]!.push(((processorSeconds(pooler.pid) - before) / transactions) * 1e6);
+            costs[index]!.push(((processTreeCpuSeconds(pooler.pid) - before) / transactions) * 1e6);
             return rate;
           };
           const [strata, vanilla] = await inTurns(

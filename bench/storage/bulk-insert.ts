@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Contenders } from '../harness/contenders.ts';
-import { inTurns, processorSeconds, type Row } from '../harness/measure.ts';
+import { inTurns, processTreeCpuSeconds, type Row } from '../harness/measure.ts';
 import { tps } from '../harness/pgbench.ts';
 
 const ROWS = 20_000;
@@ -22,7 +22,7 @@ export async function bulkInsert({ vanilla, strata, rounds, seconds }: Contender
   const args = ['-f', script, '-c', '1', '-j', '1'];
   try {
     await strata.caughtUp();
-    const usedSeconds = processorSeconds(strata.pid);
+    const usedSeconds = processTreeCpuSeconds(strata.pid);
     let rows = 0;
     const [theirs, ours] = await inTurns(
       rounds,
@@ -34,7 +34,7 @@ export async function bulkInsert({ vanilla, strata, rounds, seconds }: Contender
         return rate;
       },
     );
-    const processorUs = ((processorSeconds(strata.pid) - usedSeconds) * 1e6) / rows;
+    const processorUs = ((processTreeCpuSeconds(strata.pid) - usedSeconds) * 1e6) / rows;
     const question = `rows inserted, ${ROWS.toLocaleString('en-US')} a transaction, 1 client, compute itself`;
     const note = `${processorUs.toFixed(1)} µs of processor for each, merging and uploading too`;
     return [{ question, unit: 'rows/s', vanilla: theirs!, strata: ours!, isRate: true, note }];

@@ -4,7 +4,7 @@
  * the rate depends on other load on the machine.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { inTurns, processorSeconds, type Row } from '../harness/measure.ts';
+import { inTurns, processTreeCpuSeconds, type Row } from '../harness/measure.ts';
 import { load, tps } from '../harness/pgbench.ts';
 import type { Contenders } from '../harness/contenders.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
@@ -62,10 +62,10 @@ async function compare(
   const [vanilla, strata] = await inTurns(
     rounds,
     ...contenders.map(({ pid, connectionString }, index) => async () => {
-      const before = processorSeconds(pid);
+      const before = processTreeCpuSeconds(pid);
       const rate = await tps(connectionString, args, TURN_SECONDS);
       await sleep(SETTLE_MS);
-      sums[index]!.seconds += processorSeconds(pid) - before;
+      sums[index]!.seconds += processTreeCpuSeconds(pid) - before;
       sums[index]!.transactions += rate * TURN_SECONDS;
       return rate;
     }),

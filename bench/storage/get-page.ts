@@ -29,7 +29,7 @@ import {
   PAGE_RESPONSE_HEADER_BYTES,
 } from '../../src/api/pages.ts';
 import { BLOCK_SIZE } from '../../src/postgres/page-size.ts';
-import { PageAsker } from '../harness/page-client.ts';
+import { PageClientProcess } from '../harness/page-client.ts';
 import type { PageTimes, PageWork } from '../harness/page-client.ts';
 import { median, percentile, type Row } from '../harness/measure.ts';
 import { ingestAll, TIMELINE_ID, withRecordedCluster } from './page-store.ts';
@@ -51,7 +51,7 @@ export async function getPage({ quick }: { readonly quick: boolean }): Promise<R
     const token = await signToken(SECRET, { scope: 'control' });
     const ids = { host: HOST, token, timelineId: TIMELINE_ID, lsn: timeline.lastRecordLsn };
     const all = { ...ids, table, singles: quick ? 500 : 2000, from: 0, to: 1 };
-    using asker = new PageAsker();
+    using asker = new PageClientProcess();
 
     const floor = await startFloor();
     const least = await askOften(asker, { ...all, port: floor.port }, quick);
@@ -122,7 +122,7 @@ async function serve(timelines: Timelines): Promise<PageService> {
 }
 
 /** Runs a few rounds to warm up the JIT, and then the measured rounds. */
-async function askOften(asker: PageAsker, work: PageWork, quick: boolean): Promise<PageTimes> {
+async function askOften(asker: PageClientProcess, work: PageWork, quick: boolean): Promise<PageTimes> {
   const times: PageTimes[] = [];
   for (let round = 0; round < 3; round++) await asker.ask(work);
   for (let round = 0; round < (quick ? 5 : 9); round++) times.push(await asker.ask(work));

@@ -10,7 +10,7 @@ import { relationBlockKey, relationSizeKey } from '../../src/pageserver/key.ts';
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
 import { encodeImage } from '../../src/pageserver/value.ts';
-import { PageAsker } from '../harness/page-client.ts';
+import { PageClientProcess } from '../harness/page-client.ts';
 import { median, type Row } from '../harness/measure.ts';
 
 const LSN = 0x1000000;
@@ -97,7 +97,7 @@ async function overSocketUs(
     timelines: store,
     log,
   });
-  using asker = new PageAsker();
+  using asker = new PageClientProcess();
   try {
     const token = await signToken(secret, { scope: 'control' });
     const times: number[][] = timelineIds.map(() => []);

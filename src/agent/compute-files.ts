@@ -91,7 +91,7 @@ export class LocalComputeFiles implements ComputeFiles {
       // The instance holds commits that no safekeeper has. A later pass removes it once they have been sent.
       if (disk.level !== 'ok') await ownWal.removePagesIn(cacheDir).finally(() => budget.sizes.noteChange(endpointId));
       if (disk.level === 'exhausted' || isInUse(endpointId)) return;
-      ownWal.bringFrom(cacheDir).catch((error: unknown) => {
+      ownWal.flushFinalWalIn(cacheDir).catch((error: unknown) => {
         log.warn({ endpoint: endpointId, err: error }, "the compute's final WAL has not reached the safekeepers yet");
       });
       return;

@@ -6,7 +6,7 @@ import type { DatabaseObjects } from '../api/v2/diffs.ts';
 import { StrataError } from '../base/errors.ts';
 import { WorkerLost } from '../base/process/worker-pool.ts';
 import { NO_PASSWORD, OWNER_GROUP } from '../compute/admin/admin.ts';
-import { usersRights } from '../merge/core/users-rights.ts';
+import { userPrivileges } from '../merge/core/users-rights.ts';
 import { isCommitted } from '../postgres/joint-commit.ts';
 import type { LocalComputes } from './computes.ts';
 import { endLostMerge, type MergeProgress } from './merging/lost-merge.ts';
@@ -93,7 +93,7 @@ export class LocalComputeMerger implements ComputeMerger {
     await copySchema(
       this.#computes.requireWriter(from.endpointId),
       this.#computes.requireWriter(to.endpointId),
-      usersRights(OWNER_GROUP, NO_PASSWORD),
+      userPrivileges(OWNER_GROUP, NO_PASSWORD),
       withData,
     );
     const catalog = await this.#computes.require(to.endpointId).catalog();

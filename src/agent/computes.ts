@@ -25,7 +25,7 @@ import { Compute } from '../compute/compute.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
-import { type Installations, makeFolderFor } from '../compute/process/installation.ts';
+import { type Installations, makeDirectoryFor } from '../compute/process/installation.ts';
 import { Questions } from '../compute/admin/questions.ts';
 import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
@@ -118,7 +118,7 @@ export class LocalComputes implements ComputeLifecycle {
     const { pageserver, safekeepers, tokens, user } = environment;
     this.bases = new Bases({ directory: join(options.directory.computesDir, 'bases'), user, log });
     const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
-      await ownWal.bring(timelineId);
+      await ownWal.flushFinalWal(timelineId);
       await tokens.during(timelineId, ({ write: token }) =>
         sealWal({ pageserver: pageserver.withToken(token), safekeepers, token, log }, timelineId, signal),
       );
@@ -171,8 +171,8 @@ export class LocalComputes implements ComputeLifecycle {
     if (spec.readOnly === undefined) await ownWal.bring(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
     const socketDir = join(directory.runDir, spec.endpointId);
-    makeFolderFor(environment.user, cacheDir);
-    makeFolderFor(environment.user, socketDir);
+    makeDirectoryFor(environment.user, cacheDir);
+    makeDirectoryFor(environment.user, socketDir);
     const certificate = certificates.for(this.#namesOf(spec));
     certificate.catch(() => {}); // a rejection is handled where the start awaits it
     const options = {
@@ -343,7 +343,7 @@ export class LocalComputes implements ComputeLifecycle {
     await this.#end(endpointId, (compute) => compute.kill());
     if (!forget) return;
     const { directory, ownWal } = this.#options;
-    await ownWal.bringFrom(join(directory.computesDir, endpointId));
+    await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
     // Removing gigabytes must not block this thread, which sends all commits to the safekeepers. On a test platform,
@@ -413,7 +413,7 @@ export class LocalComputes implements ComputeLifecycle {
     for (const [compute, ended] of this.#ending) {
       if (compute.timelineId === timelineId && compute instanceof Compute) await ended.catch(() => {});
     }
-    await this.#options.ownWal.bring(timelineId);
+    await this.#options.ownWal.flushFinalWal(timelineId);
     return undefined;
   }
 

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { Readable } from 'node:stream';
 import type { Client } from 'pg';
-import { OWN } from '../pg-tools/pg-dump/programs.ts';
+import { BUNDLED } from '../pg-tools/pg-dump/programs.ts';
 import { runPgDump } from '../pg-tools/pg-dump/pg-dump.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
 import type { Compute } from '../compute/compute.ts';
@@ -21,7 +21,7 @@ const UNRESTRICT = '\\unrestrict schema\n\n';
 /** Dumps the schema in the database's encoding, including passwords in options, and without subscriptions. */
 export function dumpSchema(compute: Compute, database: string, signal?: AbortSignal): AsyncGenerator<Buffer> {
   return runPgDump({
-    program: OWN,
+    program: BUNDLED,
     options: ['--schema-only', '--restrict-key=schema', '--no-subscriptions'],
     session: { database, open: () => compute.openSession(database), environment: {} },
     ...(signal && { signal }),
@@ -35,7 +35,11 @@ export function dumpDatabase(compute: Compute, database: string): AsyncGenerator
     await client.query(`SET lc_monetary = 'C'`);
     return client;
   };
-  return runPgDump({ program: OWN, options: ['--restrict-key=schema'], session: { database, open, environment: {} } });
+  return runPgDump({
+    program: BUNDLED,
+    options: ['--restrict-key=schema'],
+    session: { database, open, environment: {} },
+  });
 }
 
 /** Returns the schema for display. Passwords are redacted, because read-only API keys can fetch it too. */

@@ -20,7 +20,7 @@ import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { readExtensionOwners, restoreOwners } from '../compute/admin/extension-owners.ts';
 import { copyDatabasePrivileges, copyMemberships, copyParameterPrivileges } from '../compute/admin/grant-copy.ts';
 import type { Compute } from '../compute/compute.ts';
-import { actAs, KEEP_ALONE, type UsersRights } from '../merge/core/users-rights.ts';
+import { actAs, KEEP_ALONE, type UserPrivileges } from '../merge/core/users-rights.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
@@ -53,7 +53,7 @@ const UNGUARDED_FUNCTIONS = `SELECT p.oid::regprocedure::text AS name FROM pg_pr
     AND prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('c', 'internal'))
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')`;
 
-export async function copySchema(from: Compute, to: Compute, rights: UsersRights, withData: boolean): Promise<void> {
+export async function copySchema(from: Compute, to: Compute, rights: UserPrivileges, withData: boolean): Promise<void> {
   await withSession(from, ADMIN_DATABASE, (there) =>
     withSession(to, ADMIN_DATABASE, async (here) => {
       await empty(here);

@@ -11,7 +11,7 @@
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
-import type { RebuildDamage } from './files/rebuilt-logs.ts';
+import type { RebuildCorruption } from './files/rebuilt-logs.ts';
 import type { CommitPoint } from './row-comparison.ts';
 import type {
   ChangesPage,
@@ -367,7 +367,7 @@ export interface ComputeNode {
  * each database (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters with an earlier revision are updated
  * at their next start.
  */
-export const RIGHTS_REVISION = 5;
+export const PRIVILEGES_REVISION = 5;
 
 /**
  * A request from an SQL function about its endpoint's project (compute/admin/branch-functions.ts). Functions installed

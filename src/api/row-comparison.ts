@@ -153,7 +153,7 @@ export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
   readonly isPreferred: boolean;
 }
 
-export interface PickedRows {
+export interface CherryPickedRows {
   /** The table, as `name` or `schema.name`. */
   readonly table: string;
   /** The keys of the rows to cherry-pick, each as the values of the key columns. Undefined means all rows. */
@@ -180,7 +180,7 @@ export interface RememberedTable {
     readonly name: string;
     readonly columns: Readonly<Record<number, string>>;
   };
-  readonly picked?: PickedCells;
+  readonly picked?: CherryPickedCells;
   readonly renumbered?: Renumbered;
 }
 
@@ -188,7 +188,7 @@ export interface RememberedTable {
  * The cells that a cherry-pick recorded. Records of an earlier release have only `key`, and fields that are no longer
  * read.
  */
-export interface PickedCells {
+export interface CherryPickedCells {
   readonly key: readonly number[];
   readonly keyTypes?: readonly string[];
   /** The time zone in which the recorded times are written. */
@@ -259,7 +259,7 @@ export interface RowMerge {
   /** The keys of the rules that may match nothing. */
   readonly optionalRules?: readonly string[];
   /** The rows to cherry-pick. Undefined means a full merge of all rows and the schema. */
-  readonly pick?: readonly PickedRows[] | undefined;
+  readonly pick?: readonly CherryPickedRows[] | undefined;
   /** The outcome lists this many of the written rows of each table. */
   readonly listedRows?: number | undefined;
   /**

@@ -109,7 +109,7 @@ export interface WalSource {
  * Requests that a timeline's committed WAL be checked, and repaired from `sources`. Each source has the WAL up to its
  * own commit LSN.
  */
-export interface MendRequest {
+export interface RepairRequest {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly sources: readonly WalSource[];
@@ -232,7 +232,7 @@ export class SafekeeperClient {
    * Checks each record of the committed WAL on the safekeeper's disk. Returns the number of corrupt places that it
    * repaired. Rejects if no source has an intact copy.
    */
-  async mendWal(request: MendRequest): Promise<number> {
+  async mendWal(request: RepairRequest): Promise<number> {
     return (await this.#call('mendWal', request, { hasOwnLimit: true })) as number;
   }
 

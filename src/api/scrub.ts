@@ -23,9 +23,9 @@ export interface ScrubReport {
   readonly seed: number;
   readonly objectStore: string | undefined;
   readonly timelines: number;
-  readonly local: Looked;
+  readonly local: LayerTotals;
   /** The layers that were checked in the object store. */
-  readonly remote: Looked;
+  readonly remote: LayerTotals;
   /** The WAL objects that were checked in the object store. */
   readonly wal: { readonly objects: number; readonly bytes: number };
   /** The number of layers that exist only in the object store. */
@@ -42,7 +42,7 @@ export interface ScrubReport {
   readonly fileDifferences: readonly FileDifference[];
 }
 
-export interface Looked {
+export interface LayerTotals {
   readonly layers: number;
   readonly bytes: number;
 }

@@ -68,7 +68,7 @@ export function walLags(statuses: ReadonlyMap<number, readonly TimelineWalStatus
 }
 
 /** Returns advice for the operator when a timeline's WAL is lost or corrupt on the safekeepers `ids`. */
-export function lostLogAdvice(ids: readonly number[], safekeeperCount: number): string {
+export function lostWalAdvice(ids: readonly number[], safekeeperCount: number): string {
   if (ids.length <= (safekeeperCount - 1) / 2) {
     return (
       'the other safekeepers repair it automatically within a minute or two: ' +

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { after, test } from 'node:test';
 import { lastLines } from './disk/last-lines.ts';
-import { cutLarge, openLogFile } from './log-file.ts';
+import { rotateIfLarge, openLogFile } from './log-file.ts';
 
 const directory = mkdtempSync(join(tmpdir(), 'strata-logs-'));
 after(() => rmSync(directory, { recursive: true }));
@@ -32,7 +32,7 @@ test('rotating a large log keeps its last lines, and its writer and follower con
     const isSeen = once(told, line);
     child.stdin!.write(`${line}\n`);
     await isSeen;
-    if (n % 20 === 19) await cutLarge(path, 100);
+    if (n % 20 === 19) await rotateIfLarge(path, 100);
   }
   child.stdin!.end();
   leave.abort();
@@ -45,6 +45,6 @@ test('rotating a large log keeps its last lines, and its writer and follower con
 test('a log within the size limit is not rotated', async () => {
   const path = join(directory, 'small.log');
   writeFileSync(path, 'few\n');
-  await cutLarge(path, 4);
+  await rotateIfLarge(path, 4);
   assert.equal(statSync(path).size, 4);
 });

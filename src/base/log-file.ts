@@ -30,19 +30,19 @@ let timer: NodeJS.Timeout | undefined;
 
 /** Opens a log file for a process to append to, and starts limiting its size. */
 export function openLogFile(path: string): number {
-  keepSmall(path);
+  limitLogSize(path);
   return openSync(path, 'a', 0o600);
 }
 
 /** Limits the file's size for as long as this process runs and the file exists. */
-export function keepSmall(path: string): void {
+export function limitLogSize(path: string): void {
   timer ??= setInterval(() => checks.start(), INTERVAL_MS).unref();
   kept.add(path);
 }
 
 async function lookAtAll(): Promise<void> {
   for (const path of kept) {
-    await cutLarge(path).catch((error: NodeJS.ErrnoException) => {
+    await rotateIfLarge(path).catch((error: NodeJS.ErrnoException) => {
       // Stop watching a deleted log file. After any other error, the next check retries.
       if (error.code === 'ENOENT') kept.delete(path);
     });
@@ -50,7 +50,7 @@ async function lookAtAll(): Promise<void> {
 }
 
 /** Rotates a log that exceeds `largestBytes`, and keeps at most twice that amount. On a full disk, it keeps nothing. */
-export async function cutLarge(path: string, largestBytes = LARGEST_BYTES): Promise<void> {
+export async function rotateIfLarge(path: string, largestBytes = LARGEST_BYTES): Promise<void> {
   const { size } = await stat(path);
   if (size <= largestBytes) return;
   try {

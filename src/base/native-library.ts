@@ -51,12 +51,12 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   for (const name of names) hash.update(`\0${name}\0`).update(readFileSync(join(sources.directory, name)));
   const prefix = `${sources.prefix}${shortened(hash)}`;
 
-  const present = findWhole(directory, prefix);
+  const present = findIntact(directory, prefix);
   if (present !== undefined) return present;
   // bin/node sets this variable to a cache that all data directories share.
   const shared = process.env['NODE_COMPILE_CACHE'];
   const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
-    .map((each) => (each === undefined ? undefined : findWhole(each, prefix)))
+    .map((each) => (each === undefined ? undefined : findIntact(each, prefix)))
     .find((path) => path !== undefined);
   if (known !== undefined) return add(directory, prefix, (output) => copyFileSync(known, output));
 
@@ -99,7 +99,7 @@ export async function loadAddon<Exports>(sources: NativeSources, directories: re
 }
 
 /** Returns the path of a library in `directory` whose bytes match the hash in its name. */
-function findWhole(directory: string, prefix: string): string | undefined {
+function findIntact(directory: string, prefix: string): string | undefined {
   if (!existsSync(directory)) return undefined;
   const names = readdirSync(directory).filter((name) => name.startsWith(prefix));
   return names.map((name) => join(directory, name)).find((path) => basename(path) === nameOf(prefix, path));

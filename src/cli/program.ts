@@ -44,7 +44,7 @@ export interface CliOptions {
   readonly context?: CliContext;
 }
 
-interface Given {
+interface CommandDependencies {
   readonly context: CliContext;
   readonly options: CliOptions;
   /** The arguments after `--`. */
@@ -53,7 +53,7 @@ interface Given {
   readonly exit: (code: number) => void;
 }
 
-type Loaders = Readonly<Record<string, (given: Given) => Promise<Command | undefined>>>;
+type Loaders = Readonly<Record<string, (given: CommandDependencies) => Promise<Command | undefined>>>;
 
 /**
  * Command loaders, under the headings and in the order shown in help. Commands are imported on demand, because loading
@@ -132,7 +132,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
   const passedOn = separator < 0 ? [] : commandLine.slice(separator + 1);
   const isJson = /(^|\n)(-o|--output)[\n=]?json(\n|$)/.test(ours.join('\n'));
   let exitCode = 0;
-  const given: Given = { context, options, passedOn, exit: (code) => (exitCode = code) };
+  const given: CommandDependencies = { context, options, passedOn, exit: (code) => (exitCode = code) };
   const build = async (entries: typeof COMMANDS): Promise<Command> => {
     const program = await buildProgram(entries, given);
     prepare(program, isJson ? { ...context, printError: () => {} } : context);
@@ -168,7 +168,7 @@ export async function commandTree(options: CliOptions & { readonly context: CliC
   return program;
 }
 
-async function buildProgram(entries: typeof COMMANDS, given: Given): Promise<Command> {
+async function buildProgram(entries: typeof COMMANDS, given: CommandDependencies): Promise<Command> {
   const { context, options, passedOn } = given;
   const program = new Command('strata')
     .description('self-hosted serverless Postgres with branching')

@@ -5,7 +5,7 @@ import { StrataError } from '../base/errors.ts';
 import { ignoreOutputErrors } from '../base/log-writer.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
-import { restWhenIdle } from '../base/process/resting.ts';
+import { freeMemoryWhenIdle } from '../base/process/resting.ts';
 import { notifyReady } from '../base/process/systemd.ts';
 import { reportProgress } from '../base/request-progress.ts';
 import { serveHealth } from './health.ts';
@@ -30,7 +30,7 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
     console.log('ready');
     await notifyReady();
     flushCompileCache();
-    restWhenIdle(role.resting);
+    freeMemoryWhenIdle(role.resting);
     await Promise.race([stopped, role.failed ?? stopped]);
     await role.drain?.();
   } catch (error) {

@@ -11,7 +11,7 @@ import { ApiKeys } from '../control/core/api-keys.ts';
 import { newApiKey, PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
 import { Settings } from '../control/state/settings.ts';
 import { openCertificates } from '../orchestration/host/certificates.ts';
-import { loadOrMakeSecrets, type Secrets } from '../orchestration/host/platform-directory.ts';
+import { loadOrCreateSecrets, type Secrets } from '../orchestration/host/platform-directory.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { BackupLoad } from './backups/backup-load.ts';
 import { encodeJoinToken } from './link/join-token.ts';
@@ -85,7 +85,7 @@ async function createKeys(
   const authority = earlier?.authority ?? (await makeRoot('Strata cluster'));
   const file = { ...earlier, role: 'control', authority, domain, backup: backup?.id } as const;
   writeNodeFile(path, file);
-  const secrets = loadOrMakeSecrets(directory, backup?.adminPassword);
+  const secrets = loadOrCreateSecrets(directory, backup?.adminPassword);
   backup?.copyFiles(path);
   const apiKeyFile = join(path, API_KEY_FILE_NAME);
   if (!existsSync(apiKeyFile)) writeFileDurably(apiKeyFile, `${newApiKey()}\n`, 0o600);

@@ -66,7 +66,7 @@ export abstract class BaseCompute {
     this.exited = new Promise((resolve) => (this.#resolveExited = resolve));
     this.cacheLimit = new CacheLimit({
       configuredBytes: options.environment.cacheBytes,
-      session: () => this.sessions.kept(),
+      session: () => this.sessions.shared(),
       signal: this.#closing.signal,
       log: options.log,
     });
@@ -123,7 +123,7 @@ export abstract class BaseCompute {
 
   /** Returns the list of pages in the compute's shared buffers, for `prefetch`. */
   async hotPages(): Promise<string | undefined> {
-    await (await this.sessions.kept()).query("LOAD 'strata: list buffers'");
+    await (await this.sessions.shared()).query("LOAD 'strata: list buffers'");
     return warmPagesOf(join(this.instanceDir, 'data'))[0]?.bytes.toString('base64');
   }
 
@@ -259,7 +259,7 @@ export abstract class BaseCompute {
       },
       pageserver: this.options.environment.pageserver,
       timelineId: this.timelineId,
-      session: () => this.sessions.kept(),
+      session: () => this.sessions.shared(),
       changesEnd,
       postgresExited: this.postgres.exited,
       lost: (reason) => this.#onLeaseLost(reason),

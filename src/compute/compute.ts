@@ -51,7 +51,7 @@ import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
-import { grantOwnerRights } from './admin/owner-rights.ts';
+import { grantOwnerPrivileges } from './admin/owner-rights.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
@@ -65,7 +65,7 @@ import { encodeShutdownState, readShutdownState } from './wal/shutdown-state.ts'
 import { clearStaleSocket } from './process/stale-socket.ts';
 import { disableSubscriptions, mayHaveSubscriptions, mayHaveSubscriptionsIn } from './admin/subscriptions.ts';
 import { WalPush } from './wal/wal-push.ts';
-import { boundWal } from './wal/wal-room.ts';
+import { limitWal } from './wal/wal-room.ts';
 
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
@@ -153,7 +153,7 @@ export class Compute extends BaseCompute {
     signal.addEventListener('abort', onAbort);
     try {
       instance ??= await startInstance(branch, proposer.startLsn, signal, times);
-      boundWal(instance.instanceDir, proposer);
+      limitWal(instance.instanceDir, proposer);
       const walPush = new WalPush({
         socketDir: options.socketDir,
         port: 5432,
@@ -194,7 +194,8 @@ export class Compute extends BaseCompute {
         );
       }
       if (spec.sequenceSteps !== undefined) await times.lap('sequences', compute.moveSequences(spec.sequenceSteps));
-      if (instance.disabledSubscriptions?.length) await compute.#keepDisabled(instance.disabledSubscriptions);
+      if (instance.disabledSubscriptions?.length)
+        await compute.#persistDisabledSubscriptions(instance.disabledSubscriptions);
       signal.throwIfAborted();
       log.info({ startLsn: formatLsn(proposer.startLsn), term: proposer.term, isKept, ...times.laps }, 'compute is up');
       countStart(times.laps, isKept);
@@ -242,7 +243,7 @@ export class Compute extends BaseCompute {
     return withTimeLimit(limit, async (expiry) => {
       const signal = AbortSignal.any([expiry, stopping ?? expiry]);
       const flushLsn = await this.#flushLsn(signal);
-      if (flushLsn > this.#proposer.endLsn) this.#walPush.tell();
+      if (flushLsn > this.#proposer.endLsn) this.#walPush.reportStatus();
       await this.#proposer.waitTaken(flushLsn, signal);
       return this.commitLsn;
     });
@@ -254,7 +255,7 @@ export class Compute extends BaseCompute {
    */
   async #flushLsn(signal: AbortSignal): Promise<Lsn> {
     for (;;) {
-      const client = await this.sessions.kept();
+      const client = await this.sessions.shared();
       try {
         const { rows } = await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn');
         return parseLsn(rows[0]!.lsn);
@@ -299,12 +300,12 @@ export class Compute extends BaseCompute {
 
   async #grantOwnerRights(): Promise<void> {
     const connect = (database: string) => this.openSession(database);
-    await grantOwnerRights(await this.sessions.kept(), connect, this.options.environment.installation.pgVersion);
+    await grantOwnerPrivileges(await this.sessions.shared(), connect, this.options.environment.installation.pgVersion);
   }
 
   async #endJointCommits(): Promise<void> {
     const isUndone = this.spec.undoesJointCommits === true;
-    await endJointCommits(await this.sessions.kept(), (database) => this.openSession(database), isUndone);
+    await endJointCommits(await this.sessions.shared(), (database) => this.openSession(database), isUndone);
   }
 
   async moveSequences(steps: number): Promise<void> {
@@ -360,7 +361,7 @@ export class Compute extends BaseCompute {
     clearInterval(stall);
     // The stream may have broken when Postgres exited. Any WAL that was still unread is also in pg_wal.
     await this.#walPush.close();
-    const isBrought = await this.#bringOwnWal();
+    const isBrought = await this.#sendFinalWal();
     const { endLsn } = this.#proposer;
     const isWhole = isClean && isBrought && !this.#proposer.fenced && this.#proposer.commitLsn === endLsn;
     let isTooLarge = false;
@@ -434,7 +435,7 @@ export class Compute extends BaseCompute {
     this.#earlierWal?.close();
     await super.close();
     await this.#walPush.close();
-    await this.#bringOwnWal();
+    await this.#sendFinalWal();
     await this.#proposer.close();
   }
 
@@ -446,7 +447,7 @@ export class Compute extends BaseCompute {
     this.#lastWal ??= (async () => {
       const { environment, log } = this.options;
       try {
-        await environment.ownWal?.bringBy(this.#proposer, this.timelineId);
+        await environment.ownWal?.flushFinalWalThrough(this.#proposer, this.timelineId);
         return true;
       } catch (error) {
         log.warn({ err: error }, "the compute's final WAL has not reached the safekeepers yet");

@@ -340,7 +340,7 @@ export class ProposerState {
     const actions: ProposerAction[] = [];
     if (!this.#retrying) return actions;
     this.#retrying = false;
-    if (this.#phase === 'leading' && hasLog(this.#peers[this.#donor]!) && !this.#isOutrun()) return actions;
+    if (this.#phase === 'leading' && hasLog(this.#peers[this.#donor]!) && !this.#hasSeenHigherTerm()) return actions;
     if (this.#phase !== 'electing' && this.#phase !== 'leading') return actions;
     this.#phase = 'electing';
     this.#candidateTerm = 0;
@@ -527,7 +527,7 @@ export class ProposerState {
   }
 
   /** Returns true if an acceptor has a term above this proposer's. */
-  #isOutrun(): boolean {
+  #hasSeenHigherTerm(): boolean {
     return this.#peers.some((peer) => peer.term > this.#candidateTerm);
   }
 
@@ -554,7 +554,7 @@ export class ProposerState {
   #voted(index: number, peer: Peer, reply: VoteReply, actions: ProposerAction[]): void {
     if (peer.state !== 'voting' || reply.term !== this.#candidateTerm) return;
     // An acceptor knows a higher term, so winning would only get this proposer fenced. `elect` requests votes again.
-    if (this.#isOutrun()) return;
+    if (this.#hasSeenHigherTerm()) return;
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
     // Votes requested under an older generation or configuration may be void, or form no quorum.
@@ -648,7 +648,7 @@ export class ProposerState {
       return ackedLsn >= this.#startLsn && configurationVersion === version ? ackedLsn : 0;
     });
     if (lsn < this.#startLsn || lsn === 0) return;
-    if (this.#phase === 'leading' && this.#isOutrun()) return;
+    if (this.#phase === 'leading' && this.#hasSeenHigherTerm()) return;
     const isFirst = this.#phase === 'leading';
     if (!isFirst && lsn <= this.#commitLsn) return;
     this.#phase = 'established';

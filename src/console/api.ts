@@ -92,7 +92,7 @@ const RECONNECT_MS = 2_000;
  * Maximum fraction of time spent on refetching. With many branches, responses are large and would overload the
  * platform.
  */
-const ASKING_PART = 0.2;
+const REFETCH_TIME_FRACTION = 0.2;
 
 /**
  * Returns true if sampled data is older than half its `stepMs`. Longer time ranges have larger steps, so they are
@@ -107,22 +107,22 @@ let isChanged = false;
 let isAsking = false;
 
 /** Refetches all displayed API data. Changes that arrive during a refetch are coalesced into one more refetch. */
-async function askAgain(): Promise<void> {
+async function refetchAll(): Promise<void> {
   isChanged = true;
   if (isAsking) return;
   isAsking = true;
   while (isChanged) {
-    await inSight();
+    await untilPageVisible();
     isChanged = false;
     const startedMs = performance.now();
     await queries.invalidateQueries({ queryKey: ['api'] });
     const tookMs = performance.now() - startedMs;
-    await new Promise((resolve) => setTimeout(resolve, tookMs / ASKING_PART - tookMs));
+    await new Promise((resolve) => setTimeout(resolve, tookMs / REFETCH_TIME_FRACTION - tookMs));
   }
   isAsking = false;
 }
 
-async function inSight(): Promise<void> {
+async function untilPageVisible(): Promise<void> {
   while (document.hidden) {
     await new Promise((resolve) => document.addEventListener('visibilitychange', resolve, { once: true }));
   }
@@ -141,7 +141,7 @@ export async function followChanges(onConnection: (isConnected: boolean) => void
       for (;;) {
         const { done, value } = await reader.read();
         if (done) break;
-        if (value.includes('event: change')) void askAgain();
+        if (value.includes('event: change')) void refetchAll();
         if (value.includes('event: sample') && !document.hidden) {
           await queries.invalidateQueries({ queryKey: ['samples'], predicate: ({ state }) => isDue(state) });
         }

@@ -585,7 +585,7 @@ test('a point-in-time branch starts to read its catalog, and has the passwords o
 
   const { branch, endpoint } = await newBranch(world, created, { parent_lsn: formatLsn(lsn) });
   computes.clusters.set(branch.timeline_id, then);
-  await control.endpoints.catalogSync.lookOrWake(branch);
+  await control.endpoints.catalogSync.refreshOrWake(branch);
   assert.deepEqual(computes.specs.get(endpoint.id)!.catalog!.passwords, []);
   assert.equal(control.catalog.databases(branch.id)[0]!.name, 'stratadb');
   assert.equal(control.knownPassword(branch.id, 'stratadb_owner'), password);
@@ -597,12 +597,12 @@ test("a release with a new privileges revision reapplies each branch's catalog o
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
   const branch = () => world.control.branches.ready(created.project.id, created.branch.id);
-  const isSettled = () => world.control.catalog.isSettled(branch());
+  const isSettled = () => world.control.catalog.isInSync(branch());
   assert(isSettled());
   world.control.context.state.run(rawSql("UPDATE settings SET value = '2' WHERE name = 'rights-revision'"));
   await world.restart();
   assert(!isSettled());
-  await world.control.endpoints.catalogSync.lookOrWake(branch());
+  await world.control.endpoints.catalogSync.refreshOrWake(branch());
   assert(isSettled());
   await world.restart();
   assert(isSettled());

@@ -32,14 +32,14 @@ import { Lanes } from '../base/concurrency/lanes.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/questions.ts';
-import { DueWork } from './due-work.ts';
+import { ScheduledJobs } from './due-work.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
 import { createEndpoints, type Endpoints } from './endpoints/endpoints.ts';
 import { DeletedBranches } from './history/deleted-branches.ts';
 import { deleteExpired } from './history/expired-branches.ts';
-import { KeptBases } from './history/kept-bases.ts';
+import { PinnedMergeBases } from './history/kept-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
 import { Restores } from './history/restores.ts';
@@ -57,10 +57,10 @@ import { db, lit } from './state/query.ts';
 import { currentLayout } from './state/shard-layouts.ts';
 import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
-import { noteOwnChange, projectRemoval } from './usage/own-changes.ts';
+import { auditAutomaticChange, projectRemoval } from './usage/own-changes.ts';
 
 /** An interrupted import is not resumed: its source directory may have changed, and its client has disconnected. */
-const IMPORT_GIVEN_UP = new StrataError(
+const IMPORT_ABANDONED = new StrataError(
   'unavailable',
   'the platform stopped before the import finished, and the import was rolled back: run it again',
 );
@@ -105,7 +105,7 @@ export class Control implements WakeService {
   readonly operations: Operations;
   readonly apiKeys: ApiKeys;
   readonly context: ControlContext;
-  readonly dueWork: DueWork;
+  readonly dueWork: ScheduledJobs;
   /** Serializes merges, keyed by target branch. */
   readonly merges = new Lanes();
   /** Serializes the requests of the SQL diff functions, keyed by project. */
@@ -138,8 +138,8 @@ export class Control implements WakeService {
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);
     context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
-    const keptBases = new KeptBases(context, this.branches);
-    this.dueWork = new DueWork(context.log, {
+    const keptBases = new PinnedMergeBases(context, this.branches);
+    this.dueWork = new ScheduledJobs(context.log, {
       'removal of idle point-in-time branches': () => this.#pastEndpoints.removeIdle(),
       'removal of temporary branches of diffs': () => this.pastBranches.removeIdle(),
       'retention of merge bases': () => keptBases.look(),
@@ -163,7 +163,7 @@ export class Control implements WakeService {
     const context = { ...agent, state, audit, storage, operations, secrets, disk, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey(config.hasStandbys);
-    control.catalog.unsettleEarlier();
+    control.catalog.invalidateOldRevision();
     fillBranchVersions(state);
     return control;
   }
@@ -286,7 +286,7 @@ export class Control implements WakeService {
     roleName: string,
   ): Promise<{ role: RoleRow; password: string; operationId: string }> {
     const { state, operations } = this.context;
-    await this.endpoints.catalogSync.lookOrWake(this.catalogChanges.changeable(projectId, branchId));
+    await this.endpoints.catalogSync.refreshOrWake(this.catalogChanges.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
     const renewed = await prepareRole(roleName);
     const { branch, operationId } = state.transaction(() => {
@@ -392,7 +392,7 @@ export class Control implements WakeService {
     );
     if (project === undefined) throw new StrataError('not-found', 'there is no project');
     const branch = this.branches.defaultBranch(project.id);
-    await this.endpoints.catalogSync.lookOrWake(branch);
+    await this.endpoints.catalogSync.refreshOrWake(branch);
     const endpoint = this.endpoints.records.ofBranch(branch.id)[0];
     const database = this.catalog.databases(branch.id)[0];
     if (endpoint === undefined || database === undefined) {
@@ -440,7 +440,7 @@ export class Control implements WakeService {
       // A schema copy starts computes and can be slow, so recovery does not wait for it.
       return this.context.operations.inBackground('schema copy', this.schemaBranches.finish(id, branchId!, true));
     }
-    await this.branches.finishCreate(id, branchId!, action === 'import_data' ? IMPORT_GIVEN_UP : undefined);
+    await this.branches.finishCreate(id, branchId!, action === 'import_data' ? IMPORT_ABANDONED : undefined);
   }
 
   /**
@@ -456,7 +456,7 @@ export class Control implements WakeService {
     for (const { id, name } of state.all(incomplete)) {
       log.info({ projectId: id, name }, 'removing a project whose import did not finish');
       try {
-        noteOwnChange(this.context, 'unfinished import', projectRemoval(this.deletedProjects.remove(id)));
+        auditAutomaticChange(this.context, 'unfinished import', projectRemoval(this.deletedProjects.remove(id)));
       } catch (error) {
         log.error({ err: error, projectId: id }, 'could not remove an incomplete project; the next start will retry');
       }

@@ -9,7 +9,7 @@
  */
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
-import { lostLogAdvice } from '../api/wal-status.ts';
+import { lostWalAdvice } from '../api/wal-status.ts';
 import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.ts';
 import { formatCount } from '../base/format.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
@@ -33,7 +33,7 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
  * An operation or a state mismatch is reported only after this long. Starting a compute or creating a branch takes
  * less.
  */
-const PATIENCE_MS = 5 * 60_000;
+const GRACE_PERIOD_MS = 5 * 60_000;
 
 export async function examine(parts: DoctorParts, mend: boolean): Promise<readonly Finding[]> {
   const { state, storage } = parts.context;
@@ -53,7 +53,7 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
   return [
     ...examineDisk(parts.context),
     ...examineMemory(parts),
-    ...Array.from(silent, ([place, reason]) => silentFinding(place, reason, parts.context)),
+    ...Array.from(silent, ([place, reason]) => unresponsiveFinding(place, reason, parts.context)),
     ...branches.flatMap((row) => {
       if (row.deleted_at !== null || !liveBefore.has(row.timeline_id)) return [];
       const timeline = stored.get(row.timeline_id);
@@ -88,13 +88,13 @@ function examineDisk({ disk }: ControlContext): readonly Finding[] {
 
 function examineMemory({ context, endpoints }: DoctorParts): readonly Finding[] {
   const { rejectedCount, lastRejectedAtMs = -Infinity } = endpoints.lifecycle.wakes.status;
-  if (lastRejectedAtMs < context.now() - PATIENCE_MS) return [];
+  if (lastRejectedAtMs < context.now() - GRACE_PERIOD_MS) return [];
   const failed = formatCount(rejectedCount, 'wake has', 'wakes have');
   const problem = `${failed} failed for lack of memory, most recently at ${new Date(lastRejectedAtMs).toISOString()}`;
   return [{ about: 'compute memory', problem, next_step: MEMORY_ADVICE, is_mended: false }];
 }
 
-function silentFinding(place: string, reason: string, { config }: ControlContext): Finding {
+function unresponsiveFinding(place: string, reason: string, { config }: ControlContext): Finding {
   return {
     about: place,
     problem: `not responding, so its timelines were not checked: ${reason}`,
@@ -136,7 +136,7 @@ function examineLog(about: string, faults: readonly LogFault[], safekeeperCount:
     next_step:
       kind === 'refused'
         ? `check that safekeeper's disk; "strata logs safekeeper-${safekeeper}" has details`
-        : lostLogAdvice(lostBy, safekeeperCount),
+        : lostWalAdvice(lostBy, safekeeperCount),
     is_mended: false,
   }));
 }
@@ -175,7 +175,7 @@ function examineEndpoints(parts: DoctorParts, mend: boolean): readonly Finding[]
   return rows
     .filter(({ id, state: said, updated_at }) => {
       const runs = computes.running(id) !== undefined;
-      return runs !== (said === 'active') && updated_at < now() - PATIENCE_MS;
+      return runs !== (said === 'active') && updated_at < now() - GRACE_PERIOD_MS;
     })
     .map(({ id, state: said }) => {
       if (mend) parts.endpoints.lifecycle.noteStopped(id);
@@ -204,7 +204,7 @@ function examineOperations(parts: DoctorParts): readonly Finding[] {
   const since = ({ created_at }: OperationRow): number => Math.round((now() - created_at) / 60_000);
   return parts.context.operations
     .unfinished()
-    .filter(({ action, created_at }) => action !== 'import_data' && created_at < now() - PATIENCE_MS)
+    .filter(({ action, created_at }) => action !== 'import_data' && created_at < now() - GRACE_PERIOD_MS)
     .map((row) => ({
       about: `operation ${row.id}`,
       problem:

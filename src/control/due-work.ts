@@ -3,7 +3,7 @@ import type { Logger } from '../base/log.ts';
 
 const CHECK_INTERVAL_MS = 5_000;
 
-export class DueWork {
+export class ScheduledJobs {
   readonly #log: Logger;
   readonly #jobs: Readonly<Record<string, () => void>>;
   #timer: NodeJS.Timeout | undefined;
@@ -15,7 +15,7 @@ export class DueWork {
   }
 
   start(): void {
-    this.#timer = setInterval(() => this.look(), CHECK_INTERVAL_MS);
+    this.#timer = setInterval(() => this.runOnce(), CHECK_INTERVAL_MS);
     this.#timer.unref();
   }
 
@@ -23,7 +23,7 @@ export class DueWork {
     clearInterval(this.#timer);
   }
 
-  look(): void {
+  runOnce(): void {
     for (const [name, job] of Object.entries(this.#jobs)) {
       try {
         job();

@@ -47,9 +47,9 @@ export async function findEditedRows(
   const scripts = await scriptsBetween(base, theirs);
   const edited: EditedTable[] = [];
   await base.query('SAVEPOINT scripts');
-  await role?.actForAllAlone();
+  await role?.actAsMergeRoleWithoutFunctions();
   const failure = await attempt(base, () => base.query(scripts.join('; ')));
-  await role?.actForAll();
+  await role?.actAsMergeRole();
   for (const table of tables) {
     const compare = async () => edited.push({ table, edits: await editsBetween(base, theirs, table) });
     const error = failure ?? (await attempt(base, compare));
@@ -78,7 +78,7 @@ export async function mergeEditedRows(
   }
   // The owner of such a table is a superuser, so the role stays the same. This makes it record the table.
   for (const table of merged) await role?.actAsOwnerOf(table);
-  if (merged.length > 0) await role?.actForAll();
+  if (merged.length > 0) await role?.actAsMergeRole();
   return merged;
 }
 

@@ -16,7 +16,7 @@ const FIRST_WAIT_MS = 100;
 /** The part of the allowed wait that is reserved for terminating the sessions or for the commit. */
 const RESERVE_MS = 50;
 /** The polling interval of the watch. Reading `pg_locks` takes about half a millisecond. */
-const LOOK_MS = 10;
+const POLL_MS = 10;
 const TRIES = 3;
 const BETWEEN_TRIES_MS = 100;
 
@@ -37,7 +37,7 @@ export interface Watch {
  * sessions. With `maxWaitMs`, the merge is rejected if it yields in every attempt. Without it, the merge yields only
  * once, because clients that block it again are probably always there.
  */
-export async function givingWay<T>(
+export async function withLockYielding<T>(
   watcher: Client,
   maxWaitMs: number | undefined,
   merge: (watch: Watch) => Promise<T>,
@@ -49,7 +49,7 @@ export async function givingWay<T>(
     try {
       return await merge(watch);
     } catch (error) {
-      if (!(await watch.hasGivenWay())) throw error;
+      if (!(await watch.hasYielded())) throw error;
     }
   }
   throw new StrataError(
@@ -99,7 +99,7 @@ class LockWatch implements Watch {
     return [`${note}: use --max-wait (max_wait_ms) to reject such a merge instead`];
   }
 
-  async hasGivenWay(): Promise<boolean> {
+  async hasYielded(): Promise<boolean> {
     return (await this.#waitedMs.catch(() => 0)) >= this.#limitMs;
   }
 }
@@ -122,13 +122,13 @@ function watching(pids: readonly number[], key: number, limitMs: number): string
           INTO is_watched, waits_since FROM pg_locks;
         EXIT WHEN is_watched IS NOT TRUE;
         since := CASE WHEN waits_since IS NOT NULL
-          THEN COALESCE(since, GREATEST(waits_since, clock_timestamp() - interval '${LOOK_MS} ms')) END;
+          THEN COALESCE(since, GREATEST(waits_since, clock_timestamp() - interval '${POLL_MS} ms')) END;
         longest := GREATEST(longest, extract(epoch FROM clock_timestamp() - since) * 1000);
         IF longest >= '${limitMs}' THEN
           PERFORM pg_terminate_backend(pid) FROM unnest(pids) AS pid;
           EXIT;
         END IF;
-        PERFORM pg_sleep(${LOOK_MS / 1000});
+        PERFORM pg_sleep(${POLL_MS / 1000});
       END LOOP;
       PERFORM set_config('strata.waited_ms', longest::text, true);
     END $$; SELECT current_setting('strata.waited_ms')::float8 AS ms`;

@@ -6,13 +6,13 @@ import { commitTogether, endJointCommits, readXid } from '../postgres/joint-comm
 import { quoteName } from '../postgres/sql-text.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './diff/compare-databases.ts';
-import { givingWay, type Watch } from './giving-way.ts';
+import { withLockYielding, type Watch } from './giving-way.ts';
 import { notesOnLeftOut } from './left-out.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
-import { WAITED_IN_VAIN } from './core/attempt.ts';
+import { LOCK_FAILURES } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';
 import { refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
-import { refuseIdleRules } from './rows/rules.ts';
+import { rejectUnmatchedRules } from './rows/rules.ts';
 import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
@@ -40,7 +40,7 @@ export async function mergeDatabases(
   const admin = await ours.open('template1');
   try {
     await endJointCommits(admin, (database) => ours.open(database), false);
-    return await givingWay(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, { watch, admin }));
+    return await withLockYielding(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, { watch, admin }));
   } finally {
     await admin.end();
   }
@@ -108,7 +108,7 @@ async function tryMerge(
     const { rules = new Map<string, never>(), optionalRules = [], isOneOfSeveral } = merges[0] ?? {};
     // Reject unused rules, unless only one of several databases is merged: the rules may be for another.
     if (merges.length > 1 || isOneOfSeveral !== true) {
-      refuseIdleRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
+      rejectUnmatchedRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
     }
     const unused = optionalRules.filter((name) => idle.length > 0 && idle.every((names) => names?.includes(name)));
     if (unused.length > 0) merged[0] = { ...merged[0]!, outcome: { ...merged[0]!.outcome, unusedRules: unused } };
@@ -131,7 +131,7 @@ async function tryMerge(
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
   } catch (error) {
-    if (!WAITED_IN_VAIN.has((error as DatabaseError).code ?? '')) throw error;
+    if (!LOCK_FAILURES.has((error as DatabaseError).code ?? '')) throw error;
     const message = 'other sessions hold locks that the merge needs, so nothing was merged: try again';
     throw new StrataError('unavailable', message, { cause: error });
   } finally {
@@ -149,7 +149,7 @@ async function tryMerge(
 
 /** Converts an error from a deferred user trigger at the end of the merge into a `conflict`. */
 function refuseAtEnd(error: Error): never {
-  if (!(error instanceof DatabaseError) || WAITED_IN_VAIN.has(error.code ?? '')) throw error;
+  if (!(error instanceof DatabaseError) || LOCK_FAILURES.has(error.code ?? '')) throw error;
   throw new StrataError('conflict', `Postgres rejected the merge at commit, so nothing was merged: ${error.message}`, {
     cause: error,
   });

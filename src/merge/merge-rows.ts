@@ -22,7 +22,7 @@ import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './diff/compare-dat
 import { conflictMessage } from './core/conflict-messages.ts';
 import { Conflicts } from './core/conflicts.ts';
 import { Conversions } from './rows/altered/conversions.ts';
-import { findBroken, findBrokenInTables } from './rows/constraints.ts';
+import { findViolations, findViolationsInTables } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge } from './rows/merge-changes.ts';
@@ -45,7 +45,7 @@ import { checkRetyped, NO_CAST, type RetypedColumns } from './rows/retyped-colum
 import { isSameSchema } from './diff/same-schema.ts';
 import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
-import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './core/users-rights.ts';
+import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UserPrivileges } from './core/users-rights.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
 import { notesOnReplaced } from './diff/replaced-objects.ts';
 import { notesOnFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
@@ -54,8 +54,8 @@ import { verifySchema } from './verify/verify-schema.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** A short deadlock timeout makes the merge detect a deadlock first, so it is aborted rather than the client. */
-const GIVING_WAY = 'SET LOCAL deadlock_timeout = 10';
-const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY};
+const SHORT_DEADLOCK_TIMEOUT = 'SET LOCAL deadlock_timeout = 10';
+const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${SHORT_DEADLOCK_TIMEOUT};
   SET LOCAL check_function_bodies = off; ${COMPARING}`;
 /** Forces nested loop joins, so that a batch of rows is looked up by index whatever the table's statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
@@ -81,7 +81,7 @@ type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview'>;
 export function mergeRows(
   sides: MergedSides,
   merge: AskedMerge,
-  rights: UsersRights | undefined,
+  rights: UserPrivileges | undefined,
   alone: DoneAlone,
 ): Promise<OpenMerge> {
   return new Merger(sides, merge, rights, alone).run();
@@ -92,7 +92,7 @@ class Merger {
   readonly #theirs: Client;
   readonly #ours: Client;
   readonly #merge: AskedMerge;
-  readonly #rights: UsersRights | undefined;
+  readonly #rights: UserPrivileges | undefined;
   readonly #alone: DoneAlone;
   /** Switches the role of the target's session. */
   #role: MergeRole | undefined;
@@ -114,7 +114,7 @@ class Merger {
   constructor(
     { base, theirs, ours }: MergedSides,
     merge: AskedMerge,
-    rights: UsersRights | undefined,
+    rights: UserPrivileges | undefined,
     alone: DoneAlone,
   ) {
     this.#base = base;
@@ -195,11 +195,11 @@ class Merger {
       after.push(...last);
       // Check the constraints even after row conflicts, so that all conflicts are reported at once.
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
-        await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
+        await findViolations(this.#ours, rows.written, this.#role, this.#conflicts);
       }
       if (this.#isClean)
-        await findBrokenInTables(target, [...edited, ...this.#derived.repairedTables], this.#conflicts);
-      if (this.#isClean) await this.#role?.actForAll();
+        await findViolationsInTables(target, [...edited, ...this.#derived.repairedTables], this.#conflicts);
+      if (this.#isClean) await this.#role?.actAsMergeRole();
       if (this.#isClean && !this.#isVerified(after)) {
         await verifySchema(target, this.#step, this.#partitions.attaching, this.#conflicts);
       }
@@ -264,7 +264,7 @@ class Merger {
 
   async #complete(sequences: readonly string[]): Promise<void> {
     if (sequences.length > 0) await this.#ours.query(sequences.join('; '));
-    await this.#role?.takeBack();
+    await this.#role?.prepareCommit();
   }
 
   /**
@@ -369,7 +369,7 @@ class Merger {
    * first.
    */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
-    await this.#role?.actForAllAlone();
+    await this.#role?.actAsMergeRoleWithoutFunctions();
     for (const statement of statements) {
       const error = await this.#attempt(statement);
       if (error === undefined) continue;
@@ -388,7 +388,7 @@ class Merger {
       }
       if (isFirstLast) break;
     }
-    await this.#role?.actForAll();
+    await this.#role?.actAsMergeRole();
     if (statements.length > 0) await this.#scope?.refresh();
   }
 
@@ -397,7 +397,7 @@ class Merger {
     if (isGrant(statement)) {
       await this.#role?.actAsGrantor(statement);
       const error = await this.#refusalOf(statement);
-      await this.#role?.actForAllAlone();
+      await this.#role?.actAsMergeRoleWithoutFunctions();
       return error;
     }
     const error = await this.#refusalOf(statement);
@@ -405,7 +405,7 @@ class Merger {
     if (owned === undefined) return error;
     await this.#role?.actAsOwnerOf(owned);
     const ownersError = await this.#refusalOf(statement, withOwnersPath(this.#ours, owned));
-    await this.#role?.actForAllAlone();
+    await this.#role?.actAsMergeRoleWithoutFunctions();
     return ownersError;
   }
 

@@ -1,10 +1,10 @@
 /** Random changes that touch different objects merge in any order. SQL compares the whole databases. */
 import { test } from 'node:test';
-import { apartSchema } from './testing/random-apart.test-data.ts';
+import { disjointSchema } from './testing/random-apart.test-data.ts';
 import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';
 
 test(`three branches with disjoint changes merge in any order (seeds from ${SEED})`, () =>
-  inBatches(apartSchema, async (schemas) => {
+  inBatches(disjointSchema, async (schemas) => {
     await make(['template0', 'base'], schemas, ({ base }) => base);
     for (const [side, name] of ['a', 'b', 'c'].entries())
       await make(['base', name], schemas, ({ changes }) => changes[side]!);

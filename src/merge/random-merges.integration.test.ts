@@ -9,7 +9,7 @@ import {
   inBatches,
   make,
   mergeAll,
-  mergeSettled,
+  mergeResolved,
   SEED,
 } from '../../test/harness/random-merges.ts';
 
@@ -32,8 +32,8 @@ test(`random changes merge the same way in both directions and can be undone (se
     // Resolve every conflict in favour of `b`.
     await copy('b', 'merged');
     await copy('a', 'mirrored');
-    const first = await mergeSettled(all, { base: 'base', theirs: 'a', ours: 'merged' }, 'ours');
-    const { schemas } = await mergeSettled(first.schemas, { base: 'base', theirs: 'b', ours: 'mirrored' }, 'theirs');
+    const first = await mergeResolved(all, { base: 'base', theirs: 'a', ours: 'merged' }, 'ours');
+    const { schemas } = await mergeResolved(first.schemas, { base: 'base', theirs: 'b', ours: 'mirrored' }, 'theirs');
     t.diagnostic(`${all.length - schemas.length} of ${all.length} have conflicts that b’s side does not settle`);
     assert(schemas.length >= Math.floor(all.length / 2), 'most conflicts can be settled');
     await assertSame(schemas, ['merged', 'mirrored'], 'the other way round');

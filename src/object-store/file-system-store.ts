@@ -67,7 +67,7 @@ const PARTIAL = '.partial';
 const TIMEOUT_MS = 300_000;
 const CHUNK_BYTES = 1024 * 1024;
 const RENAME_ATTEMPTS = 10;
-const DURABLE_FOLDERS_MAX = 10_000;
+const DURABLE_DIRECTORIES_MAX = 10_000;
 
 export class FileSystemStore implements ObjectStore {
   readonly description: string;
@@ -91,7 +91,7 @@ export class FileSystemStore implements ObjectStore {
     const store = new FileSystemStore(root, options);
     const partials = join(root, PARTIAL);
     try {
-      await store.#makeDurable(partials, await store.#makeFolder(partials));
+      await store.#makeDurable(partials, await store.#makeDirectory(partials));
     } catch (error) {
       throw toObjectError(error, `open ${root}`);
     }
@@ -196,7 +196,7 @@ export class FileSystemStore implements ObjectStore {
         throw await this.#explained(error, what);
       }
       // A missing directory lists as empty, which is correct only if the store itself is still mounted.
-      if (!(await this.#isThere())) throw this.#absent(what);
+      if (!(await this.#isMounted())) throw this.#absent(what);
       return { objects, next: undefined };
     });
   }
@@ -216,11 +216,11 @@ export class FileSystemStore implements ObjectStore {
           const path = join(this.#root, name);
           if (await removeFile(path)) folders.add(dirname(path));
         }
-        for (const folder of folders) await this.#syncOrRemoveFolder(folder);
+        for (const folder of folders) await this.#syncOrRemoveDirectory(folder);
       } catch (error) {
         throw await this.#explained(error, what);
       }
-      if (!(await this.#isThere())) throw this.#absent(what);
+      if (!(await this.#isMounted())) throw this.#absent(what);
     });
   }
 
@@ -271,7 +271,7 @@ export class FileSystemStore implements ObjectStore {
         }
         atStep('synced');
         signal.throwIfAborted();
-        const way = await this.#giveName(partial, path, name, options.ifAbsent === true);
+        const way = await this.#moveIntoPlace(partial, path, name, options.ifAbsent === true);
         atStep('named');
         await allDone([this.#makeDurable(dirname(path), way), removePartial()]);
         atStep('folder-synced');
@@ -289,11 +289,11 @@ export class FileSystemStore implements ObjectStore {
    * Moves the temporary file into place. Retries if the empty directory is removed between its creation and the rename.
    * Returns the directories whose entries still need an fsync.
    */
-  async #giveName(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
+  async #moveIntoPlace(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
     const folder = dirname(path);
     for (let attempt = 1; ; attempt++) {
       try {
-        const way = await this.#makeFolder(folder);
+        const way = await this.#makeDirectory(folder);
         if (ifAbsent) await link(partial, path);
         else await rename(partial, path);
         return way;
@@ -311,7 +311,7 @@ export class FileSystemStore implements ObjectStore {
    * Creates a directory and its parents. Returns those whose entries are not known to be durable. That can include an
    * existing directory, which a concurrent put may have created but not yet fsynced.
    */
-  async #makeFolder(folder: string): Promise<readonly string[]> {
+  async #makeDirectory(folder: string): Promise<readonly string[]> {
     if (this.#durableFolders.has(folder)) return [];
     const first = await makeMissingDirectories(folder, 0o700);
     const way: string[] = [];
@@ -332,15 +332,15 @@ export class FileSystemStore implements ObjectStore {
   async #makeDurable(folder: string, way: readonly string[]): Promise<void> {
     const above = new Set(way.map((at) => dirname(at)));
     above.delete(folder);
-    await allDone([syncFolder(folder), ...Array.from(above, (at) => syncFolder(at).catch(ignoreAbsent))]);
-    if (this.#durableFolders.size + way.length > DURABLE_FOLDERS_MAX) this.#durableFolders.clear();
+    await allDone([fsyncDirectory(folder), ...Array.from(above, (at) => fsyncDirectory(at).catch(ignoreAbsent))]);
+    if (this.#durableFolders.size + way.length > DURABLE_DIRECTORIES_MAX) this.#durableFolders.clear();
     for (const at of way) this.#durableFolders.add(at);
   }
 
   /**
    * Makes deletions durable: removes `folder` and its parents while they are empty, then fsyncs the first that remains.
    */
-  async #syncOrRemoveFolder(folder: string): Promise<void> {
+  async #syncOrRemoveDirectory(folder: string): Promise<void> {
     for (let at = folder; ; at = dirname(at)) {
       if (at !== this.#root) {
         this.#durableFolders.delete(at);
@@ -353,7 +353,7 @@ export class FileSystemStore implements ObjectStore {
         );
         if (isRemoved) continue;
       }
-      await syncFolder(at).catch(ignoreAbsent);
+      await fsyncDirectory(at).catch(ignoreAbsent);
       return;
     }
   }
@@ -399,10 +399,10 @@ export class FileSystemStore implements ObjectStore {
    * Converts an error to an `ObjectStoreError`. If the store is not mounted, the kind is `no-store`, never `not-found`.
    */
   async #explained(error: unknown, what: string): Promise<unknown> {
-    return (await this.#isThere()) ? toObjectError(error, what) : this.#absent(what);
+    return (await this.#isMounted()) ? toObjectError(error, what) : this.#absent(what);
   }
 
-  async #isThere(): Promise<boolean> {
+  async #isMounted(): Promise<boolean> {
     return stat(join(this.#root, PARTIAL)).then(
       () => true,
       (error: unknown) => !ABSENT.has(errorCode(error) ?? ''),
@@ -454,7 +454,7 @@ function shorter(name: string, sizeBytes: number, end: number): ObjectStoreError
   return new ObjectStoreError('damaged', `${name} ends at byte ${sizeBytes}, before ${end}`);
 }
 
-async function syncFolder(folder: string): Promise<void> {
+async function fsyncDirectory(folder: string): Promise<void> {
   await using handle = await open(folder, constants.O_RDONLY | constants.O_DIRECTORY);
   await handle.sync();
 }

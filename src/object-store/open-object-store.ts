@@ -46,10 +46,10 @@ export async function openObjectStore(url: string, options: OpenOptions = {}): P
 /**
  * Returns the URL with the S3 server's detected features added as parameters. A directory's URL is returned unchanged.
  */
-export async function withAbilities(url: string, { retry = DEFAULT_RETRY }: OpenOptions = {}): Promise<string> {
+export async function withDetectedFeatures(url: string, { retry = DEFAULT_RETRY }: OpenOptions = {}): Promise<string> {
   if (!/^s3:/i.test(url)) return url;
   const options = parseS3Url(url);
-  const { findAbilities } = await import('./s3-abilities.ts');
+  const { detectFeatures: findAbilities } = await import('./s3-abilities.ts');
   const { checksums, supportsIfAbsent } = await findAbilities({ ...options, retry });
   const found = [
     ...(options.checksums === undefined ? [`checksums=${checksums}`] : []),

@@ -82,7 +82,7 @@ export const REAL_ENVIRONMENT: RetryEnvironment = {
   random: Math.random,
 };
 
-const DAMAGED_ATTEMPTS = 2;
+const CORRUPT_ATTEMPTS = 2;
 
 /**
  * Runs `operation` until it succeeds, fails permanently or runs out of time. Each attempt receives its own timeout and
@@ -116,7 +116,7 @@ export async function retry<T>(
         last = error;
         if (isObjectError(error, 'damaged')) damaged += 1;
         else if (!isObjectError(error, 'transient')) throw error;
-        if (attempt >= policy.attempts || damaged >= DAMAGED_ATTEMPTS) throw error;
+        if (attempt >= policy.attempts || damaged >= CORRUPT_ATTEMPTS) throw error;
         const delayMs = backoffMs(policy, attempt, environment.random());
         if (environment.now() - startMs + delayMs >= totalMs) throw outOfTime(what, totalMs, error);
         environment.onRetry?.({ what, attempt, delayMs, error });

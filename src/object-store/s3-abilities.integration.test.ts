@@ -6,7 +6,7 @@ import { noMinio } from '../../test/clients/programs.ts';
 import { startMinio } from '../../test/object-store/s3-servers.ts';
 import { testObjectStore } from './object-store.contract.ts';
 import type { RetryPolicy } from './retry.ts';
-import { findAbilities } from './s3-abilities.ts';
+import { detectFeatures } from './s3-abilities.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
@@ -32,7 +32,7 @@ function refuse(request: S3Request): S3Answer | undefined {
 
 describe('S3 feature detection', () => {
   test('a server that ignores checksums falls back to MD5', async () => {
-    assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
+    assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
     assert.equal(server.objects.size, 0, 'nothing is left');
   });
 
@@ -41,12 +41,12 @@ describe('S3 feature detection', () => {
       delete headers['if-none-match'];
       return undefined;
     };
-    assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
+    assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
   test('a server that rejects unknown headers is detected as lacking both features', async () => {
     server.answer = refuse;
-    assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
+    assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
   test('a server without full-object checksums for multipart uploads falls back to MD5', async () => {
@@ -57,22 +57,22 @@ describe('S3 feature detection', () => {
       const kept = { etag: '"1"', 'x-amz-checksum-crc32': checksum ?? '' };
       return method === 'HEAD' ? { status: 200, headers: kept, body: 'x' } : undefined;
     };
-    assert.deepEqual(await findAbilities(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
+    assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
   });
 
   test('explicit options are not overridden, and detection fails if puts are denied', async () => {
     server.answer = refuse;
     const said = { checksums: 'none', supportsIfAbsent: true } as const;
-    assert.deepEqual(await findAbilities(optionsOf(said)), said);
+    assert.deepEqual(await detectFeatures(optionsOf(said)), said);
     server.answer = () => s3Error(403, 'AccessDenied');
-    await assert.rejects(findAbilities(optionsOf()), { kind: 'denied' });
+    await assert.rejects(detectFeatures(optionsOf()), { kind: 'denied' });
   });
 
   test('a real local server supports both features', { skip: noMinio }, async (context) => {
     const real = await startMinio();
     context.after(() => real.stop());
     const { endpoint, bucket, credentials } = real;
-    const found = await findAbilities(optionsOf({ endpoint, bucket, ...(credentials && { credentials }) }));
+    const found = await detectFeatures(optionsOf({ endpoint, bucket, ...(credentials && { credentials }) }));
     assert.deepEqual(found, { checksums: 'crc32', supportsIfAbsent: true });
   });
 });

@@ -9,7 +9,7 @@ import type { Source } from './s3-multipart.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
-export interface S3Abilities {
+export interface S3Features {
   readonly checksums: S3Checksums;
   readonly supportsIfAbsent: boolean;
 }
@@ -21,7 +21,7 @@ const BYTES = Buffer.from('Strata uses this object to detect the features of the
  * Detects the features that the options do not already specify. Throws if the store is unusable, for example because
  * the bucket is missing, access is denied or the server does not respond.
  */
-export async function findAbilities(options: S3StoreOptions): Promise<S3Abilities> {
+export async function detectFeatures(options: S3StoreOptions): Promise<S3Features> {
   const plain = new S3Store(options);
   const able = new S3Store({ ...options, checksums: 'crc32', supportsIfAbsent: true });
   try {

@@ -40,7 +40,7 @@ interface Answer {
 }
 
 /** The response did not come from S3 or does not match the request. A retry may succeed. */
-class NoAnswerError extends Error {
+class InvalidResponseError extends Error {
   override readonly name = 'NoAnswer';
 
   constructor({ statusCode, headers }: Answer, what: string) {
@@ -51,29 +51,30 @@ class NoAnswerError extends Error {
   }
 }
 
-export function checkAnswers(client: S3Client): void {
+export function validateResponses(client: S3Client): void {
   client.middlewareStack.add(
     (next, { commandName = '' }) =>
       async (args) => {
         const result = await next(args);
-        await checkAnswer(commandName, result.response as Answer);
+        await validateResponse(commandName, result.response as Answer);
         return result;
       },
     { step: 'deserialize', priority: 'low' },
   );
 }
 
-async function checkAnswer(command: string, answer: Answer): Promise<void> {
+async function validateResponse(command: string, answer: Answer): Promise<void> {
   const { headers, statusCode } = answer;
   const coding = headers['content-encoding'] ?? '';
-  if (!['', 'identity', 'aws-chunked'].includes(coding)) throw new NoAnswerError(answer, `compressed with ${coding}`);
+  if (!['', 'identity', 'aws-chunked'].includes(coding))
+    throw new InvalidResponseError(answer, `compressed with ${coding}`);
   const isSuccess = statusCode < 300;
   if (isPage(answer)) {
     const begin = command === 'HeadObjectCommand' ? '' : await readBody(answer);
-    throw new NoAnswerError(answer, described(begin));
+    throw new InvalidResponseError(answer, described(begin));
   }
   if (isSuccess && HAVE_ETAG.has(command) && !headers['etag']) {
-    throw new NoAnswerError(answer, `without an ETag, ${described(await readBody(answer))}`);
+    throw new InvalidResponseError(answer, `without an ETag, ${described(await readBody(answer))}`);
   }
   if (command === 'HeadObjectCommand' || (isSuccess && command === 'GetObjectCommand')) return;
   const text = await readBody(answer);
@@ -87,7 +88,7 @@ async function checkAnswer(command: string, answer: Answer): Promise<void> {
   // missing.
   const isRight =
     expected === undefined ? text.trim() === '' && statusCode !== 404 : root?.startsWith(expected) === true;
-  if (!isRight) throw new NoAnswerError(answer, described(text));
+  if (!isRight) throw new InvalidResponseError(answer, described(text));
 }
 
 /**
@@ -108,7 +109,7 @@ async function readBody(answer: Answer): Promise<string> {
     for await (const chunk of answer.body ?? []) {
       chunks.push(chunk);
       length += chunk.length;
-      if (length > BODY_BYTES_MAX) throw new NoAnswerError(answer, `more than ${BODY_BYTES_MAX} bytes`);
+      if (length > BODY_BYTES_MAX) throw new InvalidResponseError(answer, `more than ${BODY_BYTES_MAX} bytes`);
     }
   }
   const bytes = Buffer.concat(chunks);

@@ -9,9 +9,9 @@ import { S3Client } from '@aws-sdk/client-s3';
 import type { S3ClientConfig } from '@aws-sdk/client-s3';
 import { defaultProvider } from '@aws-sdk/credential-provider-node';
 import { isObjectError } from './object-store.ts';
-import { checkAnswers } from './s3-answer.ts';
+import { validateResponses } from './s3-answer.ts';
 import { md5ToBase64 } from './s3-checksum.ts';
-import { regionToldBy, toObjectError } from './s3-error.ts';
+import { regionFromError, toObjectError } from './s3-error.ts';
 
 export interface S3ConnectorOptions {
   /** The server's URL. Defaults to AWS. */
@@ -77,7 +77,7 @@ export class S3Connector {
 
   /** Switches to the region that the error reports. Returns whether that region differs from `client`'s. */
   async #followRegion(client: S3Client, error: unknown): Promise<boolean> {
-    const told = regionToldBy(error);
+    const told = regionFromError(error);
     if (told === undefined || told === (await regionOf(client))) return false;
     if (told !== (await regionOf(this.#client))) {
       this.#client = connect({ ...this.#config, region: told, requestHandler: client.config.requestHandler });
@@ -117,7 +117,7 @@ function clientConfig(options: S3ConnectorOptions): S3ClientConfig {
 function connect(config: S3ClientConfig): S3Client {
   const client = new S3Client(config);
   identifyDeletionsByMd5(client);
-  checkAnswers(client);
+  validateResponses(client);
   return client;
 }
 

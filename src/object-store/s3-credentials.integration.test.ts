@@ -6,7 +6,7 @@ import { after, before, test } from 'node:test';
 import { S3Client } from '@aws-sdk/client-s3';
 import { MemoryS3, s3Error } from '../../test/object-store/memory-s3.ts';
 import { rejectsWith } from './object-store.contract.ts';
-import { regionToldBy } from './s3-error.ts';
+import { regionFromError } from './s3-error.ts';
 import { S3Store } from './s3-store.ts';
 
 let server: MemoryS3;
@@ -76,6 +76,6 @@ for (const profile of ['file', 'program']) {
 test('without a configured region, us-east-1 is tried first', async () => {
   const client = new S3Client({});
   const error = await client.config.region().then(assert.fail, (reason: unknown) => reason);
-  assert.equal(regionToldBy(error), 'us-east-1');
+  assert.equal(regionFromError(error), 'us-east-1');
   client.destroy();
 });

@@ -79,7 +79,7 @@ export function toObjectError(error: unknown, what: string): unknown {
  * where AWS responds with the correct one. See
  * https://docs.aws.amazon.com/AmazonS3/latest/userguide/VirtualHosting.html
  */
-export function regionToldBy(error: unknown): string | undefined {
+export function regionFromError(error: unknown): string | undefined {
   if (!(error instanceof Error)) return undefined;
   if (error.message === 'Region is missing') return 'us-east-1';
   const { $response: response, Region: region } = error as ErrorOfRegion;

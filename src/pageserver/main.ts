@@ -10,7 +10,7 @@ import { trimHeap } from '../base/heap/trim.ts';
 import { createLog, type Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
 import { currentRequestId } from '../base/request-id.ts';
-import type { Resting } from '../base/process/resting.ts';
+import type { IdleHooks } from '../base/process/resting.ts';
 import { serveRpc } from '../base/net/rpc.ts';
 import type { Identity } from '../base/trust/identity.ts';
 import type { SafekeeperAddress } from '../api/safekeeper.ts';
@@ -29,7 +29,7 @@ import type { ObjectStore } from '../object-store/object-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../object-store/retry.ts';
 import { type Generations, GenerationsClient } from '../api/generations.ts';
-import { takeDamagedFromStore, takeGeneration } from './remote/first-look.ts';
+import { replaceCorruptIndexes, takeGeneration } from './remote/first-look.ts';
 import { Remote } from './remote/remote.ts';
 import { removeUnfinished, restoreAtStart, restoreTimeline } from './remote/restore.ts';
 import { type StoreLimits, Timelines, type TimelinesOptions } from './store/timelines.ts';
@@ -72,7 +72,7 @@ export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
   readonly tenants: TenantService | undefined;
   metrics(): readonly Metric[];
   /** Frees caches and large memory layers when the pageserver is idle. */
-  readonly resting: Resting;
+  readonly resting: IdleHooks;
   /** Stops serving and ingesting, flushes what is in memory and closes. */
   close(): Promise<void>;
 }
@@ -198,7 +198,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       setSafekeepers: (addresses) => receiver.setSafekeepers(addresses),
       metrics: () => stateMetrics({ timelines, receiver, remote }),
       resting: {
-        letGo: async () => {
+        dropCaches: async () => {
           await timelines.rest();
           await compactor.rest();
           await pages.rest();
@@ -242,7 +242,7 @@ async function openTimelines(
   }
   const first = await takeGeneration(storage);
   const remote = new Remote({ ...storage, ...first });
-  const takeDamaged = (timelineIds: readonly string[]) => takeDamagedFromStore(storage, first.generation, timelineIds);
+  const takeDamaged = (timelineIds: readonly string[]) => replaceCorruptIndexes(storage, first.generation, timelineIds);
   const timelines = await Timelines.open(dataDir, { ...options, remote, takeDamaged, brokenInStore: first.broken });
   return { timelines, remote };
 }

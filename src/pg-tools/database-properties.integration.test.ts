@@ -10,7 +10,7 @@ import {
   execute,
   propertiesOf,
 } from './database-properties.ts';
-import { createDatabaseSql, makeLike, textDifferences } from './database-text.ts';
+import { createDatabaseSql, recreateLike, textDifferences } from './database-text.ts';
 
 const UTF8_C = { encoding: 'UTF8', collate: 'C', ctype: 'C.UTF-8' } as const;
 const FORMS: readonly (DatabaseForm & { readonly since?: number })[] = [
@@ -37,7 +37,7 @@ for (const version of [15, 16, 17, 18, 19]) {
       await admin.query(createDatabaseSql('source', form));
       await admin.query('CREATE DATABASE "like ""it"');
       const source = await database.connect('source', propertiesOf);
-      const made = await makeLike(source, database);
+      const made = await recreateLike(source, database);
       const { encoding, provider, collate, ctype, locale, icuRules } = made;
       assert.deepEqual(JSON.parse(JSON.stringify({ encoding, provider, collate, ctype, locale, icuRules })), form);
       assert.deepEqual(textDifferences(source, made), []);
@@ -75,7 +75,7 @@ test('a missing locale is replaced by the closest one, and any differences are r
     ],
   ];
   for (const [source, provider, expected] of cases) {
-    const made = await makeLike(source, database);
+    const made = await recreateLike(source, database);
     assert.equal(made.provider, provider);
     const notes = textDifferences(source, made);
     assert.equal(notes.length, expected.length, notes.join('\n'));

@@ -56,7 +56,7 @@ export interface EmptyDatabase {
  * Recreates an empty database with the source's encoding and locale. Falls back to a locale that sorts and folds the
  * same way, and then to the closest one. Returns the resulting properties.
  */
-export async function makeLike(source: DatabaseProperties, database: EmptyDatabase): Promise<DatabaseProperties> {
+export async function recreateLike(source: DatabaseProperties, database: EmptyDatabase): Promise<DatabaseProperties> {
   const { name, connect } = database;
   const inspect = (): Promise<DatabaseProperties> => connect(name, propertiesOf);
   const asItIs = await inspect();

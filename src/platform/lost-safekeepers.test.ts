@@ -36,7 +36,7 @@ function world(silent: readonly number[], lostIds: readonly string[], more: Part
   const lostSafekeepers: LostSafekeepersWorld = {
     safekeepers: {
       list: async () => listing,
-      giveUp: async (ids) => void told.push(`gives up ${ids.join()}`),
+      abandon: async (ids) => void told.push(`gives up ${ids.join()}`),
     },
     rebuild: {
       exclusively: async (work) => work(),

@@ -41,7 +41,7 @@ export async function rebuildWithout(
 ): Promise<SafekeeperRebuild> {
   return world.rebuild.exclusively(async () => {
     const listing = await world.safekeepers.list();
-    assertGone(listing, ids);
+    assertUnreachable(listing, ids);
     const timelines = await world.rebuild.written(await world.pageserver.listTimelines());
     const lost = new Set(ids);
     const planned = await each(timelines, async (timelineId) => world.rebuild.preview(timelineId, lost));
@@ -58,7 +58,7 @@ export async function rebuildWithout(
     if (!acceptsLoss) return { isDone: false, ...planned };
     if (ids.length > 0) {
       world.log.warn({ safekeepers: ids }, 'abandoning lost safekeepers');
-      await world.safekeepers.giveUp(ids);
+      await world.safekeepers.abandon(ids);
     }
     const plans = new Map(planned.logs.map((log) => [log.timelineId, log]));
     const done = await each(timelines, async (timelineId): Promise<Log | undefined> => {
@@ -76,7 +76,7 @@ export async function rebuildWithout(
  * Requires `ids` to be exactly the unreachable safekeepers. One that returned later might have more WAL than the
  * rebuild preserved.
  */
-function assertGone({ safekeepers, change }: SafekeeperListing, ids: readonly number[]): void {
+function assertUnreachable({ safekeepers, change }: SafekeeperListing, ids: readonly number[]): void {
   if (change !== undefined) {
     throw new StrataError(
       'conflict',

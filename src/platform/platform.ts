@@ -36,7 +36,7 @@ import { portRefused } from './host/client-ports.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { importTemplate, provideTemplate } from '../orchestration/storage/template.ts';
-import { withPlace } from '../orchestration/host/platform-directory.ts';
+import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
 import { openState } from '../orchestration/host/state-location.ts';
 import { publishPlatformFile } from './platform-file.ts';
@@ -88,7 +88,7 @@ export async function startPlatform(
     return await bringUp(options, version, progress, cleanup);
   } catch (error) {
     await cleanup.run();
-    throw withPlace(error, options.dataDir);
+    throw explainDiskFull(error, options.dataDir);
   }
 }
 

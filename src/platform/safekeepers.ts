@@ -17,7 +17,7 @@ import type { Settings } from '../control/state/settings.ts';
 import type { ChildService } from './host/child-service.ts';
 import type { PostgresCheck } from '../orchestration/host/state-location.ts';
 import { Membership, type MembershipOptions } from '../orchestration/quorum/membership.ts';
-import { keepSafekeeperPort } from './host/ports.ts';
+import { storeSafekeeperPort } from './host/ports.ts';
 
 export interface SafekeepersOptions extends MembershipOptions {
   readonly hasStateInPostgres: boolean;
@@ -90,13 +90,13 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
       await Promise.all(
         newcomers.map(async (nodeId) => {
           const port = await freePort(host);
-          keepSafekeeperPort(dataDir, nodeId, port);
+          storeSafekeeperPort(dataDir, nodeId, port);
           await this.#startNode(nodeId, port);
         }),
       );
       this.begin(configuration, target);
     } catch (error) {
-      await this.dismissStrangers();
+      await this.dismissNonMembers();
       throw error;
     } finally {
       this.#isChanging = false;
@@ -107,7 +107,7 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
   /**
    * Abandons safekeepers: moves their directories aside and restarts them empty. Throws if a directory cannot be moved.
    */
-  async giveUp(ids: readonly number[]): Promise<void> {
+  async abandon(ids: readonly number[]): Promise<void> {
     this.assertStable(this.#isChanging);
     this.#isChanging = true;
     try {
@@ -158,7 +158,7 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
   }
 
   /** Stops the safekeepers that are not members, and deletes their data. */
-  protected override async dismissStrangers(): Promise<void> {
+  protected override async dismissNonMembers(): Promise<void> {
     const nodes = nodesOf(this.current.configuration);
     for (const nodeId of [...this.#addresses.keys()].filter((each) => !nodes.includes(each))) {
       this.#addresses.delete(nodeId);

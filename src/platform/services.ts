@@ -13,7 +13,7 @@ import { wakeMethods } from '../api/wake-rpc.ts';
 import { addressesOf } from '../api/safekeeper-set.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import { findProcessors, SharedProcessor } from '../base/process/processors.ts';
+import { findCpus, SharedCpu } from '../base/process/processors.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
@@ -55,7 +55,7 @@ export interface Services {
   readonly token: Identity;
   /** Separate credentials and pageserver client for the agent, which runs in this process. */
   readonly agent: { readonly identity: Identity; readonly pageserver: PageserverClient };
-  readonly processors: SharedProcessor | undefined;
+  readonly processors: SharedCpu | undefined;
 }
 
 /**
@@ -68,8 +68,8 @@ const TOKEN_SECONDS = 365 * 24 * 3600;
 export async function startStorageServices(config: ServicesConfig, cleanup: Cleanup): Promise<Services> {
   const { options, host, settings, wakeService } = config;
   const { directory, secrets, pooledPort, log } = host;
-  const few = findProcessors();
-  const processors = few === undefined ? undefined : new SharedProcessor(few, log);
+  const few = findCpus();
+  const processors = few === undefined ? undefined : new SharedCpu(few, log);
   const lifetimeMs = Number(process.env['STRATA_TEST_TOKEN_SECONDS'] ?? TOKEN_SECONDS) * 1000;
   const issuer = new Issuer({ secret: secrets.platformSecret, lifetimeMs });
   const token = await ownIdentity(issuer, 'control', log, cleanup);

@@ -12,7 +12,7 @@ import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
 import { endBackup } from '../orchestration/admin/backup-directory.ts';
 import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import { rebuildWithout } from './lost-safekeepers.ts';
-import { WalHealer } from '../orchestration/quorum/wal-healer.ts';
+import { WalRepairer } from '../orchestration/quorum/wal-healer.ts';
 
 export interface WalRepairConfig {
   readonly host: Host;
@@ -52,7 +52,7 @@ export async function startWalRepair(
     noteRebuiltLog(directory.path, rebuilt);
     progress(describeRebuiltLog(rebuilt));
   };
-  const healer = new WalHealer({ safekeepers, pageserver, token, log, rebuild, onRebuilt, onLoss: progress });
+  const healer = new WalRepairer({ safekeepers, pageserver, token, log, rebuild, onRebuilt, onLoss: progress });
   cleanup.add(() => healer.close());
   await healer.heal();
   if (logsOfBackup !== undefined) {

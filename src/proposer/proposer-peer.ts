@@ -186,7 +186,7 @@ export class ProposerPeer {
       return { ...state, commitLsn: resumeLsn, history: historyUpTo(proposer.history, resumeLsn) };
     } catch (error) {
       const { code, message } = toStrataError(error);
-      if (code === 'internal') this.#foundDamage(source, message);
+      if (code === 'internal') this.#foundCorruption(source, message);
       throw error;
     } finally {
       client.close();
@@ -235,14 +235,14 @@ export class ProposerPeer {
     const { state, index } = this.#options;
     const peer = state.peer(index);
     // As long as WAL flows, the next append carries the commit LSN.
-    if (isQuiet) this.tellCommit();
+    if (isQuiet) this.sendCommitLsn();
     this.#sentLsn = peer.sendLsn;
     const isBehind = peer.sendLsn < this.#options.buffer().endLsn || peer.writtenLsn < peer.sendLsn;
     return peer.state === 'streaming' && (isBehind || peer.sentCommitLsn < state.commitLsn);
   }
 
   /** Sends an empty append if the safekeeper does not have the latest commit LSN yet. */
-  tellCommit(): void {
+  sendCommitLsn(): void {
     const { state, index } = this.#options;
     const peer = state.peer(index);
     if (peer.state === 'streaming' && peer.sentCommitLsn < state.commitLsn) this.#append(peer.sendLsn, NO_BYTES);
@@ -284,7 +284,7 @@ export class ProposerPeer {
   async close(timeoutMs: number): Promise<void> {
     if (this.#closed) return;
     if (timeoutMs > 0) this.pump('rest');
-    this.tellCommit();
+    this.sendCommitLsn();
     this.#closed = true;
     clearTimeout(this.#reconnectTimer);
     this.#recovery?.abort();
@@ -429,7 +429,7 @@ export class ProposerPeer {
         const { code, message } = toStrataError(error);
         // These errors mean that the source cannot read the requested WAL from its disk.
         const isUnreadable = code === 'internal' || code === 'history-gone';
-        if (source !== undefined && isUnreadable && !recovery.signal.aborted) this.#foundDamage(source, message);
+        if (source !== undefined && isUnreadable && !recovery.signal.aborted) this.#foundCorruption(source, message);
         this.#options.log?.info({ safekeeper: this.#name, err: error }, 'recovery must restart');
         return new Promise((resolve) => setTimeout(resolve, RECOVERY_RETRY_MS));
       })
@@ -478,12 +478,12 @@ export class ProposerPeer {
         ({ sendLsn } = peer);
       }
       const { damage } = whole;
-      if (damage !== undefined) this.#foundDamage(source, damage.message);
+      if (damage !== undefined) this.#foundCorruption(source, damage.message);
       if (damage !== undefined || sendLsn >= buffer().startLsn) return;
     }
   }
 
-  #foundDamage(source: number, reason: string): void {
+  #foundCorruption(source: number, reason: string): void {
     const { state, log } = this.#options;
     const { nodeId } = state.peer(source);
     this.#failedSources.set(source, performance.now());

@@ -14,7 +14,7 @@ import type { TlsServer } from '../base/net/tls-server.ts';
 import { chooseRequestId, currentRequestId, inRequest } from '../base/request-id.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { HttpClients } from './http/http-clients.ts';
-import { canBeHandedOver } from '../base/net/socket-handle.ts';
+import { canBeHandedOff } from '../base/net/socket-handle.ts';
 import type { Proof } from './pool/authentication.ts';
 import { Pool, type PoolOptions } from './pool/pool.ts';
 import { encodeSessionError, SessionError } from './pool/session-error.ts';
@@ -29,7 +29,7 @@ import { askPassword } from './session/password.ts';
 import { relay } from './session/relay.ts';
 import { countRefusal, relayedSessions } from './session/session-metrics.ts';
 import { endpointOfServerName, findTarget } from './session/startup.ts';
-import { enterCompute, greet } from './session/upstream.ts';
+import { enterCompute, sendStartup } from './session/upstream.ts';
 import { WaitingClient } from './session/waiting-client.ts';
 
 export interface ClientsOptions extends PoolOptions {
@@ -87,7 +87,7 @@ export class Clients {
         http: (client, isSecured) =>
           this.http.serve(client, { ...arrival, isEncrypted: arrival.isEncrypted || isSecured }),
         tlsBegun: (beginning) =>
-          this.#handOverTls(stream, arrival, beginning).catch((error: unknown) => {
+          this.#handOffTls(stream, arrival, beginning).catch((error: unknown) => {
             refusal = error; // Terminate TLS here, because the client can read the error only inside TLS.
             return false;
           }),
@@ -118,7 +118,7 @@ export class Clients {
    * Hands off a TLS client if its destination address or server name identifies the endpoint, so that Postgres
    * terminates TLS. Returns false if the proxy must terminate TLS.
    */
-  async #handOverTls(
+  async #handOffTls(
     client: Duplex,
     arrival: Arrival,
     { read, answeredBytes, serverName }: TlsBeginning,
@@ -127,7 +127,7 @@ export class Clients {
     const { access } = this.#options;
     const { endpointId, isPooled } = endpointOfServerName(serverName);
     const isNamed = namesEndpoint({ endpointId, serverAddress });
-    if (access.handsOver === 'none' || !canBeHandedOver(client) || !isNamed || isPooled || arrival.isPooled)
+    if (access.handsOver === 'none' || !canBeHandedOff(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
     // Terminating TLS here reveals the client's role, so that rate limiting does not slow down other roles.
@@ -168,10 +168,10 @@ export class Clients {
     const entered = await this.#enter(client, { ...endpoint, user }, async (entry) => {
       const { passage, said, signal, passwordTried } = entry;
       const read = Buffer.concat([packet, said]);
-      if (access.handsOver === 'all' && canBeHandedOver(client) && read.length <= READ_BYTES_MAX) {
+      if (access.handsOver === 'all' && canBeHandedOff(client) && read.length <= READ_BYTES_MAX) {
         return passage.handOver(client, { passwordTried, read });
       }
-      const upstream = await greet(passage, packet, signal);
+      const upstream = await sendStartup(passage, packet, signal);
       return upstream && { ...entry, upstream };
     });
     if (entered === true) return;

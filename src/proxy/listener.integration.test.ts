@@ -9,7 +9,7 @@ import { after, test, type TestContext } from 'node:test';
 import { promisify } from 'node:util';
 import { freePort } from '../base/net/free-port.ts';
 import { NetworkNamespace } from '../../test/harness/network-namespace.ts';
-import { listenForClients, loopbackRefusal } from './listener.ts';
+import { listenForClients, loopbackListenError } from './listener.ts';
 
 const directory = mkdtempSync(join(tmpdir(), 'strata-listener-'));
 const libraryDirs = [directory];
@@ -64,12 +64,12 @@ test('without the native library, the proxy listens only on 127.0.0.1', async (c
 
 test('a port that is in use is rejected, and the error names the port', async (context) => {
   const port = await freePort();
-  assert.equal(await loopbackRefusal(libraryDirs, port), undefined);
-  assert.equal(await loopbackRefusal(libraryDirs, port), undefined, 'it is free again');
+  assert.equal(await loopbackListenError(libraryDirs, port), undefined);
+  assert.equal(await loopbackListenError(libraryDirs, port), undefined, 'it is free again');
   const other = createServer().listen(port, '127.16.0.9');
   context.after(() => other.close());
   await once(other, 'listening');
-  const refusal = await loopbackRefusal(libraryDirs, port);
+  const refusal = await loopbackListenError(libraryDirs, port);
   assert.match(String(refusal), new RegExp(`port ${port} .*EADDRINUSE`));
   await assert.rejects(listenForClients(createServer, { host: '127.0.0.1', port, libraryDirs }), {
     code: 'EADDRINUSE',

@@ -60,9 +60,9 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        // Bind to the network device, or this socket would conflict with the one that listens on all loopback
-        // addresses.
-        : { fd: await openOnDevice(libraryDirs, host.address, taken) },
+        : // Bind to the network device, or this socket would conflict with the one that listens on all loopback
+          // addresses.
+          { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;
   } catch (error) {
@@ -72,7 +72,7 @@ export async function listenForClients(newServer: () => Server, options: ListenO
 }
 
 /** Returns the error that prevents listening on all loopback addresses, or undefined if that is possible. */
-export async function loopbackRefusal(libraryDirs: readonly string[], port: number): Promise<unknown> {
+export async function loopbackListenError(libraryDirs: readonly string[], port: number): Promise<unknown> {
   try {
     closeSync(await openOnDevice(libraryDirs, '0.0.0.0', port));
     return undefined;

@@ -46,7 +46,7 @@ export function removalHorizon(input: RemovalInput): Lsn {
   return Math.max(localStartLsn, segmentStart(neededLsn));
 }
 
-export class KeptWal {
+export class RetainedWal {
   readonly #directory: string;
   readonly #onLetGo: () => void;
   readonly #readers = new Set<{ readonly lsn: Lsn }>();

@@ -7,7 +7,7 @@ import { encodeRecordAt } from '../postgres/wal/writer.ts';
 const XLOG_NOOP = 0x20;
 export const SYSTEM_ID = 7_000_000_000_000_000_001n;
 
-export interface MadeWal {
+export interface SyntheticWal {
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
   readonly bytes: Buffer;
@@ -16,7 +16,7 @@ export interface MadeWal {
 }
 
 /** Builds one record for each entry of `sizes`, which gives its main data length. `salt` varies the contents. */
-export function makeWal(startLsn: Lsn, sizes: readonly number[], salt = 0, version: PgVersion = 17): MadeWal {
+export function makeWal(startLsn: Lsn, sizes: readonly number[], salt = 0, version: PgVersion = 17): SyntheticWal {
   const parts: Buffer[] = [];
   const ends: Lsn[] = [];
   let lsn = startLsn;

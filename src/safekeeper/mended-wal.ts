@@ -23,12 +23,12 @@ import type { Token } from '../base/trust/credentials.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { toPgVersion } from '../postgres/version.ts';
 import { WholeRecords } from '../postgres/wal/whole-records.ts';
-import { offloadedOrigin, soundWal, type WalOrigin } from './sound-wal.ts';
+import { offloadedOrigin, verifiedWal, type WalOrigin } from './sound-wal.ts';
 import type { Timeline } from './timeline.ts';
 import { resumePoint } from './wal-cursor.ts';
 import { segmentPath, WalFileReader, WalStore } from './wal-store.ts';
 
-export interface MendOptions {
+export interface RepairOptions {
   readonly timeline: Timeline;
   /** The other safekeepers, each with its commit LSN. */
   readonly sources: readonly WalSource[];
@@ -43,13 +43,13 @@ export interface MendOptions {
 const CHECK_BYTES = 1024 * 1024;
 /** The pause after each `CHECK_BYTES` of verified WAL, so that commits are not starved. */
 const REST_MS = 10;
-const MEND_TIMEOUT_MS = 5 * 60_000;
+const REPAIR_TIMEOUT_MS = 5 * 60_000;
 
 /**
  * Verifies and repairs the timeline's committed WAL, and returns the number of repaired locations. Throws `unavailable`
  * if no source has an intact copy of a corrupt record.
  */
-export async function mendWal(options: MendOptions): Promise<number> {
+export async function repairWal(options: RepairOptions): Promise<number> {
   const { timeline, onDamage } = options;
   const { commitLsn, kept, identity } = timeline;
   const held = { lsn: kept.localStartLsn };
@@ -65,7 +65,7 @@ export async function mendWal(options: MendOptions): Promise<number> {
     let mendBytes = 0;
     let mendedLsn: Lsn = -1;
     for (;;) {
-      const sound = await soundPart(timeline, lsn, prevLsn, commitLsn);
+      const sound = await intactPrefix(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
       // Corruption that starts within the last repaired range is the same corruption, extending beyond that range.
       const isNew = sound.endLsn > mendedLsn;
@@ -76,7 +76,7 @@ export async function mendWal(options: MendOptions): Promise<number> {
       ({ endLsn: lsn, lastRecordStart: prevLsn } = sound);
       if (isNew) noted(lsn, sound.reason);
       mendBytes = isNew ? CHECK_BYTES : 2 * mendBytes;
-      mendedLsn = await mend(options, lsn, prevLsn, commitLsn, lsn + mendBytes);
+      mendedLsn = await repairRange(options, lsn, prevLsn, commitLsn, lsn + mendBytes);
     }
   } finally {
     letGo();
@@ -84,7 +84,7 @@ export async function mendWal(options: MendOptions): Promise<number> {
 }
 
 /** Returns the first record boundary on this disk, where verification can start. */
-async function firstBoundary(options: MendOptions, onDamage: MendOptions['onDamage']): Promise<Lsn> {
+async function firstBoundary(options: RepairOptions, onDamage: RepairOptions['onDamage']): Promise<Lsn> {
   const { timeline } = options;
   const { localStartLsn } = timeline.kept;
   try {
@@ -103,7 +103,7 @@ async function firstBoundary(options: MendOptions, onDamage: MendOptions['onDama
   }
 }
 
-interface SoundPart {
+interface IntactPrefix {
   readonly endLsn: Lsn;
   readonly lastRecordStart: Lsn | undefined;
   /** Describes the corruption that follows `endLsn`. */
@@ -111,12 +111,12 @@ interface SoundPart {
 }
 
 /** Returns the intact prefix of the local WAL in the range, or undefined if the whole range is intact. */
-async function soundPart(
+async function intactPrefix(
   timeline: Timeline,
   fromLsn: Lsn,
   prevLsn: Lsn | undefined,
   endLsn: Lsn,
-): Promise<SoundPart | undefined> {
+): Promise<IntactPrefix | undefined> {
   const version = toPgVersion(timeline.identity.pgVersion);
   const whole = new WholeRecords(fromLsn, version, prevLsn === undefined ? {} : { prevLsn });
   const files = new WalFileReader(timeline.directory);
@@ -139,8 +139,8 @@ async function soundPart(
 }
 
 /** Rewrites the WAL from `fromLsn` to `untilLsn` or slightly beyond, from other copies. Returns the LSN reached. */
-async function mend(
-  options: MendOptions,
+async function repairRange(
+  options: RepairOptions,
   fromLsn: Lsn,
   prevLsn: Lsn | undefined,
   endLsn: Lsn,
@@ -154,7 +154,7 @@ async function mend(
     gone.signal,
     timeLimitSignal({
       step: `repairing the WAL of timeline ${identity.timelineId}`,
-      limitMs: MEND_TIMEOUT_MS,
+      limitMs: REPAIR_TIMEOUT_MS,
       isProgressing: hasChanged(() => lsn),
       outcome: 'it was cancelled; try again',
     }),
@@ -162,7 +162,14 @@ async function mend(
   const origins = sources.map((source) => committedOrigin(timeline, source, token, signal));
   if (offloadedWal !== undefined) origins.push(offloadedOrigin(identity, offloadedWal));
   try {
-    for await (const bytes of soundWal({ timeline: identity, fromLsn, prevLsn, endLsn, origins, onDamage: () => {} })) {
+    for await (const bytes of verifiedWal({
+      timeline: identity,
+      fromLsn,
+      prevLsn,
+      endLsn,
+      origins,
+      onDamage: () => {},
+    })) {
       await writeWal(options, lsn, bytes);
       lsn += bytes.length;
       if (lsn >= untilLsn) break;
@@ -192,7 +199,7 @@ function committedOrigin(
 }
 
 /** Durably overwrites the local WAL at `fromLsn` with `bytes`. */
-async function writeWal({ timeline, isHere }: MendOptions, fromLsn: Lsn, bytes: Buffer): Promise<void> {
+async function writeWal({ timeline, isHere }: RepairOptions, fromLsn: Lsn, bytes: Buffer): Promise<void> {
   const { directory, identity, kept } = timeline;
   for (let lsn = fromLsn; lsn < fromLsn + bytes.length; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
     if (!isHere())

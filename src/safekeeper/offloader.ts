@@ -135,7 +135,7 @@ export class Offloader {
   #schedule(): void {
     if (this.#timer !== undefined || this.#closing.signal.aborted) return;
     this.#timer = setTimeout(() => {
-      this.#looking = this.#look().finally(() => {
+      this.#looking = this.#runPass().finally(() => {
         this.#timer = undefined;
         if (this.#pending.size > 0 || this.#toTrim.size > 0) this.#schedule();
       });
@@ -144,7 +144,7 @@ export class Offloader {
   }
 
   /** Runs one pass over the timelines with pending work. Never rejects. */
-  async #look(): Promise<void> {
+  async #runPass(): Promise<void> {
     const queue = [...this.#pending];
     const work = async (): Promise<void> => {
       for (let next = queue.pop(); next !== undefined; next = queue.pop()) {

@@ -11,7 +11,7 @@ import type { LogPosition } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentStart } from '../postgres/lsn.ts';
 import { FlushMark } from './flush-mark.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
-import { offloadedOrigin, safekeeperOrigin, soundWal, type WalDamage } from './sound-wal.ts';
+import { offloadedOrigin, safekeeperOrigin, verifiedWal, type WalCorruption } from './sound-wal.ts';
 import { type WalExtent, wholeExtent } from './wal-extent.ts';
 import { WalStore } from './wal-store.ts';
 
@@ -80,14 +80,20 @@ export async function copyWal(
   const store = new WalStore(directory, identity, logStartLsn);
   await store.create();
   const found: string[] = [];
-  const onDamage = ({ origin, lsn, reason }: WalDamage): void => {
+  const onDamage = ({ origin, lsn, reason }: WalCorruption): void => {
     log.error(
       { timelineId: identity.timelineId, origin, lsn: formatLsn(lsn), reason },
       'the WAL being copied is corrupt',
     );
     found.push(`${origin}: ${reason}`);
   };
-  for await (const bytes of soundWal({ timeline: identity, fromLsn: lsn, endLsn: end.flushLsn, origins, onDamage })) {
+  for await (const bytes of verifiedWal({
+    timeline: identity,
+    fromLsn: lsn,
+    endLsn: end.flushLsn,
+    origins,
+    onDamage,
+  })) {
     await store.fill(lsn, bytes);
     lsn += bytes.length;
   }

@@ -11,7 +11,7 @@ import type { Socket } from 'node:net';
 import { encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameReader } from '../base/net/frames.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { authorize, type Claims, type Target } from '../base/trust/scopes.ts';
-import type { MendRequest, RebuildRequest, TimelineIdentity } from '../api/safekeeper.ts';
+import type { RepairRequest, RebuildRequest, TimelineIdentity } from '../api/safekeeper.ts';
 import {
   APPEND_FIXED_BYTES,
   decodeFeedback,
@@ -58,7 +58,7 @@ const WATCH_INTERVAL_MS = 100;
 const WATCH_BATCH = 1_000;
 const MAX_QUEUED_FRAMES = 64;
 /** The frame size limit before authentication, and for read-only scopes. */
-const MAX_STRANGER_FRAME_BYTES = 16 * 1024;
+const MAX_SMALL_FRAME_BYTES = 16 * 1024;
 /**
  * The first byte of the code in a Postgres startup packet: 0x00 for protocol 3.x, and 0x04 for encryption and cancel
  * requests.
@@ -93,7 +93,7 @@ export function serveConnection(socket: Socket, context: ServerContext): void {
 class Connection implements ProposerLink {
   readonly #socket: Socket;
   readonly #context: ServerContext;
-  readonly #reader = new FrameReader(MAX_STRANGER_FRAME_BYTES);
+  readonly #reader = new FrameReader(MAX_SMALL_FRAME_BYTES);
   readonly #frames: Frame[] = [];
   readonly #gone = new AbortController();
   #claims: Claims | undefined;
@@ -414,7 +414,7 @@ class Connection implements ProposerLink {
         await timelines.rebuild(params as RebuildRequest, this.#context.identity);
         return null;
       case 'mendWal':
-        return timelines.mend(params as MendRequest, this.#context.identity);
+        return timelines.repair(params as RepairRequest, this.#context.identity);
       case 'createTimeline':
         await timelines.getOrCreate(params as TimelineIdentity);
         return null;

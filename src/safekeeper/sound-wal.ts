@@ -25,14 +25,14 @@ export interface WalOrigin {
   readonly read: (fromLsn: Lsn) => AsyncIterable<Buffer>;
 }
 
-export interface WalDamage {
+export interface WalCorruption {
   readonly origin: string;
   /** The source's WAL is intact before this LSN. */
   readonly lsn: Lsn;
   readonly reason: string;
 }
 
-export interface SoundWalOptions {
+export interface VerifiedWalOptions {
   readonly timeline: TimelineIdentity;
   /** The LSN at which to start. Must be a record boundary. */
   readonly fromLsn: Lsn;
@@ -42,7 +42,7 @@ export interface SoundWalOptions {
   readonly endLsn: Lsn;
   /** The sources, in order of preference. */
   readonly origins: readonly WalOrigin[];
-  readonly onDamage: (damage: WalDamage) => void;
+  readonly onDamage: (damage: WalCorruption) => void;
   readonly onRecord?: (record: WalRecord) => void;
 }
 
@@ -50,7 +50,7 @@ export interface SoundWalOptions {
  * Yields contiguous verified WAL from `fromLsn`. The output ends at a record boundary: at `endLsn`, or where no source
  * has the next record.
  */
-export async function* soundWal(options: SoundWalOptions): AsyncGenerator<Buffer, void, void> {
+export async function* verifiedWal(options: VerifiedWalOptions): AsyncGenerator<Buffer, void, void> {
   const { timeline, fromLsn, endLsn, origins, onDamage, onRecord } = options;
   const version = toPgVersion(timeline.pgVersion);
   const uselessAt = new Map<WalOrigin, Lsn>();
@@ -73,7 +73,7 @@ export async function* soundWal(options: SoundWalOptions): AsyncGenerator<Buffer
         if (whole.damage !== undefined || readLsn >= untilLsn) break;
       }
     } catch (error) {
-      failure = whatIsDamaged(error);
+      failure = corruptionReason(error);
     }
     const reason = whole.damage?.message ?? failure;
     lsn = whole.endLsn;
@@ -87,7 +87,7 @@ export async function* soundWal(options: SoundWalOptions): AsyncGenerator<Buffer
 }
 
 /** Returns the message of an error that means the WAL is permanently unreadable. Throws for any other error. */
-function whatIsDamaged(error: unknown): string {
+function corruptionReason(error: unknown): string {
   if (error instanceof ObjectStoreError && error.kind !== 'not-found')
     throw new StrataError('unavailable', `object store: ${error.message}`, { cause: error });
   const { code, message } = toStrataError(error);

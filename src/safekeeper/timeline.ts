@@ -22,7 +22,7 @@ import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
 import { CONTROL_FILE_NAME, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
-import type { KeptWal } from './kept-wal.ts';
+import type { RetainedWal } from './kept-wal.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 import { EXTENT_FILE_NAME } from './wal-extent.ts';
 import { WalStore } from './wal-store.ts';
@@ -46,7 +46,7 @@ const ROOM_BYTES = 4 * 1024 * 1024;
 export class Timeline {
   readonly identity: TimelineIdentity;
   readonly directory: string;
-  readonly kept: KeptWal;
+  readonly kept: RetainedWal;
   /** The source of WAL that is no longer on this disk. Undefined if there is no object store. */
   readonly offloadedWal: OffloadedWal | undefined;
   readonly #nodeId: number;
@@ -88,7 +88,7 @@ export class Timeline {
     readonly directory: string;
     readonly identity: TimelineIdentity;
     readonly state: AcceptorState;
-    readonly kept: KeptWal;
+    readonly kept: RetainedWal;
     readonly offloadedWal: OffloadedWal | undefined;
     /** True if the log was just created, so that no scan for the end of the WAL is needed. */
     readonly isNew: boolean;
@@ -231,7 +231,7 @@ export class Timeline {
   }
 
   /** Records the pageserver's progress, and forwards it to the connected proposers. */
-  told(feedback: PageserverFeedback): void {
+  receiveFeedback(feedback: PageserverFeedback): void {
     this.kept.feedback = feedback;
     for (const link of this.#links) link.tell(feedback);
   }

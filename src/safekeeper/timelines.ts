@@ -16,7 +16,7 @@ import { mkdir, readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import type { Logger } from '../base/log.ts';
 import { StrataError } from '../base/errors.ts';
-import type { MendRequest, RebuildRequest, TimelineIdentity } from '../api/safekeeper.ts';
+import type { RepairRequest, RebuildRequest, TimelineIdentity } from '../api/safekeeper.ts';
 import type { PageserverFeedback, TimelineProgress, TimelineWalStatus } from '../api/safekeeper-protocol.ts';
 import { type AcceptorState, blankState } from '../consensus/acceptor.ts';
 import { type Configuration, NO_CONFIGURATION } from '../consensus/configuration.ts';
@@ -27,8 +27,8 @@ import { syncDirectory } from '../base/disk/durable-file.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import { CONTROL_FILE_NAME, type ControlFile, readControlFile, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
-import { KeptWal } from './kept-wal.ts';
-import { mendWal } from './mended-wal.ts';
+import { RetainedWal } from './kept-wal.ts';
+import { repairWal } from './mended-wal.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 import type { Offloader } from './offloader.ts';
 import { copyWal, fetchWal } from './rebuilt-wal.ts';
@@ -114,7 +114,7 @@ export class Timelines {
     const key = keyOf(tenantId, timelineId);
     const timeline = this.#timelines.get(key);
     if (timeline !== undefined) return timeline;
-    this.#assertNotDamaged(key);
+    this.#assertNotCorrupt(key);
     throw new StrataError('not-found', `this safekeeper has no timeline ${timelineId} of tenant ${tenantId}`);
   }
 
@@ -122,11 +122,11 @@ export class Timelines {
   getById(timelineId: string): Timeline {
     const timeline = this.#byId.get(timelineId);
     if (timeline !== undefined) return timeline;
-    for (const key of this.#damaged.keys()) if (key.endsWith(`/${timelineId}`)) this.#assertNotDamaged(key);
+    for (const key of this.#damaged.keys()) if (key.endsWith(`/${timelineId}`)) this.#assertNotCorrupt(key);
     throw new StrataError('not-found', `this safekeeper has no timeline ${timelineId}`);
   }
 
-  #assertNotDamaged(key: string): void {
+  #assertNotCorrupt(key: string): void {
     const damage = this.#damaged.get(key);
     if (damage !== undefined) throw new StrataError('unavailable', `the WAL of timeline ${key} is corrupt: ${damage}`);
   }
@@ -268,7 +268,7 @@ export class Timelines {
    * Verifies the timeline's committed WAL, and repairs it from other safekeepers (mended-wal.ts), using `token` to read
    * from them. Returns the number of repaired locations.
    */
-  async mend({ tenantId, timelineId, sources }: MendRequest, token: Token): Promise<number> {
+  async repair({ tenantId, timelineId, sources }: RepairRequest, token: Token): Promise<number> {
     const timeline = this.get(tenantId, timelineId);
     timeline.throwIfFailed();
     const key = keyOf(tenantId, timelineId);
@@ -278,7 +278,7 @@ export class Timelines {
         { timelineId, lsn: formatLsn(lsn), reason },
         'committed WAL on this disk is corrupt; repairing it from other safekeepers. Check the disk',
       );
-    return mendWal({ timeline, sources, token, isHere, onDamage });
+    return repairWal({ timeline, sources, token, isHere, onDamage });
   }
 
   /** Returns the progress of all timelines except corrupt ones. */
@@ -293,7 +293,7 @@ export class Timelines {
     for (const entry of entries) {
       const timeline = this.#byId.get(entry.timelineId);
       if (timeline === undefined) continue;
-      timeline.told(entry);
+      timeline.receiveFeedback(entry);
       this.#offloading?.offloader.notice(timeline);
     }
   }
@@ -489,7 +489,7 @@ export class Timelines {
       directory,
       identity,
       state,
-      kept: new KeptWal(directory, extent, () => this.#maybeTrim(timeline)),
+      kept: new RetainedWal(directory, extent, () => this.#maybeTrim(timeline)),
       offloadedWal: this.#offloading?.wal,
       isNew,
       log: this.#log,

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
-import { KeptWal } from './kept-wal.ts';
+import { RetainedWal } from './kept-wal.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './made-wal.test-data.ts';
 import { resumePoint } from './wal-cursor.ts';
 import { segmentPath, WalStore } from './wal-store.ts';
@@ -33,7 +33,7 @@ async function trimmedLog(
   await store.fill(MID_SEGMENT_LSN, WAL.bytes);
   await rm(segmentPath(directory, MID_SEGMENT_LSN));
   const extent = { logStartLsn: MID_SEGMENT_LSN, localStartLsn: LOCAL_START, offloadedLsn: LOCAL_START };
-  const kept = new KeptWal(directory, extent, () => {});
+  const kept = new RetainedWal(directory, extent, () => {});
   return { directory, resume: (commitLsn) => resumePoint({ kept, identity: IDENTITY, commitLsn, directory }) };
 }
 

@@ -45,7 +45,7 @@ export class ApiDescription {
   /**
    * Asserts that a response matches the document. `route` is the path template. A route that the document lacks passes.
    */
-  assertAnswer(method: string, route: string, status: number, body: unknown): void {
+  assertResponse(method: string, route: string, status: number, body: unknown): void {
     const responses = this.#operations.get(`${method} ${withoutNames(route)}`);
     if (responses === undefined) return;
     const what = `${method} ${route} answered ${status}`;

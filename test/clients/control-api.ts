@@ -115,8 +115,8 @@ export class Api implements AsyncDisposable {
     const answer = status === 204 ? {} : response.json<Json>();
     const route = String(response.headers['x-route']);
     assertAsNeon(method, route, status, answer);
-    own.assertAnswer(method, route, status, answer);
-    if (status < 300 && status !== 204) definitions.assertAnswer(method, route, status, answer);
+    own.assertResponse(method, route, status, answer);
+    if (status < 300 && status !== 204) definitions.assertResponse(method, route, status, answer);
     if (status < 300) this.answeredRoutes.add(`${method} ${route}`);
     return { status, body: answer };
   }

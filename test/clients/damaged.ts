@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 
 /** Generates corruptions of `bytes`: truncated, partly overwritten, or with bytes inserted. */
-export function damaged(bytes: Buffer): fc.Arbitrary<Buffer> {
+export function corrupted(bytes: Buffer): fc.Arbitrary<Buffer> {
   const place = fc.nat({ max: bytes.length - 1 });
   const piece = fc.uint8Array({ minLength: 1, maxLength: 8 });
   return fc.oneof(

@@ -19,5 +19,5 @@ export function isNeonRoute(method: string, route: string): boolean {
  * pass.
  */
 export function assertAsNeon(method: string, route: string, status: number, body: unknown): void {
-  neon.assertAnswer(method, route, status, body);
+  neon.assertResponse(method, route, status, body);
 }

@@ -15,7 +15,7 @@ export interface ControlGroup {
   liftCpuLimit(): void;
 }
 
-export function groupOf(pid: number): ControlGroup {
+export function cgroupOf(pid: number): ControlGroup {
   const list = readFileSync(`/proc/${pid}/cgroup`, 'utf8');
   const first = groupsIn(list, readFileSync('/proc/self/mountinfo', 'utf8'));
   const unified = `/sys/fs/cgroup${/^0::(.*)$/m.exec(list)?.[1]}`;

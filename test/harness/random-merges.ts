@@ -11,7 +11,7 @@ import { amcheck, VanillaPostgres } from './vanilla.ts';
 import { rounds } from '../extent.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../../src/api/row-comparison.ts';
 import { mergeDatabases } from '../../src/merge/merge-databases.ts';
-import type { ApartSchema } from '../../src/merge/testing/random-apart.test-data.ts';
+import type { DisjointSchema } from '../../src/merge/testing/random-apart.test-data.ts';
 import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
@@ -121,7 +121,7 @@ export async function assertSame(
   }
 }
 
-function describe({ name, base, changes, later = [] }: RandomSchema & Partial<ApartSchema>): string {
+function describe({ name, base, changes, later = [] }: RandomSchema & Partial<DisjointSchema>): string {
   const sides = changes.flatMap((statements, side) => [`-- side ${side}`, ...statements]);
   return [`seed ${name.slice(1)}`, ...base, ...sides, '-- later', ...later].join(';\n');
 }
@@ -130,11 +130,11 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Ap
  * Generates a duplicate of each check constraint, and of each constraint that Postgres did not enforce while the merge
  * wrote rows. Adding the duplicate validates all rows.
  */
-const ANEW = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid)) FROM pg_constraint
+const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid)) FROM pg_constraint
   WHERE conrelid >= 16384 AND conparentid = 0 AND conislocal AND (contype IN ('c', 'f') OR condeferrable)`;
 
 export async function assertSound(database: string): Promise<void> {
-  const statements = (await run(database, [ANEW])).flat() as string[];
+  const statements = (await run(database, [DUPLICATE_CONSTRAINTS])).flat() as string[];
   await run(database, ['BEGIN', ...statements, 'ROLLBACK']);
   const client = await postgres.connect(database);
   assert.deepEqual(await amcheck(client), []);
@@ -155,7 +155,7 @@ export async function inBatches<T>(
  * Merges with `prefer`. Schemas with a conflict that `prefer` cannot resolve are dropped from all databases. Returns
  * the remaining schemas.
  */
-export async function mergeSettled(
+export async function mergeResolved(
   schemas: readonly RandomSchema[],
   sides: Sides,
   prefer: 'ours' | 'theirs',
@@ -167,7 +167,7 @@ export async function mergeSettled(
   assert(!names.has('') && !conflicts.some((each) => each.sides.includes(prefer)), JSON.stringify(conflicts));
   for (const database of ['base', 'a', 'b', 'merged', 'mirrored'])
     await run(database, [`DROP SCHEMA ${[...names].join(', ')} CASCADE`]);
-  return mergeSettled(
+  return mergeResolved(
     schemas.filter(({ name }) => !names.has(name)),
     sides,
     prefer,

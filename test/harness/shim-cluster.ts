@@ -37,7 +37,7 @@ import {
 } from '../../src/compute/process/installation.ts';
 import {
   createPageMap,
-  createRelationFolders,
+  createRelationDirectories,
   createSparseRelationFiles,
   type RelationFork,
 } from '../../src/compute/pgdata/page-map.ts';
@@ -74,7 +74,7 @@ export function installationForTests(root: string): { installation: PostgresInst
 export function initCluster(root: string): Cluster {
   const { installation, user } = installationForTests(root);
   const dataDir = join(root, 'full');
-  makeFolder(dataDir, user);
+  makeDirectory(dataDir, user);
   initdb(installation, dataDir, ['--no-locale', '-E', 'UTF8']);
   appendFileSync(
     join(dataDir, 'postgresql.conf'),
@@ -120,14 +120,14 @@ export function controlFileOf(dataDir: string): string {
  * created on first use.
  */
 export function makeColdCluster(full: Cluster, dataDir: string, filesOnFirstUse = true): ColdCluster {
-  makeFolder(dataDir, full.user);
+  makeDirectory(dataDir, full.user);
   const forks = new Map<string, { -readonly [K in keyof RelationFork]: RelationFork[K] }>();
   for (const entry of readdirSync(full.dataDir, { recursive: true, withFileTypes: true })) {
     const path = join(entry.parentPath, entry.name);
     const relative = path.slice(full.dataDir.length + 1);
     const target = relative === CONTROL_FILE_PATH ? controlFileOf(dataDir) : join(dataDir, relative);
     if (entry.isDirectory()) {
-      makeFolder(target, full.user);
+      makeDirectory(target, full.user);
       continue;
     }
     const file = parseRelationPath(relative);
@@ -155,7 +155,7 @@ export function makeColdCluster(full: Cluster, dataDir: string, filesOnFirstUse 
   const pageMap = `${dataDir}.map`;
   const before = performance.now();
   createPageMap(pageMap, { startLsn, timelineId: TEST_TIMELINE, relations, filesOnFirstUse, owner: full.user });
-  const createFiles = filesOnFirstUse ? createRelationFolders : createSparseRelationFiles;
+  const createFiles = filesOnFirstUse ? createRelationDirectories : createSparseRelationFiles;
   createFiles(dataDir, full.installation.pgVersion, relations, full.user);
   return { ...full, dataDir, pageMap, startLsn, relations, makeFilesMs: performance.now() - before };
 }
@@ -203,7 +203,7 @@ export function pagesOfCluster(cluster: Cluster): (range: PageRange) => Buffer {
   };
 }
 
-function makeFolder(folder: string, user: UnixUser | undefined): void {
+function makeDirectory(folder: string, user: UnixUser | undefined): void {
   mkdirSync(folder, { recursive: true, mode: 0o700 });
   chmodSync(folder, 0o700);
   own(folder, user);

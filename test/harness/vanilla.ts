@@ -119,7 +119,7 @@ export class VanillaPostgres implements AsyncDisposable {
 }
 
 /** Creates a temporary directory that the Postgres user can enter, to hold exported data directories. */
-export function folderForExports(): string {
+export function directoryForExports(): string {
   const folder = mkdtempSync(join(tmpdir(), 'strata-export-'));
   mkdirSync(folder, { recursive: true, mode: 0o755 });
   const user = unprivilegedUser();

@@ -12,7 +12,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { CreateBucketCommand, S3Client } from '@aws-sdk/client-s3';
 import { freePort } from '../../src/base/net/free-port.ts';
-import { findAbilities, type S3Abilities } from '../../src/object-store/s3-abilities.ts';
+import { detectFeatures, type S3Features } from '../../src/object-store/s3-abilities.ts';
 import type { S3Credentials } from '../../src/object-store/s3-connector.ts';
 import { MINIO } from '../clients/programs.ts';
 
@@ -21,7 +21,7 @@ export interface S3Server {
   readonly endpoint: string;
   readonly bucket: string;
   readonly credentials: S3Credentials | undefined;
-  readonly abilities: S3Abilities;
+  readonly abilities: S3Features;
   stop(): Promise<void>;
 }
 
@@ -66,7 +66,7 @@ export async function namedServer(): Promise<S3Server | undefined> {
   const endpoint = process.env['STRATA_TEST_S3_ENDPOINT'];
   const bucket = process.env['STRATA_TEST_S3_BUCKET'];
   if (endpoint === undefined || bucket === undefined) return undefined;
-  const abilities = await findAbilities({ endpoint, bucket, prefix: 'test-abilities' });
+  const abilities = await detectFeatures({ endpoint, bucket, prefix: 'test-abilities' });
   return { name: endpoint, endpoint, bucket, credentials: undefined, abilities, stop: async () => {} };
 }
 

@@ -19,7 +19,7 @@ export function newModel(): ModelTimeline {
 }
 
 /** Advances the model with the records that a writer with this seed writes up to `lsn`. */
-export function bringOn(model: ModelTimeline, seed: number, lsn: number): void {
+export function advanceModel(model: ModelTimeline, seed: number, lsn: number): void {
   while (model.lastRecordLsn < lsn) {
     model.lastRecordLsn += RECORD_BYTES;
     for (const [key, value] of putsOf(seed, model.lastRecordLsn)) {
@@ -58,7 +58,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   }
   const lsn = root.lastRecordLsn;
   assert(lsn >= confirmedLsn, `${what}: ${lsn} is there, ${confirmedLsn} was confirmed`);
-  bringOn(model, seed, lsn);
+  advanceModel(model, seed, lsn);
   for (const at of sampledLsns(root)) {
     assert.deepEqual(
       readable(root.scan(ALL_KEYS, at)),

@@ -13,7 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { createLog } from '../../src/base/log.ts';
 import { databaseKey, makeKey, KEY_KIND, relationBlockKey, relationSizeKey } from '../../src/pageserver/key.ts';
 import type { Key } from '../../src/pageserver/key.ts';
-import { LayerDamagedError } from '../../src/pageserver/layers/block.ts';
+import { LayerCorruptError } from '../../src/pageserver/layers/block.ts';
 import { LEASE_MS } from '../../src/pageserver/timeline/retention.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
@@ -65,7 +65,7 @@ function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
 }
 
 /** Writes the record that ends at `lsn` to the timeline. */
-export async function takeRecord(timeline: Timeline, seed: number, lsn: number): Promise<void> {
+export async function writeRecord(timeline: Timeline, seed: number, lsn: number): Promise<void> {
   const bulk = bulkOf(seed, lsn);
   if (bulk.length > 0) await timeline.putBulk(inPieces(bulk), lsn);
   for (const [key, value] of putsOf(seed, lsn).slice(bulk.length)) timeline.put(key, lsn, value);
@@ -155,7 +155,7 @@ async function write(directory: string, seed: number, dieAtStep: string, dieAtCo
   for (;;) {
     for (let i = 0; i < 400; i++) {
       const lsn = root.lastRecordLsn + RECORD_BYTES;
-      await persist(() => takeRecord(root, seed, lsn));
+      await persist(() => writeRecord(root, seed, lsn));
       if (isFaulty) learn(lsn);
     }
     if (isFaulty) check(root, model);
@@ -184,7 +184,7 @@ function check(root: Timeline, model: ModelTimeline): void {
       try {
         found = root.getImage(key, lsn);
       } catch (error) {
-        if (error instanceof LayerDamagedError || lsn < root.oldestLsn) continue;
+        if (error instanceof LayerCorruptError || lsn < root.oldestLsn) continue;
         process.stderr.write(`a read failed in another way: ${String(error)}\n`);
         process.exit(3);
       }

@@ -10,7 +10,7 @@ import { createLog } from '../../src/base/log.ts';
 import type { CallOptions, ObjectStore } from '../../src/object-store/object-store.ts';
 import { Eviction } from '../../src/pageserver/store/eviction.ts';
 import type { Key, KeyRange } from '../../src/pageserver/key.ts';
-import { takeDamagedFromStore, takeGeneration } from '../../src/pageserver/remote/first-look.ts';
+import { replaceCorruptIndexes, takeGeneration } from '../../src/pageserver/remote/first-look.ts';
 import { Remote } from '../../src/pageserver/remote/remote.ts';
 import { restoreTimeline } from '../../src/pageserver/remote/restore.ts';
 import { Repairs } from '../../src/pageserver/serve/repair.ts';
@@ -19,7 +19,7 @@ import type { KeyImage } from '../../src/pageserver/timeline/read.ts';
 import type { OnStep, Step } from '../../src/pageserver/step.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
 import type { StoreLimits, TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
-import { readWhole } from '../../src/pageserver/timeline/whole-reads.ts';
+import { readWithRepair } from '../../src/pageserver/timeline/whole-reads.ts';
 import { replayPoke } from './history-model.ts';
 
 export interface NodeOptions {
@@ -92,7 +92,7 @@ export class TestNode {
       remote,
       brokenInStore: first.broken,
       takeDamaged: (ids) =>
-        takeDamagedFromStore({ dataDir: directory, store, log: silent, ...step }, first.generation, ids),
+        replaceCorruptIndexes({ dataDir: directory, store, log: silent, ...step }, first.generation, ids),
       ...(lsnAt === undefined ? {} : { lsnAt }),
       ...(now === undefined ? {} : { now }),
       ...step,
@@ -119,11 +119,11 @@ export class TestNode {
   }
 
   scan(timelineId: string, range: KeyRange, lsn: number): Promise<KeyImage[]> {
-    return readWhole(() => this.timelines.get(timelineId).scan(range, lsn), this.timelines.repair);
+    return readWithRepair(() => this.timelines.get(timelineId).scan(range, lsn), this.timelines.repair);
   }
 
   get(timelineId: string, key: Key, lsn: number): Promise<Buffer | undefined> {
-    return readWhole(() => this.timelines.get(timelineId).getImage(key, lsn), this.timelines.repair);
+    return readWithRepair(() => this.timelines.get(timelineId).getImage(key, lsn), this.timelines.repair);
   }
 
   /** Stops the node cleanly. */
@@ -164,7 +164,7 @@ export class TestGenerations implements Generations {
 }
 
 /** Wraps a store so that its objects never share storage with local files, like a remote store. */
-export function farStore(inner: ObjectStore): ObjectStore {
+export function remoteStore(inner: ObjectStore): ObjectStore {
   const alone = <Options extends CallOptions>(options: Options | undefined): Options =>
     ({ ...options, share: false }) as unknown as Options;
   return {

@@ -17,8 +17,8 @@ import { State, STATE_FILE_NAME } from '../../src/control/state/state.ts';
 import { FileSystemStore } from '../../src/object-store/file-system-store.ts';
 import { ALL_KEYS } from '../../src/pageserver/key.ts';
 import { LEASE_MS } from '../../src/pageserver/timeline/retention.ts';
-import { BRANCHES_MAX, IMPORTED, RECORD_BYTES, ROOT, START_LSN, takeRecord } from './crash-writer.ts';
-import { farStore, TestNode } from './node.ts';
+import { BRANCHES_MAX, IMPORTED, RECORD_BYTES, ROOT, START_LSN, writeRecord } from './crash-writer.ts';
+import { remoteStore, TestNode } from './node.ts';
 
 /** The amount of history to retain, in bytes of WAL. */
 const HISTORY_BYTES = 600 * RECORD_BYTES;
@@ -29,7 +29,7 @@ async function write(directory: string, disk: string, seed: number, dieAt: strin
   const say = (what: string): void => void process.stdout.write(`${what}\n`);
   const node = await TestNode.open({
     directory: disk,
-    store: farStore(await FileSystemStore.open(join(directory, 'store'))),
+    store: remoteStore(await FileSystemStore.open(join(directory, 'store'))),
     generations: new Settings(State.open(join(directory, STATE_FILE_NAME))),
     limits: { flushBytes: 30_000, frozenLayersMax: 2, collectBytesMin: 20_000 },
     cacheBytes: 60_000,
@@ -54,7 +54,7 @@ async function write(directory: string, disk: string, seed: number, dieAt: strin
     // The scan downloads the layers that were evicted or were never on this disk.
     await node.scan(ROOT, ALL_KEYS, root.lastRecordLsn);
     for (let i = 0; i < 400; i++) {
-      await takeRecord(root, seed, root.lastRecordLsn + RECORD_BYTES);
+      await writeRecord(root, seed, root.lastRecordLsn + RECORD_BYTES);
     }
     await root.flush();
     say(`flushed ${root.diskConsistentLsn}`);

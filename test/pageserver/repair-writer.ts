@@ -23,7 +23,7 @@ import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import type { OnStep } from '../../src/pageserver/step.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
-import { readWhole } from '../../src/pageserver/timeline/whole-reads.ts';
+import { readWithRepair } from '../../src/pageserver/timeline/whole-reads.ts';
 import { checkpointStateAt } from '../ingest/checkpoint.ts';
 import { u32 } from '../ingest/make-record.ts';
 
@@ -83,7 +83,7 @@ export async function* walFrom(_timeline: Timeline, fromLsn: Lsn): AsyncIterable
 }
 
 /** Ingests `count` records, or fewer if the WAL ends. */
-export function takeWal(timeline: Timeline, count: number): void {
+export function ingestWal(timeline: Timeline, count: number): void {
   const reader = new WalReader(timeline.lastRecordLsn, 17);
   reader.push(timeline.lastRecordLsn, WAL.subarray(timeline.lastRecordLsn - START_LSN));
   const ingest = new Ingest(timeline);
@@ -117,15 +117,15 @@ export async function openRepairable(directory: string, onStep?: OnStep): Promis
     timelines,
     root,
     state: async (lsn) => {
-      const entries = await readWhole(() => root.scan(ALL_KEYS, lsn), timelines.repair);
+      const entries = await readWithRepair(() => root.scan(ALL_KEYS, lsn), timelines.repair);
       return entries.filter(([{ kind }]) => kind !== KEY_KIND.walIndex);
     },
-    take: (count) => takeWal(root, count),
+    take: (count) => ingestWal(root, count),
   };
 }
 
 /** Corrupts one of the layers that can be rebuilt from WAL. */
-function damageOne({ index, directory }: Timeline, number: number): void {
+function corruptOneLayer({ index, directory }: Timeline, number: number): void {
   const layers = index.layers.filter((layer) => layer.lsnEnd > START_LSN + 1);
   const file = openSync(layerPath(directory, layers[number % layers.length]!), 'r+');
   writeSync(file, Buffer.alloc(fstatSync(file).size, 0x55), 0, undefined, 0);
@@ -143,6 +143,6 @@ if (process.argv[1] === import.meta.filename) {
     take(RECORDS_IN_A_CYCLE);
     await root.flush();
     process.stdout.write(`${root.diskConsistentLsn}\n`);
-    damageOne(root, cycle);
+    corruptOneLayer(root, cycle);
   }
 }

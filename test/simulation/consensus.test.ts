@@ -50,7 +50,7 @@ test('committed WAL is never lost or changed under faults, and commits resume af
 });
 
 /** Regression seeds. Each once revealed a real bug. */
-const KEPT_SEEDS = [
+const REGRESSION_SEEDS = [
   // With this seed, the message that announced a new configuration was lost.
   11_243,
   // With this seed, WAL that a proposer had requested from another safekeeper in an earlier term arrived after its next
@@ -62,7 +62,7 @@ test("an acceptor with a recreated log keeps voting when its leader's history is
   for (const seed of [15_077, 72_582, 78_896]) simulate(seed);
 });
 
-for (const seed of KEPT_SEEDS) {
+for (const seed of REGRESSION_SEEDS) {
   test(`regression seed ${seed} violates no invariant`, () => {
     simulate(seed, { removesWal: false });
   });

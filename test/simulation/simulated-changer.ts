@@ -32,7 +32,7 @@ import type { Trace } from './trace.ts';
 
 const MAX_STEP_MS = [20, 20, 60, 400];
 const ABANDON_RATE = 0.1;
-const MAX_LOOKS = 60;
+const MAX_POLLS = 60;
 
 export interface ChangerWorld {
   readonly scheduler: Scheduler;
@@ -172,7 +172,7 @@ function* settle(
   { version }: Configuration,
   newcomers: readonly number[],
 ): Generator<void, boolean | undefined, void> {
-  for (let look = 0; look < MAX_LOOKS; look++) {
+  for (let look = 0; look < MAX_POLLS; look++) {
     yield;
     if (world.configuration.version !== version) return false;
     if (world.isSettled(version) || world.bug === 'finish-before-settled') return true;

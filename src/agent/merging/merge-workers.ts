@@ -1,7 +1,7 @@
 /** Comparisons and merges run in child processes, so that they cannot delay wakes or exhaust the agent's memory. */
 import { join } from 'node:path';
 import type { Logger } from '../../base/log.ts';
-import type { SharedProcessor } from '../../base/process/processors.ts';
+import type { SharedCpu } from '../../base/process/processors.ts';
 import { WorkerPool } from '../../base/process/worker-pool.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 import type { MergeService } from './merge-service.ts';
@@ -14,7 +14,7 @@ export type MergeWorkers = WorkerPool<MergeService>;
 const IDLE_MS = 60_000;
 const WORKERS_MAX = 4;
 
-export function mergeWorkers(processors: SharedProcessor | undefined, log: Logger): MergeWorkers {
+export function mergeWorkers(processors: SharedCpu | undefined, log: Logger): MergeWorkers {
   return new WorkerPool({
     name: 'merge worker',
     script: join(import.meta.dirname, 'merge-worker.ts'),

@@ -201,8 +201,8 @@ export class LocalComputeShards implements ComputeShards {
     }
     let shard = this.#shards.get(compute);
     if (shard === undefined) {
-      const work = new ShardWork(keptSession(compute, fence), () => fence.spec.buckets);
-      this.#shards.set(compute, (shard = { compute, fence, session: keptSession(compute, fence), work }));
+      const work = new ShardWork(persistentSession(compute, fence), () => fence.spec.buckets);
+      this.#shards.set(compute, (shard = { compute, fence, session: persistentSession(compute, fence), work }));
     }
     return shard;
   }
@@ -219,7 +219,7 @@ export class LocalComputeShards implements ComputeShards {
  * Returns a getter for a long-lived session, which is opened on first use and again after it was lost. Postgres ends it
  * at shutdown.
  */
-function keptSession(compute: AnyCompute, fence: ShardFence): () => Promise<Client> {
+function persistentSession(compute: AnyCompute, fence: ShardFence): () => Promise<Client> {
   let kept: Promise<Client> | undefined;
   const open = async (): Promise<Client> => {
     try {

@@ -8,7 +8,7 @@ import type { ClientRequest, RoleLogin } from '../wake.ts';
  * The cache's lifetime, which bounds the effect of changes that the catalog version does not show, such as an UPDATE of
  * a system catalog.
  */
-export const KEPT_MS = 500;
+export const CACHE_TTL_MS = 500;
 
 /** A running Postgres in which logins can be looked up. */
 export interface LoginPlace {
@@ -42,7 +42,7 @@ export class Logins {
     if (found !== undefined) return found.pending;
     const pending = place.roleLogin(request.user, request.database);
     if (version === undefined) return pending;
-    const cached: Cached = { version, untilMs: Date.now() + KEPT_MS, pending };
+    const cached: Cached = { version, untilMs: Date.now() + CACHE_TTL_MS, pending };
     this.#cache.set(key, cached);
     const drop = (): void => void this.#cache.delete(key);
     pending.then((login) => (login.expiresSoon === true ? drop() : (cached.login = login)), drop);

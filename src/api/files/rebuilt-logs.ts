@@ -26,11 +26,11 @@ export interface RebuiltLog {
    * that LSN was lost.
    */
   readonly lostLsn?: Lsn;
-  readonly damage?: readonly RebuildDamage[];
+  readonly damage?: readonly RebuildCorruption[];
 }
 
 /** Corruption that was found in a source while a timeline's WAL was rebuilt from it. */
-export interface RebuildDamage {
+export interface RebuildCorruption {
   /** The source with the corruption: a safekeeper, or the object store. */
   readonly origin: string;
   /** The LSN of the corrupt record. The WAL before it is intact. */
@@ -76,7 +76,7 @@ export function describeRebuiltLog(rebuilt: RebuiltLog): string {
   const from = source === 'another safekeeper' ? source : `the ${source}`;
   const after =
     lostLsn === undefined ? '' : `; commits acknowledged after that point, up to ${formatLsn(lostLsn)}, are lost`;
-  const found = damage.map((each) => `; ${describeDamage(each)}`).join('');
+  const found = damage.map((each) => `; ${describeCorruption(each)}`).join('');
   const repair = `rebuilt from ${from} up to ${formatLsn(keptLsn)}${when}`;
   return `${lost}: ${repair}; nothing before that is lost${after}${found}`;
 }
@@ -87,6 +87,6 @@ const REMEDIES = {
   none: 'no intact copy exists, so this WAL and all later WAL is lost',
 } as const;
 
-export function describeDamage({ origin, lsn, reason, remedy }: RebuildDamage): string {
+export function describeCorruption({ origin, lsn, reason, remedy }: RebuildCorruption): string {
   return `corrupt in ${origin} at ${formatLsn(lsn)} (${reason}): ${REMEDIES[remedy]}`;
 }

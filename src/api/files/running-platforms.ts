@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { stateFolder } from '../../base/disk/state-folder.ts';
+import { stateDirectory } from '../../base/disk/state-folder.ts';
 
 /** Records a running platform. `dataDirectory` must be absolute. Returns a function that removes the record. */
 export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.ProcessEnv): () => void {
@@ -28,7 +28,7 @@ export function notedPlatforms(environment: NodeJS.ProcessEnv): readonly string[
 }
 
 function folderOf(environment: NodeJS.ProcessEnv): string {
-  return join(stateFolder(environment), 'running');
+  return join(stateDirectory(environment), 'running');
 }
 
 function noteFiles(folder: string): readonly string[] {

@@ -17,19 +17,21 @@ export const FALL_BACK = 'strata.fall_back_to_primary';
  * (control/endpoints/replicas.ts).
  */
 export const REPLICAS = 'strata.replicas';
-const MOST_REPLICAS = 16;
+const MAX_REPLICAS = 16;
 
 /**
  * The settings of a point-in-time endpoint. They override the project's defaults, so that its sessions never reach a
  * primary.
  */
-export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' } } as const;
+export const POINT_IN_TIME_SETTINGS = {
+  pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' },
+} as const;
 
 /**
  * Command-line options for the sessions of a point-in-time endpoint. A hot standby rejects sessions that default to
  * SERIALIZABLE, and REPEATABLE READ is equivalent on data that never changes.
  */
-export const PAST_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
+export const POINT_IN_TIME_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
 
 export interface ReplicaLimits {
   readonly least: number;
@@ -40,7 +42,7 @@ export interface ReplicaLimits {
 export function readReplicaLimits(text: string): ReplicaLimits | undefined {
   const [, from, to = from] = /^(\d{1,2})(?:-(\d{1,2}))?$/.exec(text) ?? [];
   const [least, greatest] = [Number(from), Number(to)];
-  return least >= 1 && greatest >= least && greatest <= MOST_REPLICAS ? { least, greatest } : undefined;
+  return least >= 1 && greatest >= least && greatest <= MAX_REPLICAS ? { least, greatest } : undefined;
 }
 
 /** For each setting, a validator and a description of the valid values. */
@@ -50,6 +52,6 @@ export const READ_ONLY_SETTINGS: ReadonlyMap<string, readonly [takes: (text: str
     [FALL_BACK, [(text) => text === 'on' || text === 'off', 'on or off']],
     [
       REPLICAS,
-      [(text) => readReplicaLimits(text) !== undefined, `a number up to ${MOST_REPLICAS}, or a range such as 1-3`],
+      [(text) => readReplicaLimits(text) !== undefined, `a number up to ${MAX_REPLICAS}, or a range such as 1-3`],
     ],
   ]);

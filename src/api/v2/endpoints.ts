@@ -1,6 +1,6 @@
 /** Endpoints, and the connection strings that lead to them. */
 import type { Static } from 'typebox';
-import { GREATEST_CU, LEAST_CU } from '../settings/compute-sizes.ts';
+import { MAX_CU, MIN_CU } from '../settings/compute-sizes.ts';
 import { enumOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import { displayName, flagText, id, shortText, uncheckedSettings } from './request-values.ts';
@@ -77,7 +77,7 @@ export type ConnectionDetails = Static<typeof connectionDetails>;
 const connectionUri = record({ uri: text });
 export type ConnectionUri = Static<typeof connectionUri>;
 
-const computeUnits = nullable({ type: 'number', minimum: LEAST_CU, maximum: GREATEST_CU } as const);
+const computeUnits = nullable({ type: 'number', minimum: MIN_CU, maximum: MAX_CU } as const);
 export const sizeLimitFields = { autoscaling_limit_min_cu: computeUnits, autoscaling_limit_max_cu: computeUnits };
 export type RequestedSizeLimits = { readonly [Name in keyof typeof sizeLimitFields]: Static<typeof computeUnits> };
 

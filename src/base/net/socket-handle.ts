@@ -9,7 +9,7 @@ interface SocketHandle {
 }
 
 /** Returns true for a plain socket: not a tunnel, and not TLS that this process terminates. */
-export function canBeHandedOver(client: Duplex): client is Socket {
+export function canBeHandedOff(client: Duplex): client is Socket {
   return Object.getPrototypeOf(client) === Socket.prototype && (handleOf(client as Socket)?.fd ?? -1) >= 0;
 }
 
@@ -18,7 +18,7 @@ export function handleOf(socket: Socket): SocketHandle | null {
 }
 
 /** Returns the bytes that Node has already read, and stops Node from reading more. */
-export function readWhatCame(stream: Socket): Buffer {
+export function takeBufferedBytes(stream: Socket): Buffer {
   const parts: Buffer[] = [];
   for (let part = stream.read() as Buffer | null; part !== null; part = stream.read() as Buffer | null)
     parts.push(part);

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { createLog } from '../log.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { findProcessors, keepTo, shareOf, SharedProcessor } from './processors.ts';
+import { findCpus, pinToCpus, shareOf, SharedCpu } from './processors.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });
 
@@ -24,19 +24,19 @@ test("keepTo sets a process's CPU affinity, and ignores a process that has exite
   context.after(() => child.kill());
   const { pid } = child;
   assert(pid !== undefined);
-  const processors = findProcessors() ?? { all: '0', shared: '0' };
+  const processors = findCpus() ?? { all: '0', shared: '0' };
   for (const list of [processors.shared, processors.all]) {
-    await keepTo(list, pid, log);
+    await pinToCpus(list, pid, log);
     if (processors.all === '0') continue; // The test may not be allowed to use CPU 0.
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }
-  await keepTo('0', 2 ** 30, log);
+  await pinToCpus('0', 2 ** 30, log);
 });
 
 test('commit-path processes share one CPU for as long as any walsender is pinned', async (context) => {
-  const found = findProcessors();
+  const found = findCpus();
   if (found === undefined) return context.skip('there are not few processors');
-  const processor = new SharedProcessor(found, log);
+  const processor = new SharedCpu(found, log);
   const children = [spawn('sleep', ['60']), spawn('sleep', ['60'])];
   context.after(() => children.forEach((child) => child.kill()));
   const isOn = async (list: string, pid = process.pid): Promise<void> => {
@@ -53,7 +53,7 @@ test('commit-path processes share one CPU for as long as any walsender is pinned
     return child.pid!;
   };
   const early = service(true);
-  const [first, second] = children.map(({ pid }) => processor.keepSender(pid!));
+  const [first, second] = children.map(({ pid }) => processor.pinSender(pid!));
   for (const pid of [process.pid, early, ...children.map((child) => child.pid)]) await isOn(found.shared, pid);
   const late = service(true);
   await isOn(found.all, service(false));

@@ -26,7 +26,7 @@ export interface Processors {
  * Pins the commit path to the shared CPU, but only while some Postgres has commits that wait for safekeepers. Pinning
  * slows down other work: starting a Postgres takes 50% longer.
  */
-export class SharedProcessor implements Processors {
+export class SharedCpu implements Processors {
   readonly all: string;
   readonly shared: string;
   readonly #log: Logger;
@@ -57,8 +57,8 @@ export class SharedProcessor implements Processors {
    * Pins a walsender to the shared CPU, and returns a release function. The other commit-path processes stay pinned
    * until every walsender has been released.
    */
-  keepSender(pid: number): () => void {
-    void keepTo(this.shared, pid, this.#log);
+  pinSender(pid: number): () => void {
+    void pinToCpus(this.shared, pid, this.#log);
     if (this.#senderCount++ === 0) this.#move(this.shared);
     let isThere = true;
     return () => {
@@ -70,7 +70,7 @@ export class SharedProcessor implements Processors {
   /** Affinity changes are serialized, so that the last one wins. */
   #move(processors: string, pids: Iterable<number> = this.#sharing): void {
     this.#moved = this.#moved.then(async () => {
-      for (const pid of pids) await keepTo(processors, pid, this.#log);
+      for (const pid of pids) await pinToCpus(processors, pid, this.#log);
     });
   }
 }
@@ -79,7 +79,7 @@ export class SharedProcessor implements Processors {
  * Returns the CPUs to use, or undefined to leave placement to the scheduler. Must be called before this process is
  * pinned.
  */
-export function findProcessors(): Processors | undefined {
+export function findCpus(): Processors | undefined {
   try {
     const status = readFileSync('/proc/self/status', 'latin1');
     return shareOf(/^Cpus_allowed_list:\s*(\S+)$/m.exec(status)?.[1] ?? '');
@@ -99,7 +99,7 @@ export function shareOf(all: string): Processors | undefined {
  * Pins all threads of a process, and its future children, to a list of CPUs. A failure, for example without `taskset`,
  * only costs performance.
  */
-export async function keepTo(processors: string, pid: number, log?: Logger): Promise<void> {
+export async function pinToCpus(processors: string, pid: number, log?: Logger): Promise<void> {
   try {
     await promisify(execFile)('taskset', ['-a', '-c', '-p', processors, String(pid)]);
   } catch (error) {

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { trimHeap } from '../heap/trim.ts';
-import { restWhenIdle } from './resting.ts';
+import { freeMemoryWhenIdle } from './resting.ts';
 
 const CACHE_BYTES = 256 * 1024 * 1024;
 const LOOK_MS = 100;
@@ -17,7 +17,7 @@ test('an idle process returns freed memory, and does so again only after it has 
     cache = undefined;
     restCount++;
   };
-  restWhenIdle({ letGo }, LOOK_MS);
+  freeMemoryWhenIdle({ dropCaches: letGo }, LOOK_MS);
   for (let round = 0; round < 2; round++) {
     cache = Buffer.alloc(CACHE_BYTES, 1);
     const grownBytes = process.memoryUsage.rss();

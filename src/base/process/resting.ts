@@ -12,20 +12,20 @@ const IDLE_SHARE = 0.02;
 const GROWN_BYTES = 16 * 1024 * 1024;
 
 /** Hooks that run around the garbage collection of an idle process. Neither may reject. */
-export interface Resting {
+export interface IdleHooks {
   /** Drops caches that can be rebuilt. */
-  letGo(): Promise<void>;
+  dropCaches(): Promise<void>;
   collected?(): Promise<void>;
 }
 
 /** Frees memory whenever the process is idle and has grown, for as long as it runs. */
-export function restWhenIdle(resting?: Resting, lookMs = LOOK_MS): void {
+export function freeMemoryWhenIdle(resting?: IdleHooks, lookMs = LOOK_MS): void {
   let restedBytes = 0;
   let usage = process.cpuUsage();
   const look = async (): Promise<void> => {
     const { user, system } = process.cpuUsage(usage);
     if ((user + system) / 1000 < lookMs * IDLE_SHARE && process.memoryUsage.rss() > restedBytes + GROWN_BYTES) {
-      await resting?.letGo();
+      await resting?.dropCaches();
       collectGarbage();
       await resting?.collected?.();
       restedBytes = process.memoryUsage.rss();

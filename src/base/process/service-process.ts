@@ -18,7 +18,7 @@ import { ignoreOutputErrors } from '../log-writer.ts';
 import { type Metric, readCounted } from '../metrics.ts';
 import type { Credentials } from '../trust/credentials.ts';
 import { Identity } from '../trust/identity.ts';
-import { type Resting, restWhenIdle } from './resting.ts';
+import { type IdleHooks, freeMemoryWhenIdle } from './resting.ts';
 
 export const PING = 'ping';
 export const ALIVE = 'alive';
@@ -29,7 +29,7 @@ export const CREDENTIALS = 'credentials';
 export interface ServiceHandle {
   /** Returns metrics that are computed only on request. */
   metrics?(): readonly Metric[];
-  readonly resting?: Resting;
+  readonly resting?: IdleHooks;
   close(): Promise<void>;
 }
 
@@ -84,7 +84,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   const { service, ready } = await start(config, identity);
   flushCompileCache();
   metrics = service.metrics?.bind(service);
-  restWhenIdle(service.resting);
+  freeMemoryWhenIdle(service.resting);
   say(JSON.stringify(ready));
   isReady = true;
   if (isAsked) say(ASKED);

@@ -38,7 +38,7 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
  * Combines local checks with the control plane's findings. Local findings are reported even if the API request fails.
  */
 async function examine(platform: SelectedPlatform, fix: boolean): Promise<DoctorReport> {
-  const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
+  const own = [...(await unresponsiveServices(platform)), ...(await fullDisk(platform))];
   try {
     const report = await platform.api.request(fix ? 'POST /doctor' : 'GET /doctor');
     const unreported = own.filter(({ about }) => !report.findings.some((other) => other.about === about));
@@ -55,7 +55,7 @@ function describe({ about, problem, next_step: next, is_mended: isMended }: Find
   return `${about}: ${problem}${isMended ? '; fixed' : next === undefined ? '' : `\n  ${next}`}`;
 }
 
-async function silentServices({ api, file }: SelectedPlatform): Promise<Finding[]> {
+async function unresponsiveServices({ api, file }: SelectedPlatform): Promise<Finding[]> {
   if (file === undefined) {
     const { nodes } = await api.request('GET /nodes');
     return nodes

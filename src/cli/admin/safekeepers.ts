@@ -1,7 +1,7 @@
 /** `strata safekeepers [list] | add | remove | replace | cancel | rebuild`: manages safekeeper membership. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { describeDamage } from '../../api/files/rebuilt-logs.ts';
+import { describeCorruption } from '../../api/files/rebuilt-logs.ts';
 import type { MembershipChangeRequest, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
@@ -83,7 +83,7 @@ export function safekeepersCommand(context: CliContext): Command {
 async function change(context: CliContext, options: CommonOptions, wanted: MembershipChangeRequest): Promise<void> {
   const { api } = openPlatform(context, options);
   const { members } = await api.request('POST /safekeepers/change', { body: { change: wanted } });
-  const found = await ended(context, api, members);
+  const found = await waitForChange(context, api, members);
   show(context, options, found, () => tableOf(found));
   const isDone = idsOf(found) === members.join(', ');
   if (!isDone) throw new CliError(`the change was cancelled: the safekeepers are ${idsOf(found)}`);
@@ -114,7 +114,7 @@ async function rebuildWithout(
     );
     const damaged = logs.flatMap((log) =>
       log.damage.map(
-        (each) => `${log.branch ?? log.timeline_id}: ${describeDamage({ ...each, lsn: parseLsn(each.lsn) })}`,
+        (each) => `${log.branch ?? log.timeline_id}: ${describeCorruption({ ...each, lsn: parseLsn(each.lsn) })}`,
       ),
     );
     const refused = failed.map((log) => `could not rebuild ${log.branch ?? log.timeline_id}: ${log.reason}`);
@@ -134,7 +134,7 @@ async function rebuildWithout(
 }
 
 /** Polls until the membership change ends, and prints the progress whenever it changes. */
-async function ended(
+async function waitForChange(
   context: CliContext,
   api: RunningPlatform['api'],
   members: readonly number[],

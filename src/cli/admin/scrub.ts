@@ -14,7 +14,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
-import { occasionally } from '../client/progress.ts';
+import { throttledPrinter } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 export type ScrubTool = (request: ScrubRequest & { readonly platform: SelectedPlatform }) => Promise<ScrubReport>;
@@ -90,7 +90,7 @@ export function scrubCommand(context: CliContext, tool: ScrubTool, setExitCode: 
         walBytes: options.walMb * 1_000_000,
         deleteOrphans: options.deleteOrphans,
         repair: options.repair,
-        onProgress: occasionally<string>(context, (text) => text),
+        onProgress: throttledPrinter<string>(context, (text) => text),
         signal: interrupted.signal,
       });
       show(context, options, toJson(report), () => toText(report));

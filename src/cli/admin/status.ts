@@ -9,7 +9,7 @@ import type { Health } from '../../api/v2/monitoring.ts';
 import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
-import { lostLogAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
+import { lostWalAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
 import { type PlatformClient, isLocal, type RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
@@ -52,7 +52,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         isStarted && probed[0]?.up === true ? readObjectStore(api) : undefined,
         (isStarted ? readWalLags?.({ api, dataDirectory, file }) : undefined) ?? { lags: [], silent: [] },
       ]);
-      const server = serverAbilities(file.objectStore);
+      const server = serverCapabilities(file.objectStore);
       const silentNames = silent.map(safekeeperName);
       if (objectStore === 'no answer') silentNames.push(PAGESERVER);
       const services = probed.map((service) => ({ ...service, up: service.up && !silentNames.includes(service.name) }));
@@ -244,7 +244,7 @@ function describeLag(lag: WalLag, name: string, limits: BackpressureLimits, safe
 /** Returns advice for the operator if the timeline's WAL is corrupt on any safekeeper. */
 function nextStep({ damaged }: WalLag, safekeeperCount: number): string | undefined {
   const ids = damaged.map(({ safekeeper }) => safekeeper);
-  return ids.length === 0 ? undefined : lostLogAdvice(ids, safekeeperCount);
+  return ids.length === 0 ? undefined : lostWalAdvice(ids, safekeeperCount);
 }
 
 /** Returns the object store's status, 'no answer' if the request fails, or undefined if the API reports no status. */
@@ -259,19 +259,19 @@ async function readObjectStore(api: PlatformClient): Promise<ObjectStore | 'no a
 }
 
 /** Capabilities of the S3 server, as detected or configured when the platform started. */
-interface ServerAbilities {
+interface ServerCapabilities {
   readonly checksums: string;
   readonly conditional_puts: boolean;
 }
 
-function serverAbilities(url = ''): ServerAbilities | undefined {
+function serverCapabilities(url = ''): ServerCapabilities | undefined {
   if (!/^s3:/i.test(url)) return undefined;
   const { searchParams } = new URL(url);
   const conditionalPuts = searchParams.get('conditional-puts') === 'true';
   return { checksums: searchParams.get('checksums') ?? 'md5', conditional_puts: conditionalPuts };
 }
 
-function describeObjectStore(store: ObjectStore, server: ServerAbilities | undefined): string {
+function describeObjectStore(store: ObjectStore, server: ServerCapabilities | undefined): string {
   const { location, pending_branches: count, pending_size: size, failure, failing_since: since } = store;
   const pending =
     count === 0
@@ -320,12 +320,12 @@ export async function probeServices(file: Pick<PlatformFile, 'pageserver' | 'saf
     services.map(async ({ name, host, port }) => ({
       name,
       address: `${host}:${port}`,
-      up: await takesConnections(host, port),
+      up: await acceptsConnections(host, port),
     })),
   );
 }
 
-function takesConnections(host: string, port: number): Promise<boolean> {
+function acceptsConnections(host: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ host, port, timeout: PROBE_TIMEOUT_MS });
     const end = (up: boolean): void => {

@@ -184,7 +184,7 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
       if (report.compared === 0 && report.mismatches === 0) {
         context.printError('no page could be compared: the WAL must be written with wal_consistency_checking = all');
       }
-      const damage = damageOf(report);
+      const damage = corruptionOf(report);
       if (damage !== undefined) context.printError(`strata: ${damage}`);
       if (report.mismatches > 0 || damage !== undefined) setExitCode(1);
     });
@@ -316,7 +316,7 @@ function progressPrinter(context: CliContext): (progress: WalProgress) => void {
   };
 }
 
-function damageOf(report: WalVerification): string | undefined {
+function corruptionOf(report: WalVerification): string | undefined {
   if (report.resumesAtLsn === undefined) return undefined;
   const reason = report.stoppedBy ?? `WAL at ${formatLsn(report.endLsn)}: a segment is missing`;
   return `${reason}; valid records resume at ${formatLsn(report.resumesAtLsn)}, so the WAL is corrupt`;

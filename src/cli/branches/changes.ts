@@ -21,7 +21,7 @@ import { branchParams } from '../../api/v2/client-helpers.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { type CatalogNames, readCatalogNames, type TextRow } from '../../postgres/relation-names.ts';
 import { withClient } from '../projects/connect.ts';
-import { type AskedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
+import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import {
   type CliContext,
   openProject,
@@ -33,7 +33,7 @@ import {
 import { findBranch, listBranches, listEndpoints } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, formatTable } from '../../base/format.ts';
-import { occasionally } from '../client/progress.ts';
+import { throttledPrinter } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 interface ChangesOptions extends ProjectOptions {
@@ -46,7 +46,7 @@ interface ChangesOptions extends ProjectOptions {
 /** One end of the requested change window. */
 interface AskedEnd {
   readonly end: 'from' | 'to';
-  readonly point: AskedPoint;
+  readonly point: RequestedPoint;
 }
 
 interface BranchChanges extends ChangedFiles {
@@ -134,7 +134,7 @@ async function readChanges(
   branch: Branch,
   query: Record<string, string>,
 ): Promise<BranchChanges> {
-  const progress = occasionally<number>(context, (count) => `${count} changed relation files found so far`);
+  const progress = throttledPrinter<number>(context, (count) => `${count} changed relation files found so far`);
   const readPage = (cursor?: string) =>
     api.request('GET /projects/:project/branches/:branch/changes', {
       ...branchParams(branch),

@@ -3,7 +3,7 @@ import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatCount, formatTable } from '../../base/format.ts';
 
-export interface Told {
+export interface MergeLabels {
   readonly project?: string;
   readonly database?: string;
   readonly from: string;
@@ -31,7 +31,7 @@ export function fastForwardHint(into: string): string {
 }
 
 /** Suggests ways to resolve the conflicts. The hint omits `--rule` for `cherry-pick`, which lacks that option. */
-export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Told): string {
+export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: MergeLabels): string {
   const sides = new Set(answer.conflicts?.flatMap((conflict) => conflict.sides));
   const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
   const [side, otherSide] = (['ours', 'theirs'] as const).filter((each) => sides.has(each));
@@ -45,7 +45,7 @@ export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Tol
     : hint;
 }
 
-export function textOf(answer: MergeAnswer, told: Told): string {
+export function textOf(answer: MergeAnswer, told: MergeLabels): string {
   const { from, into, verb, preview, project, database } = told;
   const { schema_statements: statements, tables, conflicts, notes, remaining = 0 } = answer;
   const count = (value: number): string => (value === 0 ? '-' : String(value));
@@ -92,7 +92,7 @@ export function textOf(answer: MergeAnswer, told: Told): string {
   ].join('\n');
 }
 
-function headingOf(answer: MergeAnswer, { from, into, verb, preview }: Told): string {
+function headingOf(answer: MergeAnswer, { from, into, verb, preview }: MergeLabels): string {
   if (answer.fast_forward !== true)
     return preview ? `changes that would be applied to ${into}:` : DONE[verb](from, into);
   if (verb === 'undo') return `${preview ? 'would undo' : 'undid'} the fast-forward of ${into} to ${from}`;

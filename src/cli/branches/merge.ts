@@ -201,7 +201,7 @@ async function merge(
   more: Partial<MergeRequest>,
 ): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
-  const resolve = Object.fromEntries(options.resolve.map(parseSettlement));
+  const resolve = Object.fromEntries(options.resolve.map(parseResolution));
   // An undo uses a rules file only if it is named explicitly: a rule such as `theirs` would discard later writes.
   const { rulesFile: named = 'undo' in more ? false : undefined } = options;
   const file =
@@ -263,7 +263,7 @@ function parseWait(text: string): number {
   throw new InvalidArgumentError(`It must be a duration of ${MERGE_WAIT_MS_MIN}ms or more, in ms, s or min.`);
 }
 
-function parseSettlement(text: string): [string, Settlement] {
+function parseResolution(text: string): [string, Settlement] {
   const [, id, side] = /^([0-9a-f]+)=(.+)$/s.exec(text) ?? [];
   const invalid = `invalid --resolve ${JSON.stringify(text)}`;
   if (id === undefined) {

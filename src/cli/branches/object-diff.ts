@@ -8,7 +8,7 @@ import { formatTable } from '../../base/format.ts';
 const BY_NAME =
   'the branches have no common history: objects are compared by name, so a renamed object appears as removed and added';
 /** Attributes to show for an added or removed object, most informative first. Only the first one present is shown. */
-const TELLING = ['type', 'definition', 'privileges', 'values', 'version'];
+const SUMMARY_ATTRIBUTES = ['type', 'definition', 'privileges', 'values', 'version'];
 const VALUE_LENGTH_MAX = 60;
 
 export function objectsText({ knows_renames: knowsRenames, databases }: SchemaDifference): string {
@@ -56,8 +56,8 @@ function countsOf(parts: readonly ObjectDifference[]): string {
 
 function noteOn(object: ObjectDifference): string {
   const { former_name: formerName, former_schema_name: formerSchema, before = {}, after = {} } = object;
-  if (object.change === 'added') return tellingOf(after);
-  if (object.change === 'removed') return tellingOf(before);
+  if (object.change === 'added') return summaryOf(after);
+  if (object.change === 'removed') return summaryOf(before);
   const former = formerName && `was ${formerSchema === undefined ? '' : `${formerSchema}.`}${formerName}`;
   const changes = Object.keys(after).map((name) => {
     const [was, is] = [before[name], after[name]].map(valueText);
@@ -67,8 +67,8 @@ function noteOn(object: ObjectDifference): string {
   return [...(former === undefined ? [] : [former]), ...changes].join('; ');
 }
 
-function tellingOf(attributes: Attributes): string {
-  const name = TELLING.find((each) => attributes[each] !== undefined);
+function summaryOf(attributes: Attributes): string {
+  const name = SUMMARY_ATTRIBUTES.find((each) => attributes[each] !== undefined);
   return (name && valueText(attributes[name])) ?? '';
 }
 

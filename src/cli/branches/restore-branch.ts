@@ -16,7 +16,7 @@ import {
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
-import { type AskedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
+import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 interface RestoreOptions extends ProjectOptions {
@@ -86,7 +86,7 @@ export function resetCommand(context: CliContext): Command {
 
 interface Source {
   readonly branch: Branch;
-  readonly point: AskedPoint | undefined;
+  readonly point: RequestedPoint | undefined;
 }
 
 export function withBackupName(command: Command): Command {

@@ -9,7 +9,7 @@ import { type CliContext, openProject, type ProjectOptions, projectCommand, show
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { diffText } from '../../library/diff-text.ts';
-import { type AskedPoint, parsePoint, POINT_FORMS } from '../client/point.ts';
+import { type RequestedPoint, parsePoint, POINT_FORMS } from '../client/point.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 interface RowDiffOptions extends ProjectOptions {
@@ -84,7 +84,7 @@ export function rowDiffCommand(context: CliContext): Command {
     });
 }
 
-function pointOf(context: CliContext, text: string | undefined, option: string): AskedPoint | undefined {
+function pointOf(context: CliContext, text: string | undefined, option: string): RequestedPoint | undefined {
   return text === undefined ? undefined : parsePoint(text, context, option);
 }
 

@@ -1,9 +1,9 @@
 /** Point-in-time reads for commands: creates a temporary branch at the point, and deletes it afterwards. */
-import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
+import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { CliContext, ProjectScope } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
-import { parsePoint, type AskedPoint } from './point.ts';
+import { parsePoint, type RequestedPoint } from './point.ts';
 
 /** Expiration of a temporary branch, in case this process exits before deleting it. */
 const LIFETIME_MS = 24 * 60 * 60 * 1000;
@@ -31,7 +31,7 @@ export async function withTemporaryBranch<T>(
   context: CliContext,
   { api, project }: ProjectScope,
   branch: Branch,
-  point: AskedPoint | undefined,
+  point: RequestedPoint | undefined,
   use: (branchId: string, readOnlyId: string) => Promise<T>,
 ): Promise<T> {
   // A child branch cannot expire later than its parent.
@@ -44,7 +44,7 @@ export async function withTemporaryBranch<T>(
         ...(point && { [`parent_${point.kind}`]: point.value }),
         expires_at: new Date(expiresMs).toISOString(),
       },
-      endpoints: [{ type: 'read_write' }, { type: 'read_only', settings: PAST_SETTINGS }],
+      endpoints: [{ type: 'read_write' }, { type: 'read_only', settings: POINT_IN_TIME_SETTINGS }],
     },
   });
   try {

@@ -5,10 +5,10 @@
 import { Command, Option } from 'commander';
 import type { Project } from '../../api/v2/projects.ts';
 import { currentProject } from './current-project.ts';
-import { type SelectedPlatform, selectPlatform, type Surroundings } from './platform.ts';
+import { type SelectedPlatform, selectPlatform, type CliEnvironment } from './platform.ts';
 import { type CommandHelp, helpText } from './help.ts';
 
-export interface CliContext extends Surroundings {
+export interface CliContext extends CliEnvironment {
   /** Prints one or more complete lines. `text` has no trailing newline. */
   readonly print: (text: string) => void;
   readonly printError: (text: string) => void;

@@ -7,7 +7,7 @@ import type { Project } from '../../api/v2/projects.ts';
 import { findProject, label, listProjects, quote } from './entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findUpwards } from './find-upwards.ts';
-import type { PlatformClient, Surroundings } from './platform.ts';
+import type { PlatformClient, CliEnvironment } from './platform.ts';
 
 export const CURRENT_PROJECT_FILE = '.strata-project';
 
@@ -19,7 +19,7 @@ export interface CurrentProject {
 
 /** Selects the project from `named`, else STRATA_PROJECT, else the `strata use` file, else the only project. */
 export async function currentProject(
-  { environment, directory = process.cwd() }: Surroundings,
+  { environment, directory = process.cwd() }: CliEnvironment,
   api: PlatformClient,
   named: string | undefined,
 ): Promise<CurrentProject> {

@@ -117,13 +117,13 @@ export function findBranch(branches: readonly Branch[], wanted: string | undefin
 /** Returns a suffix such as `, did you mean "dev"?` if one of `names` is within a small edit distance of `wanted`. */
 function nearest(wanted: string, names: readonly string[]): string {
   const limit = Math.min(3, Math.ceil(wanted.length / 3));
-  const distances = names.map((name) => ({ name, distance: distanceOf(wanted.toLowerCase(), name.toLowerCase()) }));
+  const distances = names.map((name) => ({ name, distance: editDistance(wanted.toLowerCase(), name.toLowerCase()) }));
   const [best] = distances.filter(({ distance }) => distance <= limit).toSorted((a, b) => a.distance - b.distance);
   return best === undefined ? '' : `, did you mean ${quote(best.name)}?`;
 }
 
 /** Edit distance, counting insertions, deletions, substitutions and transpositions of adjacent characters. */
-function distanceOf(from: string, to: string): number {
+function editDistance(from: string, to: string): number {
   const rows = [Array.from({ length: to.length + 1 }, (_, column) => column)];
   for (let row = 1; row <= from.length; row++) {
     const above = rows[row - 1]!;

@@ -10,7 +10,7 @@ export interface HttpRequest {
   readonly signal: AbortSignal;
 }
 
-export interface HttpAnswer {
+export interface HttpResponse {
   readonly status: number;
   readonly contentType: string | undefined;
   readonly text: string;
@@ -18,7 +18,7 @@ export interface HttpAnswer {
   readonly bytes?: Buffer;
 }
 
-export async function sendRequest(url: string, options: HttpRequest): Promise<HttpAnswer> {
+export async function sendRequest(url: string, options: HttpRequest): Promise<HttpResponse> {
   const answer = await openRequest(url, options);
   const head = { status: answer.statusCode ?? 0, contentType: answer.headers['content-type'] };
   if (head.contentType === 'application/octet-stream') return { ...head, text: '', bytes: await buffer(answer) };

@@ -19,7 +19,7 @@ import { StrataError } from '../../base/errors.ts';
 import { isLoopback } from '../../base/net/addresses.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { findUpwards } from './find-upwards.ts';
-import { type HttpAnswer, openRequest, sendRequest } from './http-request.ts';
+import { type HttpResponse, openRequest, sendRequest } from './http-request.ts';
 
 /** A request without `timeoutMs` fails only after the platform has not responded to progress polls for this long. */
 const SILENCE_MS = 60_000;
@@ -30,7 +30,7 @@ const DEFAULT_DATA_DIRECTORY = '.strata';
 /**
  * The environment and working directory, from which a command finds its platform and project if no option names them.
  */
-export interface Surroundings {
+export interface CliEnvironment {
   readonly environment: NodeJS.ProcessEnv;
   /** The working directory. Defaults to this process's working directory. */
   readonly directory?: string;
@@ -47,7 +47,7 @@ export interface RunningPlatform {
 export type SelectedPlatform = Pick<RunningPlatform, 'api'> & Partial<RunningPlatform>;
 
 /** Selects the platform from `--data-dir`, else STRATA_API_URL, else `findDataDirectory`. */
-export function selectPlatform(dataDir: string | undefined, surroundings: Surroundings): SelectedPlatform {
+export function selectPlatform(dataDir: string | undefined, surroundings: CliEnvironment): SelectedPlatform {
   const api = dataDir === undefined ? remoteApi(surroundings.environment) : undefined;
   return api === undefined ? findPlatform(findDataDirectory(dataDir, surroundings)) : { api };
 }
@@ -84,7 +84,7 @@ export function chooseDataDirectory(option: string | undefined, environment: Nod
  */
 export function findDataDirectory(
   option: string | undefined,
-  { directory = process.cwd(), environment }: Surroundings,
+  { directory = process.cwd(), environment }: CliEnvironment,
 ): string {
   if (option !== undefined || environment['STRATA_DATA_DIR']) return chooseDataDirectory(option, environment);
   const near = findUpwards(directory, DEFAULT_DATA_DIRECTORY);
@@ -210,7 +210,7 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     throw this.#refusal(answer);
   }
 
-  #refusal(answer: HttpAnswer): CliError {
+  #refusal(answer: HttpResponse): CliError {
     const { status } = answer;
     const content = parsed<Partial<ErrorResponse>>(answer.text);
     if (typeof content !== 'object' || content === null || status < 300) return this.#notOurs(answer);
@@ -248,14 +248,14 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     });
   }
 
-  #notOurs({ status, contentType = 'without a content type' }: HttpAnswer): CliError {
+  #notOurs({ status, contentType = 'without a content type' }: HttpResponse): CliError {
     const what = `${status}, ${contentType}`;
     return new CliError(
       `${this.origin} did not return a Strata response (${what}): is another program listening on its port?`,
     );
   }
 
-  async #send({ method, path, body }: EncodedRequest, timeoutMs?: number): Promise<HttpAnswer> {
+  async #send({ method, path, body }: EncodedRequest, timeoutMs?: number): Promise<HttpResponse> {
     const id = crypto.randomUUID();
     const headers = {
       authorization: `Bearer ${this.#key}`,

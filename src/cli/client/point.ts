@@ -7,7 +7,7 @@ import { CliError } from '../../base/cli-error.ts';
 /** Help text that lists the accepted forms of a point. */
 export const POINT_FORMS = `an LSN (0/16B3748) or a time (${TIME_FORMS})`;
 
-export interface AskedPoint {
+export interface RequestedPoint {
   /** The kind of point. The value is also the name of the API parameter, sometimes after a prefix such as `parent_`. */
   readonly kind: 'lsn' | 'timestamp';
   /** The LSN or timestamp in the API's format. */
@@ -22,7 +22,7 @@ export interface AskedPoint {
 const LSN = /^[\s'"]*([0-9A-F]{1,8}\/[0-9A-F]{1,8})[\s'"]*$/i;
 
 /** Parses an LSN or a time. `what` names the option or argument in error messages. */
-export function parsePoint(text: string, { now }: Pick<CliContext, 'now'>, what = '--at'): AskedPoint {
+export function parsePoint(text: string, { now }: Pick<CliContext, 'now'>, what = '--at'): RequestedPoint {
   const lsn = LSN.exec(text)?.[1];
   if (lsn !== undefined) return { kind: 'lsn', value: lsn };
   try {
@@ -48,6 +48,9 @@ export function parseTime(text: string, { now }: Pick<CliContext, 'now'>, what: 
 }
 
 /** Returns the output field that echoes a parsed time, or no field for an LSN. */
-export function timeFields(point: AskedPoint | undefined, name = 'time'): (readonly [name: string, value: string])[] {
+export function timeFields(
+  point: RequestedPoint | undefined,
+  name = 'time',
+): (readonly [name: string, value: string])[] {
   return point?.shownTime === undefined ? [] : [[name, point.shownTime]];
 }

@@ -10,7 +10,7 @@ export interface ByteProgress {
 }
 
 /** Returns a callback that prints `describe(progress)` at most once per `PROGRESS_INTERVAL_MS`. */
-export function occasionally<T>(
+export function throttledPrinter<T>(
   context: CliContext,
   describe: (progress: T, elapsedMs: number) => string,
 ): (progress: T) => void {
@@ -26,7 +26,7 @@ export function occasionally<T>(
 
 /** Returns a callback that prints progress such as `45 %, 1.20 GB of 2.70 GB, 310 MB/s`. */
 export function byteProgressPrinter(context: CliContext): (progress: ByteProgress) => void {
-  return occasionally<ByteProgress>(context, ({ doneBytes, totalBytes }, elapsedMs) => {
+  return throttledPrinter<ByteProgress>(context, ({ doneBytes, totalBytes }, elapsedMs) => {
     const percent = Math.floor((100 * doneBytes) / Math.max(totalBytes, 1));
     const speed = formatBytes((doneBytes / Math.max(elapsedMs, 1)) * 1000);
     return `${percent} %, ${formatBytes(doneBytes)} of ${formatBytes(totalBytes)}, ${speed}/s`;

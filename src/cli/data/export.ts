@@ -6,7 +6,7 @@ import type { Command } from 'commander';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
-import { type AskedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
+import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -119,7 +119,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
     });
 }
 
-function askedPoint(context: CliContext, { lsn, at }: ExportOptions): AskedPoint | undefined {
+function askedPoint(context: CliContext, { lsn, at }: ExportOptions): RequestedPoint | undefined {
   if (lsn !== undefined && at !== undefined) {
     throw new CliError('--lsn and --at cannot be used together', 2);
   }

@@ -17,7 +17,7 @@ import { report } from './import-report.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
 import { assertEmpty, openDatabase, openTarget, type Target } from './import-target.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
-import { occasionally } from '../client/progress.ts';
+import { throttledPrinter } from '../client/progress.ts';
 import { looksLikeConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { openServerSource } from '../../pg-tools/source/server-source.ts';
 
@@ -56,7 +56,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       await withClient(target.uri, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
       report(context, options, { target, source, database, restored, bytes, durationMs: context.now() - startedMs });
     } catch (error) {
-      throw await undone(platform, options, target, error);
+      throw await cleanUpFailedImport(platform, options, target, error);
     }
   } finally {
     process.off('SIGINT', onSignal);
@@ -77,7 +77,7 @@ async function copy(
   encoding: string,
   signal: AbortSignal,
 ): Promise<{ restored: Restored; bytes: number }> {
-  const print = occasionally<Progress>(context, (at, elapsedMs) => progressLine(source, at, elapsedMs));
+  const print = throttledPrinter<Progress>(context, (at, elapsedMs) => progressLine(source, at, elapsedMs));
   let progress: Progress = { bytes: 0, table: '', tableCount: 0 };
   const advance = (by: Partial<Progress>): void => print((progress = { ...progress, ...by }));
   const script = async function* (): AsyncGenerator<Buffer> {
@@ -110,7 +110,7 @@ function progressLine(source: ImportSource, { bytes, table, tableCount }: Progre
  * Cleans up after a failed import, and returns the error to report. Deletes a newly created project unless `--keep` is
  * set.
  */
-async function undone(
+async function cleanUpFailedImport(
   platform: SelectedPlatform,
   options: ImportOptions,
   { project, isNew }: Target,

@@ -10,7 +10,7 @@ import {
   type PropertyStatement,
   propertiesOf,
 } from '../../pg-tools/database-properties.ts';
-import { makeLike, textDifferences } from '../../pg-tools/database-text.ts';
+import { recreateLike, textDifferences } from '../../pg-tools/database-text.ts';
 import { findBranch, listBranches, quote } from '../client/entities.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -155,7 +155,7 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
     const { encoding } = await connect(name, propertiesOf);
     return { encoding, notes: [], refused: [], finish: async () => {} };
   }
-  const here = isNew ? await makeLike(there, { name, connect }) : await connect(name, propertiesOf);
+  const here = isNew ? await recreateLike(there, { name, connect }) : await connect(name, propertiesOf);
   const different = differentStatements(there, here, name);
   const notes = textDifferences(there, here);
   const refused: RestoreError[] = [];

@@ -11,7 +11,7 @@ import {
   projectCommand,
   show,
 } from '../client/context.ts';
-import { PAST_OPTIONS } from '../../api/settings/read-only-settings.ts';
+import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { withBranchAt } from '../client/branch-at.ts';
 import { waitFor } from './operations.ts';
 import { findBranch, listBranches, listEndpoints } from '../client/entities.ts';
@@ -92,7 +92,8 @@ export function psqlCommand(
       const open = async (target: string | undefined): Promise<void> => {
         // Pass the connection in the environment, because every user of the machine can read a process's arguments.
         const environment = psqlEnvironment(await connectionUri(scope, target, options), context.environment);
-        if (options.at !== undefined) environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${PAST_OPTIONS}`.trim();
+        if (options.at !== undefined)
+          environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${POINT_IN_TIME_OPTIONS}`.trim();
         const code = await context.runProgram('psql', psqlArguments, environment);
         setExitCode(code ?? (await runOwnShell(environment)));
       };

@@ -1,6 +1,6 @@
 /** Parses the subset of psql's arguments that the built-in shell supports. Other options are rejected by name. */
 import { parseArgs } from 'node:util';
-import { notHere } from './errors.ts';
+import { unsupportedError } from './errors.ts';
 
 export interface ShellArguments {
   /** The actions from `-c`, `-f`, `-l` and `-?`, in command-line order. */
@@ -73,7 +73,7 @@ export function parseShellArguments(args: readonly string[]): ShellArguments {
     if (token.kind === 'positional') positionals.push(token.value);
     if (token.kind !== 'option') continue;
     const { name, rawName, value = '' } = token;
-    if (!Object.hasOwn(OPTIONS, name)) throw notHere(`psql's option ${rawName}`);
+    if (!Object.hasOwn(OPTIONS, name)) throw unsupportedError(`psql's option ${rawName}`);
     const takesValue = OPTIONS[name as keyof typeof OPTIONS].type === 'string';
     if (takesValue && token.value === undefined) throw new Error(`option ${rawName} requires an argument`);
     const printOption = PRINT_OPTIONS[name];

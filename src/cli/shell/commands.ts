@@ -3,7 +3,7 @@ import { dirname, resolve } from 'node:path';
 import { commandWords, splitCommand } from './command-words.ts';
 import { connectionError, withDatabase } from './connection.ts';
 import { copyCommand } from './copy-command.ts';
-import { notHere } from './errors.ts';
+import { unsupportedError } from './errors.ts';
 import type { QueryBuffer } from '../../postgres/query-buffer.ts';
 import type { ShellSession } from './session.ts';
 import { setOption, setVariable, toggled } from './settings.ts';
@@ -44,7 +44,7 @@ export async function runCommand(
     const isFine = await findAction(name)({ session, buffer, words, written, include });
     return { outcome: isFine ? 'done' : 'failed', rest };
   } catch (error) {
-    session.complain(error instanceof Error ? error.message : String(error));
+    session.printError(error instanceof Error ? error.message : String(error));
     return { outcome: 'failed', rest };
   }
 }
@@ -52,7 +52,7 @@ export async function runCommand(
 function findAction(name: string): Action {
   const action = COMMANDS[name];
   if (action !== undefined) return action;
-  if (!DESCRIBES.test(name)) throw notHere(`the command \\${name} (\\? lists the supported commands)`);
+  if (!DESCRIBES.test(name)) throw unsupportedError(`the command \\${name} (\\? lists the supported commands)`);
   return async ({ session, written }) => {
     const { runDescribe } = await import('./describe.ts'); // Imported lazily, because the module is large.
     return runDescribe(session, `\\${name === 'help' ? 'h' : name} ${written}`.trim());
@@ -200,11 +200,11 @@ async function reconnect({ session, words }: Call): Promise<boolean> {
   } catch (error) {
     const why = connectionError(error, target);
     if (session.isInteractive) {
-      session.complain(`${why}\nPrevious connection kept`);
+      session.printError(`${why}\nPrevious connection kept`);
     } else {
       // Disconnect, so that the rest of the script does not run against the previous database.
       await session.close();
-      session.complain(`\\connect: ${why}`);
+      session.printError(`\\connect: ${why}`);
     }
     return false;
   }
@@ -215,7 +215,7 @@ async function reconnect({ session, words }: Call): Promise<boolean> {
 function setVariables(session: ShellSession, { rows, columns = [] }: CommandResult, prefix: string): boolean {
   const [row] = rows;
   if (row === undefined || rows.length > 1) {
-    session.complain(`${row === undefined ? 'no rows' : 'more than one row'} returned for \\gset`);
+    session.printError(`${row === undefined ? 'no rows' : 'more than one row'} returned for \\gset`);
     return false;
   }
   for (const [column, { name }] of columns.entries()) {

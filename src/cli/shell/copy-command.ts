@@ -1,6 +1,6 @@
 /** `\copy`: COPY to or from a file on the client. */
 import { createReadStream } from 'node:fs';
-import { fileError, notHere } from './errors.ts';
+import { fileError, unsupportedError } from './errors.ts';
 import { openFile, type ShellSession } from './session.ts';
 import { StreamLines } from './source-lines.ts';
 
@@ -11,7 +11,7 @@ export async function copyCommand(session: ShellSession, written: string): Promi
   const match = FORM.exec(written);
   if (match === null) throw new Error(`\\copy: parse error; use \\copy TABLE FROM 'FILE' or \\copy (QUERY) TO 'FILE'`);
   const [, what, direction, place, options] = match;
-  if (/^program$/i.test(place!)) throw notHere('\\copy with a program');
+  if (/^program$/i.test(place!)) throw unsupportedError('\\copy with a program');
   const isFrom = direction!.toLowerCase() === 'from';
   const isStandard = /^p?std(?:in|out)$/i.test(place!);
   const path = place!.startsWith("'") ? place!.slice(1, -1).replaceAll("''", "'") : place!;

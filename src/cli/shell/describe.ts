@@ -21,7 +21,7 @@ interface DescribedTable {
 const PRINTS_TEXT = /^\\(?:s[fv]|h)/;
 /** Prefix of the output with which `-E` echoes each query that a command runs. */
 const HIDDEN_QUERY = '/******** QUERY';
-const FORGOTTEN = /^Note: expanded output using x is not supported$/;
+const IGNORED_NOTE = /^Note: expanded output using x is not supported$/;
 
 /** Runs a describe command and resolves to whether it succeeded. `command` includes the backslash and the arguments. */
 export async function runDescribe(session: ShellSession, command: string): Promise<boolean> {
@@ -31,9 +31,9 @@ export async function runDescribe(session: ShellSession, command: string): Promi
       printDescribed(session, item as unknown as DescribedTable);
     } else if (item.startsWith(HIDDEN_QUERY) || (PRINTS_TEXT.test(command) && !item.startsWith('ERROR:  '))) {
       session.output.write(item.endsWith('\n') ? item : `${item}\n`);
-    } else if (!FORGOTTEN.test(item)) {
+    } else if (!IGNORED_NOTE.test(item)) {
       isFine = false;
-      session.complain(item);
+      session.printError(item);
     }
   };
   const query = async (sql: string): Promise<object> => {

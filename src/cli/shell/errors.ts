@@ -2,7 +2,7 @@
 import { getSystemErrorMessage } from 'node:util';
 
 /** Returns the error for a psql feature that the built-in shell does not support. */
-export function notHere(what: string): Error {
+export function unsupportedError(what: string): Error {
   return new Error(
     `the built-in shell does not support ${what}: install psql (Debian: "apt install postgresql-client")`,
   );

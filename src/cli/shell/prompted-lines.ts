@@ -2,7 +2,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { createInterface, type Interface } from 'node:readline';
-import { stateFolder } from '../../base/disk/state-folder.ts';
+import { stateDirectory } from '../../base/disk/state-folder.ts';
 import type { Draft, SourceLines } from './source-lines.ts';
 
 const HISTORY_SIZE = 1000;
@@ -22,7 +22,7 @@ export class PromptedLines implements SourceLines {
   constructor(input: NodeJS.ReadableStream, output: NodeJS.WritableStream, environment: NodeJS.ProcessEnv) {
     this.#input = input;
     this.#output = output;
-    this.#historyFile = environment['PSQL_HISTORY'] || join(stateFolder(environment), 'psql_history');
+    this.#historyFile = environment['PSQL_HISTORY'] || join(stateDirectory(environment), 'psql_history');
   }
 
   next(draft: Draft): Promise<string | undefined> {

@@ -80,7 +80,7 @@ export async function runFileForCode(session: ShellSession, path: string, prefix
     return await runScript(session, new StreamLines(file), path);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
-    session.complain(`${prefix}${fileError(error).message}`);
+    session.printError(`${prefix}${fileError(error).message}`);
     return EXIT.failed;
   } finally {
     file.destroy();

@@ -5,7 +5,7 @@
 import { closeSync, openSync, writeFileSync } from 'node:fs';
 import type { Client } from 'pg';
 import { type ConnectionTarget, cancelStatement, openConnection } from './connection.ts';
-import { fileError, notHere } from './errors.ts';
+import { fileError, unsupportedError } from './errors.ts';
 import { formatMessage, type ServerMessage, type Verbosity } from './server-message.ts';
 import type { SourceLines } from './source-lines.ts';
 import { type CommandResult, runStatement, type ShellOutput, type TransactionState } from './statement.ts';
@@ -151,7 +151,7 @@ export class ShellSession {
   /** Runs a string of SQL, prints its results, and resolves to whether it succeeded. */
   async run(text: string, options: StatementOptions = {}): Promise<boolean> {
     if (this.#client === undefined) {
-      this.complain('You are currently not connected to a database.');
+      this.printError('You are currently not connected to a database.');
       return false;
     }
     const startedMs = performance.now();
@@ -199,7 +199,7 @@ export class ShellSession {
   /** Redirects results to a file for `-o` and `\o`, or back to standard output if `path` is undefined. */
   redirect(path: string | undefined): true {
     this.closeOutput();
-    if (path?.startsWith('|') === true) throw notHere('output to a program');
+    if (path?.startsWith('|') === true) throw unsupportedError('output to a program');
     if (path !== undefined) this.output = openFile(path);
     return true;
   }
@@ -210,7 +210,7 @@ export class ShellSession {
   }
 
   /** Prints a client-side error, prefixed with the script position if there is one. */
-  complain(text: string): void {
+  printError(text: string): void {
     const place = this.#place();
     const isNamed = place === '' || text.startsWith('ERROR:');
     this.errors.write(`${place}${isNamed ? '' : 'error: '}${text}\n`);
@@ -230,7 +230,7 @@ export class ShellSession {
     this.errors.write(`${this.#place()}server closed the connection unexpectedly\n\t${why}\n`);
     if (!this.isInteractive) {
       this.isLost = true;
-      return this.complain('connection to server was lost');
+      return this.printError('connection to server was lost');
     }
     this.errors.write('The connection to the server was lost. Attempting reset: ');
     try {

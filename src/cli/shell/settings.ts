@@ -1,5 +1,5 @@
 /** Shell settings: variables (`\set`, `-v`) and output options (`\pset`, `-P`). */
-import { notHere } from './errors.ts';
+import { unsupportedError } from './errors.ts';
 import type { ShellSession } from './session.ts';
 
 const ON = /^(?:on|true|yes|1)$/i;
@@ -31,7 +31,7 @@ const FORMATS = ['aligned', 'csv', 'unaligned'] as const;
 
 export function setVariable(session: ShellSession, name: string, value: string): true {
   if (!/^[\w\u0080-\uffff]+$/.test(name)) throw new Error(`invalid variable name: "${name}"`);
-  if (UNKNOWN_VARIABLES[name]?.test(value) === false) throw notHere(`${name}=${value}`);
+  if (UNKNOWN_VARIABLES[name]?.test(value) === false) throw unsupportedError(`${name}=${value}`);
   session.variables.set(name, value);
   return true;
 }
@@ -52,7 +52,7 @@ export function setOption(session: ShellSession, given: string, value: string | 
     return session.isQuiet || session.print(text);
   };
   if (name in SWITCHES) {
-    if (value === 'auto') throw notHere(`\\pset ${name} auto`);
+    if (value === 'auto') throw unsupportedError(`\\pset ${name} auto`);
     const [key, title] = SWITCHES[name as keyof typeof SWITCHES];
     const isOn = toggled(value, style[key]);
     return set({ [key]: isOn }, `${title} is ${isOn ? 'on' : 'off'}.`);
@@ -64,14 +64,14 @@ export function setOption(session: ShellSession, given: string, value: string | 
   }
   if (name === 'border') {
     const border = value === undefined ? style.border : ([0, 1, 2] as const).find((each) => String(each) === value);
-    if (border === undefined) throw notHere(`\\pset border ${value}`);
+    if (border === undefined) throw unsupportedError(`\\pset border ${value}`);
     return set({ border }, `Border style is ${border}.`);
   }
   if (name === 'format') {
     const format = value === undefined ? style.format : FORMATS.find((each) => each.startsWith(value));
-    if (format === undefined) throw notHere(`\\pset format ${value}`);
+    if (format === undefined) throw unsupportedError(`\\pset format ${value}`);
     return set({ format }, `Output format is ${format}.`);
   }
   if (name === 'pager') return true; // Ignored: this shell has no pager.
-  throw notHere(`\\pset ${name}`);
+  throw unsupportedError(`\\pset ${name}`);
 }

@@ -6,9 +6,9 @@ export interface Line {
 }
 
 const ASCII = /^[\x20-\x7e]*$/;
-const TAKES_NONE = /^[\p{Mn}\p{Me}\p{Cf}]$/u;
+const ZERO_WIDTH = /^[\p{Mn}\p{Me}\p{Cf}]$/u;
 /** Double-width characters: CJK, full-width forms and emoji, except the regional indicators that form flags. */
-const TAKES_TWO = new RegExp(
+const DOUBLE_WIDTH = new RegExp(
   String.raw`^(?![\u{1f1e6}-\u{1f1ff}\u303f])[\u1100-\u115f\u2329\u232a\u2e80-\ua4cf\ua960-\ua97f\uac00-\ud7a3` +
     String.raw`\uf900-\ufaff\ufe10-\ufe19\ufe30-\ufe6f\uff01-\uff60\uffe0-\uffe6\u{16fe0}-\u{18dff}` +
     String.raw`\u{1aff0}-\u{1b2ff}\u{1f200}-\u{1f2ff}\u{20000}-\u{3fffd}\p{Emoji_Presentation}]`,
@@ -21,7 +21,7 @@ const TAB_WIDTH = 8;
 export function textWidth(text: string): number {
   if (ASCII.test(text)) return text.length;
   let width = 0;
-  for (const char of text) width += TAKES_NONE.test(char) ? 0 : TAKES_TWO.test(char) ? 2 : 1;
+  for (const char of text) width += ZERO_WIDTH.test(char) ? 0 : DOUBLE_WIDTH.test(char) ? 2 : 1;
   return width;
 }
 

@@ -50,7 +50,7 @@ export interface AgentPool {
 }
 
 /** A compute that the control plane has assigned to an agent, including one that is starting or stopping. */
-export interface Given extends Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'> {
+export interface AssignedCompute extends Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'> {
   /** True for a compute that has no clients and serves a diff or merge. */
   readonly isHidden: boolean;
 }
@@ -82,7 +82,7 @@ export class ComputeTable {
   readonly #entries = new WatchedMap<Entry>(() => this.#forgetViews());
   readonly #changes = new WatchedMap<Change>(() => this.#forgetViews());
   #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
-  #givenByAgent: Map<ClusterNode, Given[]> | undefined;
+  #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
   readonly #lanes = new Lanes();
   /** Each agent's last response to a start or stop. A report numbered up to that response's `sequence` is stale. */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
@@ -135,13 +135,13 @@ export class ComputeTable {
     return link.nodes('agent').find((node) => node.name === name);
   }
 
-  givenTo(node: ClusterNode): readonly Given[] {
+  givenTo(node: ClusterNode): readonly AssignedCompute[] {
     return this.givenByAgent().get(node) ?? [];
   }
 
-  givenByAgent(): ReadonlyMap<ClusterNode, readonly Given[]> {
+  givenByAgent(): ReadonlyMap<ClusterNode, readonly AssignedCompute[]> {
     if (this.#givenByAgent !== undefined) return this.#givenByAgent;
-    const given = new Map<ClusterNode, Given[]>();
+    const given = new Map<ClusterNode, AssignedCompute[]>();
     const add = ({ node, projectId, tenantId, timelineId, spec }: Entry | Change, endpointId: string): void => {
       if (!given.has(node)) given.set(node, []);
       given.get(node)!.push({ endpointId, projectId, tenantId, timelineId, isHidden: spec?.hasNoClients === true });

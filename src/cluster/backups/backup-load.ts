@@ -15,7 +15,7 @@ import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
 import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
 import { listAll } from '../../object-store/object-store.ts';
-import { openObjectStore, withAbilities } from '../../object-store/open-object-store.ts';
+import { openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
 import { crc32OfFile } from '../../pageserver/remote/first-look.ts';
 import type { RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import { listIndexes, readIndex } from '../../pageserver/remote/timeline-objects.ts';
@@ -88,7 +88,7 @@ export class BackupLoad {
   async upload(url: string, settings: Settings): Promise<void> {
     await claimEmptyObjectStore(url, settings);
     this.#progress(`copying ${formatBytes(sizeOf(this.#indexes.values()))} to the object store`);
-    const store = await openObjectStore(await withAbilities(url));
+    const store = await openObjectStore(await withDetectedFeatures(url));
     const missing = new Set([...layersOf(this.#indexes.values()).map(({ name }) => name), ...this.#indexes.keys()]);
     for await (const { name } of listAll(store, '')) missing.delete(name);
     await forEachLimited(missing, OBJECTS_AT_A_TIME, (name) =>

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { choosePod, type ComputePod, type PodWishes, podsToDelete, resourcesFor } from './pod-decisions.ts';
+import { choosePod, type ComputePod, type PodPreferences, podsToDelete, resourcesFor } from './pod-decisions.ts';
 
 function pod(name: string, fields: Partial<ComputePod> = {}): ComputePod {
   return {
@@ -10,7 +10,7 @@ function pod(name: string, fields: Partial<ComputePod> = {}): ComputePod {
   };
 }
 
-const choose = (pods: ComputePod[], wishes: Partial<PodWishes> = {}) =>
+const choose = (pods: ComputePod[], wishes: Partial<PodPreferences> = {}) =>
   choosePod(pods, { projectId: 'shop', isHidden: false, ...wishes })?.name;
 const own = (name: string, fields: Partial<ComputePod> = {}) => pod(name, { projectId: 'shop', ...fields });
 

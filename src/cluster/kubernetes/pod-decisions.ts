@@ -26,7 +26,7 @@ export interface ComputePod {
   readonly unusedMs: number;
 }
 
-export interface PodWishes {
+export interface PodPreferences {
   readonly projectId: string;
   readonly isHidden: boolean;
   /** The pod that ran the endpoint last. */
@@ -48,7 +48,7 @@ export interface DeletionFacts {
 /** Time for the endpoint of one outdated pod to wake again, before the next one is stopped. */
 const RESTART_PAUSE_MS = 10_000;
 /** A spare is deleted after being down for this long. Its Deployment would wait minutes for a lost host. */
-const SPARE_PATIENCE_MS = 10_000;
+const SPARE_DOWN_TIMEOUT_MS = 10_000;
 
 /**
  * Extra memory for the agent process. It also keeps the limit above the request, because Kubernetes rejects a resize
@@ -59,7 +59,7 @@ const AGENT_MEMORY_MB = 128;
 /**
  * Chooses the pod for a compute, never one of another project. Returns undefined if the compute must wait for a spare.
  */
-export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
+export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodPreferences): T | undefined {
   const { projectId, isHidden, preferred, avoidedHost, shardHosts = [] } = wishes;
   const isFree = (pod: T): boolean => pod.endpointCount === 0 && (pod.hiddenCount === 0 || (isHidden && pod.hasRoom));
   let chosen: readonly T[] = pods.filter(
@@ -81,7 +81,7 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodW
 export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: DeletionFacts): T[] {
   const live = pods.filter(({ isRetired }) => !isRetired);
   const unused = live.filter((pod) => {
-    if (pod.projectId === null) return pod.state === 'down' && pod.unusedMs >= SPARE_PATIENCE_MS;
+    if (pod.projectId === null) return pod.state === 'down' && pod.unusedMs >= SPARE_DOWN_TIMEOUT_MS;
     return !isInUse(pod) && (pod.isOutdated || facts.isStarved || pod.unusedMs >= facts.lingerMs);
   });
   const hasNewSpare = live.some((pod) => pod.projectId === null && pod.state === 'up' && !pod.isOutdated);

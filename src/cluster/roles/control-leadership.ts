@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
-import { awaitVacancy, type PostgresLocation, signalLife } from '../../control/state/leadership.ts';
+import { awaitVacancy, type PostgresLocation, sendHeartbeat } from '../../control/state/leadership.ts';
 import { IN_USE } from '../../control/state/state-database.ts';
 import type { State } from '../../control/state/state.ts';
 import type { LinkServer } from '../link/link-server.ts';
@@ -50,7 +50,7 @@ export async function keepLeading(
   let hadMajority = false;
   for (;;) {
     await sleep(HEARTBEAT_MS, undefined, { signal: closing.signal });
-    const hasStandby = signalLife(state, location);
+    const hasStandby = sendHeartbeat(state, location);
     const members = link.safekeeperGroups.flatMap(({ configuration }) => configuration.members);
     const nodes = new Map(link.nodes('safekeeper').map((node) => [node.row.number, node]));
     const silentTicks = members.map((id) => nodes.get(id)?.silentTicks ?? Infinity);

@@ -19,7 +19,7 @@ import { sealWal } from '../../compute/wal/seal.ts';
 import { db } from '../../control/state/query.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
-import { WalHealer } from '../../orchestration/quorum/wal-healer.ts';
+import { WalRepairer } from '../../orchestration/quorum/wal-healer.ts';
 import { ClusterStorage } from '../../orchestration/storage/storage.ts';
 import type { AgentStorage } from '../agents/agent-storage.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
@@ -81,9 +81,9 @@ export function connectStorage(
     announce: (route) => announce(table, route),
   });
   const pageserver = pageservers.client;
-  const healers = new Map<SafekeeperGroup, WalHealer>();
+  const healers = new Map<SafekeeperGroup, WalRepairer>();
   const onGroup = (group: SafekeeperGroup): void => {
-    const healer = new WalHealer({ safekeepers: group, pageserver, token, log });
+    const healer = new WalRepairer({ safekeepers: group, pageserver, token, log });
     healers.set(group, healer);
     cleanup.add(() => healer.close());
   };
@@ -119,7 +119,7 @@ export function connectStorage(
     beginLoadedWal: () =>
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
     startHealing: () => {
-      for (const healer of healers.values()) void healer.healSoon();
+      for (const healer of healers.values()) void healer.repairSoon();
       const isInUse = (timelineId: string): boolean => state.has(liveBranchOf(timelineId));
       const watch = (node: ClusterNode): void => void watchCatchUp(node, { safekeepers, token, isInUse });
       link
@@ -130,7 +130,7 @@ export function connectStorage(
         if (node.row.role !== 'safekeeper') return;
         watch(node);
         const group = safekeepers.groupWith(node.row.number);
-        if (group !== undefined) void healers.get(group)!.healSoon();
+        if (group !== undefined) void healers.get(group)!.repairSoon();
       });
     },
   };

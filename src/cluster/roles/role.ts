@@ -7,7 +7,7 @@ import { StrataError } from '../../base/errors.ts';
 import { createLog, type Logger } from '../../base/log.ts';
 import { listen } from '../../base/net/rpc.ts';
 import type { Cleanup } from '../../base/process/cleanup.ts';
-import type { Resting } from '../../base/process/resting.ts';
+import type { IdleHooks } from '../../base/process/resting.ts';
 import { type UnixUser, unprivilegedUser } from '../../compute/process/installation.ts';
 import { openPlatformDirectory, type PlatformDirectory } from '../../orchestration/host/platform-directory.ts';
 import { formatAddress } from '../link/protocol.ts';
@@ -25,7 +25,7 @@ export interface RoleContext {
 export interface RunningRole {
   /** Rejects when the role cannot continue. */
   readonly failed?: Promise<never>;
-  readonly resting?: Resting;
+  readonly resting?: IdleHooks;
   /** The role's readiness check. If absent, the role is always ready once it has started. */
   readonly isReady?: () => boolean;
   /** Runs when the role is asked to stop, before its cleanup. */

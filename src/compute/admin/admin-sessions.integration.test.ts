@@ -56,7 +56,7 @@ test('concurrent users of the shared admin session never overlap their queries',
 
 test('concurrent queries run in call order, and a failure does not affect the next query', async (context) => {
   const overlaps = recordOverlaps(context);
-  const client = await openSessions(context).kept();
+  const client = await openSessions(context).shared();
   const [, , , { rows }] = await Promise.all([
     client.query('CREATE TEMP TABLE numbers (n int)'),
     assert.rejects(client.query('SELECT 1 / 0'), { code: '22012' }),
@@ -69,7 +69,7 @@ test('concurrent queries run in call order, and a failure does not affect the ne
 
 test('queued queries fail if the shared admin session is lost, and later ones reconnect', async (context) => {
   const sessions = openSessions(context);
-  const client = await sessions.kept();
+  const client = await sessions.shared();
   const ended = new Promise((resolve) => client.once('end', resolve));
   await Promise.all([
     assert.rejects(client.query('SELECT pg_terminate_backend(pg_backend_pid())'), { code: '57P01' }),
@@ -78,7 +78,7 @@ test('queued queries fail if the shared admin session is lost, and later ones re
     ended,
   ]);
   await assert.rejects(client.query('SELECT 3'), /not queryable/);
-  assert.notEqual(await sessions.kept(), client);
+  assert.notEqual(await sessions.shared(), client);
 });
 
 test('a query that times out while it waits for its session is never sent', async (context) => {

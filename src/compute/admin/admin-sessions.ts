@@ -70,7 +70,7 @@ export class AdminSessions {
   }
 
   /** Returns the shared long-lived session, and reconnects if it was lost. */
-  async kept(): Promise<Client> {
+  async shared(): Promise<Client> {
     return (await this.#monitoring()).client;
   }
 
@@ -89,15 +89,15 @@ export class AdminSessions {
   }
 
   async statistics(): Promise<PostgresStatistics> {
-    return readStatistics(await this.kept());
+    return readStatistics(await this.shared());
   }
 
   async catalog(): Promise<ClusterCatalog> {
-    return readCatalog(await this.kept());
+    return readCatalog(await this.shared());
   }
 
   async roleLogin(user: string, database: string): Promise<RoleLogin> {
-    return readRoleLogin(await this.kept(), user, database);
+    return readRoleLogin(await this.shared(), user, database);
   }
 
   /**
@@ -105,7 +105,7 @@ export class AdminSessions {
    * Subscribers later reconnect and resume.
    */
   async endSubscribers(): Promise<void> {
-    const client = await this.kept();
+    const client = await this.shared();
     await client.query('SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE usesysid <> 10');
   }
 

@@ -116,11 +116,11 @@ export async function createFirstDatabase(client: Client): Promise<void> {
 }
 
 /** The options that follow `CREATE ROLE … LOGIN` for a project owner. */
-export const OWNER_RIGHTS = `CREATEDB CREATEROLE BYPASSRLS IN ROLE ${OWNER_GROUP}`;
+export const OWNER_ROLE_OPTIONS = `CREATEDB CREATEROLE BYPASSRLS IN ROLE ${OWNER_GROUP}`;
 
 export async function createOwner(client: Client, { name, scramVerifier }: RoleSpec): Promise<void> {
   const password = escapeLiteral(scramVerifier);
-  await client.query(`CREATE ROLE ${escapeIdentifier(name)} LOGIN ${OWNER_RIGHTS} PASSWORD ${password}`);
+  await client.query(`CREATE ROLE ${escapeIdentifier(name)} LOGIN ${OWNER_ROLE_OPTIONS} PASSWORD ${password}`);
 }
 
 /** Applies the requested changes to roles and databases, and returns the resulting catalog. Idempotent. */

@@ -64,7 +64,7 @@ export async function prepareAdoption(
     throw new StrataError('bad-request', `${why}: rename it (ALTER ROLE … RENAME TO …) before the import`);
   }
   const statements = [
-    ...(bootstrap === ADMIN_ROLE ? [] : [handOver(bootstrap)]),
+    ...(bootstrap === ADMIN_ROLE ? [] : [createHeirSql(bootstrap)]),
     // A multi-statement string runs as one transaction.
     [
       `SET LOCAL password_encryption = 'scram-sha-256'`,
@@ -90,7 +90,7 @@ export async function prepareAdoption(
  * Returns the SQL that renames the bootstrap superuser and creates its heir. It is one transaction, so that a role with
  * the original name always exists.
  */
-function handOver(bootstrap: string): string {
+function createHeirSql(bootstrap: string): string {
   const heir = escapeIdentifier(bootstrap);
   const heirOid = `(SELECT oid FROM pg_authid WHERE rolname = ${escapeLiteral(bootstrap)})`;
   return [
@@ -128,14 +128,14 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
     ]);
     if (adopted.rowCount !== 0) return { notes };
     const heir = await findHeir(client);
-    notes.push(...(await takeRights(client)));
+    notes.push(...(await revokeServerRoles(client)));
     await createOwnerGroup(client, pgVersion);
     const owners = await demoteSuperusers(client, heir);
     if (owners.length > 0)
       notes.push(`these roles are no longer superusers and have the privileges of a project owner: ${list(owners)}`);
     if (pgVersion >= 16) notes.push(...(await revokeLimitedMemberships(client, owners)));
     if (!(await setPassword(client, owner))) await createOwner(client, owner);
-    await grantOwnersRights(client, [...new Set([...owners, ownerName])]);
+    await grantOwnerRoles(client, [...new Set([...owners, ownerName])]);
     if (pgVersion >= 16) await letOwnersManageRoles(client);
     notes.push(...(await checkRoles(client, ownerName)));
     const databases = await listDatabases(client);
@@ -169,7 +169,7 @@ async function findHeir(client: Client): Promise<string | undefined> {
 }
 
 /** Revokes memberships in the roles that reach the server's files and programs. Returns a note for each. */
-async function takeRights(client: Client): Promise<string[]> {
+async function revokeServerRoles(client: Client): Promise<string[]> {
   const notes: string[] = [];
   const members = await client.query<{ role: string; member: string }>(
     `SELECT role.rolname AS role, member.rolname AS member FROM pg_auth_members
@@ -221,7 +221,7 @@ async function revokeLimitedMemberships(client: Client, superusers: readonly str
   );
 }
 
-async function grantOwnersRights(client: Client, owners: readonly string[]): Promise<void> {
+async function grantOwnerRoles(client: Client, owners: readonly string[]): Promise<void> {
   for (const owner of owners) {
     const name = escapeIdentifier(owner);
     await client.query(`ALTER ROLE ${name} CREATEDB CREATEROLE BYPASSRLS`);
@@ -320,7 +320,7 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
     return [`the database does not accept connections: ${error instanceof Error ? error.message : String(error)}`];
   }
   try {
-    const notes = await restoreBuiltInRights(client);
+    const notes = await resetBuiltInPrivileges(client);
     notes.push(...(await reassignOwned(client, heir)));
     await restoreDependentOwners(client);
     await openExtensions(client);
@@ -348,7 +348,7 @@ async function openExtensions(client: Client): Promise<void> {
 }
 
 /** Resets the privileges on built-in functions, because users may have been granted functions such as pg_read_file. */
-async function restoreBuiltInRights(client: Client): Promise<string[]> {
+async function resetBuiltInPrivileges(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ name: string }>(
     `UPDATE pg_proc AS f SET proacl = i.initprivs FROM pg_init_privs AS i
       WHERE i.classoid = 'pg_proc'::regclass AND i.objoid = f.oid AND i.privtype = 'i' AND f.oid < $1

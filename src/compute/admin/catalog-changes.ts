@@ -5,7 +5,7 @@
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import type { CatalogChange, ClusterCatalog, ClusterRole } from '../../api/control.ts';
 import { type ErrorCode, StrataError } from '../../base/errors.ts';
-import { OWNER_GROUP, OWNER_RIGHTS, readCatalog } from './admin.ts';
+import { OWNER_GROUP, OWNER_ROLE_OPTIONS, readCatalog } from './admin.ts';
 
 /**
  * Applies the change and returns the new catalog. Rejects with a StrataError if the change failed or its outcome is
@@ -65,7 +65,7 @@ async function createRole(client: Client, role: ClusterRole): Promise<void> {
      WHERE pg_get_userbyid(roleid) = $1 AND current_setting('server_version_num')::int >= 160000`,
     [OWNER_GROUP],
   );
-  await client.query(`CREATE ROLE ${name} ${role.cannotLogIn ? 'NOLOGIN' : 'LOGIN'} ${OWNER_RIGHTS}`);
+  await client.query(`CREATE ROLE ${name} ${role.cannotLogIn ? 'NOLOGIN' : 'LOGIN'} ${OWNER_ROLE_OPTIONS}`);
   if (role.scramVerifier !== '') await client.query(`ALTER ROLE ${name} PASSWORD ${escapeLiteral(role.scramVerifier)}`);
   if (owners.length > 0) {
     // From Postgres 16 on, altering, granting or dropping a role requires ADMIN on it. A role that creates another with

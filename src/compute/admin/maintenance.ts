@@ -175,7 +175,7 @@ class DueWorkSearch {
   /** Returns a key for each table, and for each database that needs a worker regardless of its tables. */
   async find(): Promise<Set<string>> {
     const { sessions, pgVersion, signal } = this.#options;
-    this.#databases = (await (await sessions.kept()).query<Database>(DATABASES_QUERY)).rows;
+    this.#databases = (await (await sessions.shared()).query<Database>(DATABASES_QUERY)).rows;
     const due = new Set<string>();
     for (const { oid, name, version, nears_wraparound: nearsWraparound } of this.#databases) {
       signal.throwIfAborted();

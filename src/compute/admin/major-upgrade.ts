@@ -6,7 +6,7 @@ import type { PgVersion } from '../../postgres/version.ts';
 import { openAdminSession, withAdminSession } from './admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress, OWNER_GROUP } from './admin.ts';
 import { readExtensionOwners, restoreOwners } from './extension-owners.ts';
-import { renewOwnerRights } from './owner-rights.ts';
+import { renewOwnerPrivileges } from './owner-rights.ts';
 import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 
 /** A connection limit of -2 marks an interrupted DROP DATABASE. */
@@ -90,7 +90,7 @@ export async function finishUpgrade(
     return [];
   });
   await withAdminSession(address, ADMIN_DATABASE, async (client) => {
-    await renewOwnerRights(client, (database) => openAdminSession(address, database), to);
+    await renewOwnerPrivileges(client, (database) => openAdminSession(address, database), to);
     if (from < 16) await letOwnersManageRoles(client);
   });
 }

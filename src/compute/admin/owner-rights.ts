@@ -10,7 +10,7 @@
  * revision, from an earlier release or a point-in-time branch, gets the missing privileges at its next start.
  */
 import { type Client, DatabaseError } from 'pg';
-import { RIGHTS_REVISION } from '../../api/control.ts';
+import { PRIVILEGES_REVISION } from '../../api/control.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { createOwnerGroup, OWNER_GROUP } from './admin.ts';
 import { createBranchFunctions } from './branch-functions.ts';
@@ -18,7 +18,7 @@ import { hidePlatformSchema } from './platform-schema.ts';
 import { repairGrantors } from './role-administration.ts';
 import { createNodesView } from '../pgdata/compute-nodes.ts';
 
-const MARK = `strata.rights=${RIGHTS_REVISION}`;
+const MARK = `strata.rights=${PRIVILEGES_REVISION}`;
 
 /** Settings that owners may change. Those that a Postgres version lacks are skipped. */
 const SETTINGS = [
@@ -100,7 +100,7 @@ export type Connect = (database: string) => Promise<Client>;
  * Grants any missing owner privileges. `client` must be connected to ADMIN_DATABASE. Costs one query if the cluster is
  * up to date.
  */
-export async function grantOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
+export async function grantOwnerPrivileges(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   const marked = await client.query(
     'SELECT FROM pg_db_role_setting JOIN pg_roles AS r ON r.oid = setrole WHERE rolname = $1 AND $2 = ANY (setconfig)',
     [OWNER_GROUP, MARK],
@@ -108,14 +108,14 @@ export async function grantOwnerRights(client: Client, connect: Connect, pgVersi
   if (marked.rowCount !== 0) return;
   await createOwnerGroup(client, pgVersion);
   if (pgVersion >= 16) await repairGrantors(client);
-  await renewOwnerRights(client, connect, pgVersion);
+  await renewOwnerPrivileges(client, connect, pgVersion);
 }
 
 /**
  * Grants all owner privileges regardless of the recorded revision. A major upgrade keeps the revision but loses some of
  * the privileges.
  */
-export async function renewOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
+export async function renewOwnerPrivileges(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);
   const known = await client.query<{ name: string }>('SELECT name FROM pg_settings WHERE name = ANY ($1)', [SETTINGS]);
   const settings = [

@@ -1,11 +1,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import { createOwnerGroup, OWNER_RIGHTS } from './admin.ts';
+import { createOwnerGroup, OWNER_ROLE_OPTIONS } from './admin.ts';
 import { repairGrantors } from './role-administration.ts';
 
 /** As release 0.3.0 left a cluster: the superuser has granted all memberships. */
-const ROLES = `CREATE ROLE first ${OWNER_RIGHTS}; CREATE ROLE second ${OWNER_RIGHTS};
+const ROLES = `CREATE ROLE first ${OWNER_ROLE_OPTIONS}; CREATE ROLE second ${OWNER_ROLE_OPTIONS};
   CREATE ROLE payroll; CREATE ROLE lead; CREATE ROLE "Lea ""ver"; CREATE ROLE unmanaged;
   GRANT payroll TO first, lead WITH ADMIN OPTION; GRANT payroll, pg_monitor, unmanaged TO "Lea ""ver";
   GRANT lead TO second WITH ADMIN TRUE, INHERIT FALSE, SET FALSE`;

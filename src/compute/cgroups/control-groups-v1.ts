@@ -12,7 +12,7 @@ import {
   CPU_PERIOD_US,
   type GroupUsage,
   isRefused,
-  type Place,
+  type CgroupHierarchy,
   read,
   readOnlyPlace,
   removeAll,
@@ -81,7 +81,7 @@ export function groupsIn(groups: string, mounts: string): OwnGroups | undefined 
   return cpu === undefined || cpuacct === undefined || memory === undefined ? undefined : { cpu, cpuacct, memory };
 }
 
-class PlaceV1 implements Place {
+class PlaceV1 implements CgroupHierarchy {
   readonly #own: OwnGroups;
   readonly #prefix: string;
   /** The memory size and last sample of each cgroup, by name. */

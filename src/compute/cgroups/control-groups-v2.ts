@@ -16,7 +16,7 @@ import {
   CPU_PERIOD_US,
   isRefused,
   moveAll,
-  type Place,
+  type CgroupHierarchy,
   processesIn,
   read,
   readOnlyPlace,
@@ -119,7 +119,7 @@ async function missingIn(file: string): Promise<string | undefined> {
   return missing.length === 0 ? undefined : missing.join(' and ');
 }
 
-async function ownGroup(own: string): Promise<Place> {
+async function ownGroup(own: string): Promise<CgroupHierarchy> {
   const missing = await missingIn(join(own, 'cgroup.controllers'));
   if (missing !== undefined) {
     throw new Error(`Strata cannot control ${missing} in its cgroup ${own}${NEXT_STEP}`);
@@ -147,7 +147,7 @@ async function ownGroup(own: string): Promise<Place> {
   return placeIn(own, prefix, leave);
 }
 
-async function topGroup(top: string, name: string): Promise<Place> {
+async function topGroup(top: string, name: string): Promise<CgroupHierarchy> {
   const missing = await missingIn(join(top, 'cgroup.subtree_control'));
   if (missing !== undefined) {
     throw new Error(`the system has not enabled ${missing} in ${top}/cgroup.subtree_control${NEXT_STEP}`);

@@ -12,7 +12,7 @@ import { basename, dirname, join } from 'node:path';
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { Lanes } from '../../base/lanes.ts';
 import type { Logger } from '../../base/log.ts';
-import { type GroupUsage, moveWithChildren, type Place, remove } from './control-group-place.ts';
+import { type GroupUsage, moveWithChildren, type CgroupHierarchy, remove } from './control-group-place.ts';
 import { findContainerV1, findPlaceV1 } from './control-groups-v1.ts';
 import { findContainerV2, findPlaceV2 } from './control-groups-v2.ts';
 

@@ -47,12 +47,12 @@ import type { ShardSpec } from '../../api/shards/layout.ts';
 import type { SharedStart } from './bases.ts';
 import { NODES_FILE } from './compute-nodes.ts';
 import type { UnixUser } from '../process/installation.ts';
-import { createPageMap, createRelationFolders, type PageMap, type RelationFork, reusePageMap } from './page-map.ts';
+import { createPageMap, createRelationDirectories, type PageMap, type RelationFork, reusePageMap } from './page-map.ts';
 import {
   computeSettings,
   encodeSettings,
   hbaFile,
-  replicationRoom,
+  replicationLimits,
   type Settings,
   shardHbaFile,
   standbySettings,
@@ -80,7 +80,7 @@ export interface InstanceTarget {
 }
 
 /** The directories that initdb creates (`subdirs` in src/bin/initdb/initdb.c) and the server expects. */
-export const DATA_DIRECTORY_FOLDERS = [
+export const DATA_SUBDIRECTORIES = [
   ...['base', 'global', 'pg_commit_ts', 'pg_dynshmem', 'pg_logical', 'pg_logical/mappings', 'pg_logical/snapshots'],
   ...['pg_multixact', 'pg_multixact/members', 'pg_multixact/offsets', 'pg_notify', 'pg_replslot', 'pg_serial'],
   ...['pg_snapshots', 'pg_stat', 'pg_stat_tmp', 'pg_subtrans', 'pg_tblspc', 'pg_twophase', 'pg_wal'],
@@ -220,7 +220,7 @@ function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFile
   const owned = new OwnedFiles(user);
   owned.adopt(instanceDir);
   owned.folder(dataDir);
-  for (const folder of DATA_DIRECTORY_FOLDERS) owned.folder(join(dataDir, folder));
+  for (const folder of DATA_SUBDIRECTORIES) owned.folder(join(dataDir, folder));
   for (const { db } of basebackup.databases) if (db !== 0) owned.folder(join(dataDir, 'base', String(db)));
   for (const { path, bytes } of basebackup.files) owned.file(join(dataDir, path), bytes);
   for (const { path, length } of basebackup.absentFiles) owned.absentFile(join(dataDir, path), length);
@@ -229,7 +229,7 @@ function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFile
     owned.file(join(dataDir, path), bytes);
   }
 
-  createRelationFolders(dataDir, settings.pgVersion, basebackup.relations, user);
+  createRelationDirectories(dataDir, settings.pgVersion, basebackup.relations, user);
   writeConfiguration(target, owned);
 }
 
@@ -277,7 +277,7 @@ function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
       ...target.settings,
       certificateFile: target.settings.hasTls ? certificateFileOf(target.instanceDir) : undefined,
     }),
-    ...replicationRoom(target.settings.pgVersion, {
+    ...replicationLimits(target.settings.pgVersion, {
       origins: countOrigins(dataDir),
       slots: readdirSync(join(dataDir, 'pg_replslot')).length,
     }),

@@ -424,7 +424,7 @@ export function createSparseRelationFiles(
       const path = join(dataDir, relationSegmentPath({ ...relation, segment }, pgVersion));
       const folder = dirname(path);
       if (!folders.has(folder)) {
-        makeFolder(folder, owner);
+        makeDirectory(folder, owner);
         folders.add(folder);
       }
       const blocks = Math.min(relation.blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT);
@@ -440,7 +440,7 @@ export function createSparseRelationFiles(
 }
 
 /** Creates the directories for the forks' files, which is all that a page map with `filesOnFirstUse` needs. */
-export function createRelationFolders(
+export function createRelationDirectories(
   dataDir: string,
   pgVersion: PgVersion,
   relations: readonly RelationFork[],
@@ -450,10 +450,10 @@ export function createRelationFolders(
     ({ spc, db }, at) => at === 0 || spc !== relations[at - 1]!.spc || db !== relations[at - 1]!.db,
   );
   const folders = new Set(firsts.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
-  for (const folder of folders) makeFolder(join(dataDir, folder), owner);
+  for (const folder of folders) makeDirectory(join(dataDir, folder), owner);
 }
 
-function makeFolder(folder: string, owner: FileOwner | undefined): void {
+function makeDirectory(folder: string, owner: FileOwner | undefined): void {
   if (mkdirSync(folder, { recursive: true, mode: 0o700 }) === undefined || owner === undefined) return;
   const file = openSync(folder, 'r');
   try {

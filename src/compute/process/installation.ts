@@ -323,7 +323,7 @@ export function reachableInstallation(
 }
 
 /** Creates a directory with mode 0700 that belongs to the Postgres user. */
-export function makeFolderFor(user: UnixUser | undefined, path: string): void {
+export function makeDirectoryFor(user: UnixUser | undefined, path: string): void {
   mkdirSync(path, { recursive: true, mode: 0o700 });
   if (user !== undefined) chownSync(path, user.uid, user.gid);
 }

@@ -11,7 +11,7 @@ import { StrataError } from '../../base/errors.ts';
 import { openLogFile } from '../../base/log-file.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
-import { lendSharedMemory } from './shared-memory.ts';
+import { allocateSharedMemory } from './shared-memory.ts';
 
 export interface PostgresProcessOptions {
   readonly installation: PostgresInstallation;

@@ -110,7 +110,7 @@ function tlsSettings(certificateFile: string): Settings {
  * Sizes the limits for the existing replication origins and slots, without which Postgres does not start, plus ten
  * more. Up to Postgres 17, one setting covers both.
  */
-export function replicationRoom(pgVersion: PgVersion, count: { origins: number; slots: number }): Settings {
+export function replicationLimits(pgVersion: PgVersion, count: { origins: number; slots: number }): Settings {
   const most = String(Math.max(count.origins, count.slots) + 10);
   return { max_replication_slots: most, ...(pgVersion >= 18 ? { max_active_replication_origins: most } : {}) };
 }

@@ -3,14 +3,14 @@ import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
-import { lendSharedMemory, makeSharedMemoryDir, removeSharedMemoryDir } from './shared-memory.ts';
+import { allocateSharedMemory, makeSharedMemoryDir, removeSharedMemoryDir } from './shared-memory.ts';
 
 test('the shared memory directory is fully removed despite a concurrent release', async () => {
   const secret = Buffer.from('test');
   const left: string[] = [];
   for (let round = 0; round < 3_000; round++) {
     const directory = makeSharedMemoryDir(`/test/${process.pid}`, secret);
-    const { env, release } = lendSharedMemory(directory, undefined);
+    const { env, release } = allocateSharedMemory(directory, undefined);
     for (const name of ['a', 'b', 'c', 'd']) writeFileSync(join(env['STRATA_SHARED_MEMORY']!, name), name);
     const released = release();
     for (let turns = round % 5; turns > 0; turns--) await turn();

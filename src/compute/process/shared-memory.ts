@@ -56,7 +56,7 @@ export interface SharedMemory {
  * Creates the shared memory directory of one Postgres. If `directory` is undefined, Postgres uses the system's shared
  * memory as usual.
  */
-export function lendSharedMemory(directory: string | undefined, user: UnixUser | undefined): SharedMemory {
+export function allocateSharedMemory(directory: string | undefined, user: UnixUser | undefined): SharedMemory {
   if (directory === undefined) return { env: {}, release: async () => {} };
   makeParent(directory); // Recreate the parent, because systemd removes a user's files in /dev/shm at logout.
   const path = mkdtempSync(join(directory, '/'));

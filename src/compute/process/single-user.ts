@@ -11,7 +11,7 @@ import { isBusy } from '../../base/busy-process.ts';
 import { StrataError } from '../../base/errors.ts';
 import { startTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
-import { lendSharedMemory } from './shared-memory.ts';
+import { allocateSharedMemory } from './shared-memory.ts';
 
 export interface SingleUserOptions {
   readonly installation: PostgresInstallation;
@@ -53,7 +53,7 @@ export async function runSingleUser(
   const args = ['--single', '-j', '-D', dataDir];
   for (const [name, value] of Object.entries(SETTINGS)) args.push('-c', `${name}=${value}`);
   for (const [name, value] of Object.entries(settings ?? {})) args.push('-c', `${name}=${value}`);
-  const memory = lendSharedMemory(options.sharedMemoryDir, user);
+  const memory = allocateSharedMemory(options.sharedMemoryDir, user);
   const child = spawn(join(installation.binDir, 'postgres'), [...args, '--', database], {
     cwd: dataDir,
     stdio: ['pipe', 'pipe', 'pipe'],

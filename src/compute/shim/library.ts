@@ -32,7 +32,7 @@ export class ShimLibrary {
   private constructor(directory: string, path: string) {
     this.#directory = directory;
     this.#path = path;
-    this.#state = stateOf(path);
+    this.#state = fingerprintOf(path);
   }
 
   /**
@@ -44,7 +44,7 @@ export class ShimLibrary {
     for (const directory of directories) {
       const path = await buildShim(directory);
       removeOtherBuilds(SHIM_SOURCES, path);
-      refusal = await refusalOf(path, postgres);
+      refusal = await loadErrorOf(path, postgres);
       if (refusal === undefined) return new ShimLibrary(directory, path);
     }
     throw refusal ?? new TypeError('no directory was given');
@@ -52,14 +52,14 @@ export class ShimLibrary {
 
   /** Returns the library's path. Rebuilds the library first if the file was deleted or modified. */
   async file(): Promise<string> {
-    if (stateOf(this.#path) !== this.#state) await (this.#building ??= this.#build());
+    if (fingerprintOf(this.#path) !== this.#state) await (this.#building ??= this.#build());
     return this.#path;
   }
 
   async #build(): Promise<void> {
     try {
       this.#path = await buildShim(this.#directory);
-      this.#state = stateOf(this.#path);
+      this.#state = fingerprintOf(this.#path);
     } finally {
       this.#building = undefined;
     }
@@ -67,12 +67,12 @@ export class ShimLibrary {
 
   /** Explains why a Postgres that failed to start cannot load the shim. Returns undefined if it can load the shim. */
   refusal(postgres: ShimUser): Promise<StrataError | undefined> {
-    return refusalOf(this.#path, postgres);
+    return loadErrorOf(this.#path, postgres);
   }
 }
 
 /** Returns a fingerprint that changes whenever the file changes. */
-function stateOf(path: string): string {
+function fingerprintOf(path: string): string {
   const status = statSync(path, { throwIfNoEntry: false });
   return status === undefined ? 'missing' : `${status.ino} ${status.size} ${status.ctimeMs}`;
 }
@@ -81,7 +81,7 @@ function stateOf(path: string): string {
  * Returns an error if Postgres cannot load the library. With LD_TRACE_LOADED_OBJECTS, the dynamic linker lists a
  * program's libraries without running the program (see ld.so(8)).
  */
-async function refusalOf(path: string, { installation, user }: ShimUser): Promise<StrataError | undefined> {
+async function loadErrorOf(path: string, { installation, user }: ShimUser): Promise<StrataError | undefined> {
   const program = join(installation.binDir, 'postgres');
   const { stdout, stderr, signal, code } = await promisify(execFile)(program, [], {
     env: { ...installationEnvironment(installation), LD_PRELOAD: path, LD_TRACE_LOADED_OBJECTS: '1' },

@@ -161,7 +161,7 @@ export class EarlierWal {
   #bring(name: string): Promise<boolean> {
     let bringing = this.#bringing.get(name);
     if (bringing === undefined) {
-      bringing = this.#bringSegment(name).catch((error: unknown) => {
+      bringing = this.#fetchSegment(name).catch((error: unknown) => {
         this.#options.log.warn({ segment: name, err: error }, 'could not read WAL for logical decoding');
         return false;
       });
@@ -171,7 +171,7 @@ export class EarlierWal {
     return bringing;
   }
 
-  async #bringSegment(name: string): Promise<boolean> {
+  async #fetchSegment(name: string): Promise<boolean> {
     const { instanceDir, timeline, user } = this.#options;
     const start = parseWalFileName(name)?.startLsn;
     const directory = join(instanceDir, 'data', 'pg_wal');

@@ -15,7 +15,7 @@ import { createLog } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { type Lsn, maxAlign, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
-import { type MadeWal, makeWal, MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
 import { SECRET, newTimeline, serve, type Served } from '../../safekeeper/served.test-data.ts';
 import { TimelineCredentials } from '../timeline-credentials.ts';
 import { OwnWal } from './own-wal.ts';
@@ -71,7 +71,7 @@ class Host {
    * Simulates a crash: elects a proposer, marks the instance, writes `local` to its pg_wal, sends the WAL up to
    * `broughtLsn` to the safekeeper, and closes the proposer.
    */
-  async crash(wal: MadeWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
+  async crash(wal: SyntheticWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
     const proposer = await this.lead(mayCreate);
     await this.ownWal().begin(this.timeline.timelineId, {
       instanceDir: this.instanceDir,
@@ -125,7 +125,7 @@ test('after any crash, the safekeeper gets all flushed WAL and no torn record', 
         const broughtLsn = wal.startLsn + (brought % (flushedLsn - wal.startLsn + 1));
         const local = Buffer.concat([wal.bytes.subarray(0, flushedLsn - wal.startLsn), torn]);
         await host.crash(wal, local, broughtLsn, true);
-        await host.ownWal().bringAll();
+        await host.ownWal().flushAllFinalWal();
         assert.deepEqual(host.marks(), []);
         const proposer = await host.lead();
         const { startLsn } = proposer;
@@ -156,7 +156,7 @@ test("an instance's WAL is discarded if another leader has written to the timeli
   proposer.append(first, other.bytes.subarray(first - wal.startLsn));
   await proposer.waitCommitted(second);
   await proposer.close();
-  await host.ownWal().bringAll();
+  await host.ownWal().flushAllFinalWal();
   const next = await host.lead();
   assert.equal(next.startLsn, second);
   await next.close();
@@ -169,8 +169,8 @@ test('an interrupted transfer of the final WAL is completed by the next attempt'
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
   const broken = await host.lead();
   broken.once('taken', () => void broken.close());
-  await assert.rejects(host.ownWal().bringBy(broken, host.timeline.timelineId));
-  await host.ownWal().bringAll();
+  await assert.rejects(host.ownWal().flushFinalWalThrough(broken, host.timeline.timelineId));
+  await host.ownWal().flushAllFinalWal();
   const next = await host.lead();
   assert(broken.endLsn > broken.startLsn);
   assert.equal(next.startLsn, wal.endLsn);
@@ -183,7 +183,7 @@ test('the final WAL is recovered even if the data directory was moved after a cr
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
   host.move();
-  await host.ownWal().bringAll();
+  await host.ownWal().flushAllFinalWal();
   assert.deepEqual(host.marks(), []);
   assert((await host.logUpTo(wal.endLsn)).equals(wal.bytes));
 });
@@ -193,12 +193,12 @@ test('a missing instance blocks the branch, with its path in the error, until un
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
   rmSync(host.instanceDir, { recursive: true });
-  await assert.rejects(host.ownWal().bring(host.timeline.timelineId), (error: Error) =>
+  await assert.rejects(host.ownWal().flushFinalWal(host.timeline.timelineId), (error: Error) =>
     [host.instanceDir, join(host.root, 'own-wal', host.timeline.timelineId)].every((path) =>
       error.message.includes(path),
     ),
   );
   rmSync(join(host.root, 'own-wal', host.timeline.timelineId));
-  await host.ownWal().bring(host.timeline.timelineId);
+  await host.ownWal().flushFinalWal(host.timeline.timelineId);
   assert(!existsSync(host.instanceDir));
 });

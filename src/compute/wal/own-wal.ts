@@ -124,7 +124,7 @@ export class OwnWal {
    * Sends the final WAL of a compute whose Postgres has exited, through the proposer that leads its timeline. If this
    * rejects, the mark stays, and the next use of the branch retries.
    */
-  async bringBy(
+  async flushFinalWalThrough(
     proposer: Proposer,
     timelineId: string,
     signal = AbortSignal.timeout(LAST_BRING_TIMEOUT_MS),
@@ -142,7 +142,7 @@ export class OwnWal {
       );
     } else {
       if (step === 'claim') await this.#write(timelineId, { ...mark, term: proposer.term });
-      const endLsn = await bringOver(proposer, mark, signal);
+      const endLsn = await appendLocalWal(proposer, mark, signal);
       log.info({ timelineId, endLsn: formatLsn(endLsn) }, "the compute's final WAL has reached the safekeepers");
     }
     await this.#end(timelineId);
@@ -152,7 +152,7 @@ export class OwnWal {
    * Resolves when the safekeeper has every acknowledged commit of a branch that has no primary. Throws `conflict` if
    * the marked instance is missing.
    */
-  bring(timelineId: string): Promise<void> {
+  flushFinalWal(timelineId: string): Promise<void> {
     const mark = this.#read(timelineId);
     if (mark === undefined) return Promise.resolve();
     let bringing = this.#bringing.get(timelineId);
@@ -166,9 +166,9 @@ export class OwnWal {
   }
 
   /** Like `bring`, for every marked instance below a directory that is about to be removed. */
-  async bringFrom(folder: string): Promise<void> {
+  async flushFinalWalIn(folder: string): Promise<void> {
     for (const timelineId of this.#timelines()) {
-      if (this.#isIn(timelineId, folder)) await this.bring(timelineId);
+      if (this.#isIn(timelineId, folder)) await this.flushFinalWal(timelineId);
     }
   }
 
@@ -194,11 +194,11 @@ export class OwnWal {
   }
 
   /** After a crash, sends the final WAL of every marked instance. Failures are only logged. */
-  async bringAll(): Promise<void> {
+  async flushAllFinalWal(): Promise<void> {
     const waiting = this.#timelines().values();
     const bringSome = async (): Promise<void> => {
       for (const timelineId of waiting) {
-        await this.bring(timelineId).catch((error: unknown) => {
+        await this.flushFinalWal(timelineId).catch((error: unknown) => {
           this.#options.log.warn(
             { timelineId, err: error },
             "the compute's final WAL has not reached the safekeepers yet",
@@ -237,7 +237,7 @@ export class OwnWal {
       const signal = AbortSignal.any([this.#closing.signal, expiry]);
       const election = { safekeepers, token, timeline: identity, mayCreate: !identity.hasWal, signal, log };
       const elected = (proposer = await electProposer(election));
-      await this.bringBy(elected, timelineId, signal).finally(() => elected.close());
+      await this.flushFinalWalThrough(elected, timelineId, signal).finally(() => elected.close());
     });
   }
 
@@ -265,7 +265,7 @@ export class OwnWal {
 /**
  * Appends the instance's WAL that the safekeeper lacks, up to the last complete record. Returns that record's end LSN.
  */
-async function bringOver(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
+async function appendLocalWal(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');
   // Postgres retains the segment in which the safekeeper's WAL ends. At a segment boundary, the next segment may not
   // exist yet.

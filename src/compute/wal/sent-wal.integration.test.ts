@@ -27,7 +27,7 @@ import { blankState } from '../../consensus/acceptor.ts';
 import { type Configuration, finalConfiguration, jointConfiguration, nodesOf } from '../../consensus/configuration.ts';
 import { readLsn } from '../../postgres/lsn.ts';
 import { type Safekeeper, runSafekeeper } from '../../safekeeper/main.ts';
-import { type MadeWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
 import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomBytes(4).readUInt32LE());
@@ -49,7 +49,7 @@ function randomOf(seed: number): () => number {
 
 /** Parses the appends that a proposer sends on one connection, and verifies each byte against `wal`. */
 class AppendChecker {
-  readonly #wal: MadeWal;
+  readonly #wal: SyntheticWal;
   #head = Buffer.alloc(0);
   /** The bytes remaining in the current frame. */
   #leftBytes = 0;
@@ -57,7 +57,7 @@ class AppendChecker {
   #lsn: number | undefined;
   walBytes = 0;
 
-  constructor(wal: MadeWal) {
+  constructor(wal: SyntheticWal) {
     this.#wal = wal;
   }
 
@@ -101,7 +101,7 @@ class Way {
   #delayMs = 0;
   #isHung = false;
 
-  constructor(path: string, port: number, wal: MadeWal) {
+  constructor(path: string, port: number, wal: SyntheticWal) {
     this.address = { host: 'way', port, socketPath: path };
     this.#server = createServer((client) => this.#accept(client, port, wal)).listen(path);
   }
@@ -133,7 +133,7 @@ class Way {
     else client.resume();
   }
 
-  #accept(client: Socket, port: number, wal: MadeWal): void {
+  #accept(client: Socket, port: number, wal: SyntheticWal): void {
     const server = connect({ host: '127.0.0.1', port, noDelay: true });
     const pair = [client, server] as const;
     this.#pairs.add(pair);
@@ -190,7 +190,7 @@ class Directory implements SafekeeperDirectory {
 }
 
 class World {
-  readonly wal: MadeWal;
+  readonly wal: SyntheticWal;
   readonly ways: Way[] = [];
   readonly timeline: TimelineIdentity = {
     tenantId: randomBytes(16).toString('hex'),

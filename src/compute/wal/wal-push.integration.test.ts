@@ -23,7 +23,7 @@ import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { readWal, SafekeeperClient, type SafekeeperEndpoint, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { createLog } from '../../base/log.ts';
-import { findProcessors, SharedProcessor } from '../../base/process/processors.ts';
+import { findCpus, SharedCpu } from '../../base/process/processors.ts';
 import { credentialsOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import { RM_XACT } from '../../postgres/rmgr.ts';
@@ -37,7 +37,7 @@ const SECRET = randomBytes(32);
 const PGBENCH = '/usr/bin/pgbench';
 const USER = 'strata_admin';
 const log = createLog({ name: 'test', level: 'silent' });
-const processors = findProcessors();
+const processors = findCpus();
 const XACT_OPERATION_MASK = 0x70;
 const XACT_COMMIT = 0x00;
 
@@ -76,7 +76,7 @@ test('commits continue with one of three safekeepers down, wait with two, and su
     password: 'secret',
     slotName: 'strata',
     proposer,
-    processor: processors === undefined ? undefined : new SharedProcessor(processors, log),
+    processor: processors === undefined ? undefined : new SharedCpu(processors, log),
   });
   await query(socketDir, `ALTER SYSTEM SET synchronous_standby_names = 'strata_proposer'`);
   await query(socketDir, `SELECT pg_reload_conf()`);

@@ -9,7 +9,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { SharedProcessor } from '../../base/process/processors.ts';
+import type { SharedCpu } from '../../base/process/processors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { DELAY_MS_MAX, delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
@@ -22,7 +22,7 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
   readonly signal?: AbortSignal;
   readonly log?: Logger;
   /** The CPU to which both Postgres' walsender and this process are pinned. */
-  readonly processor?: SharedProcessor | undefined;
+  readonly processor?: SharedCpu | undefined;
   /** True if no commit waits for the durable LSN. It is then reported only periodically, or when Postgres asks. */
   readonly isUnhurried?: boolean;
   /**
@@ -64,7 +64,7 @@ export class WalPush {
   readonly #options: WalPushOptions;
   readonly #onCommit = (lsn: Lsn): void => {
     if (this.#options.isUnhurried !== true || this.#isAsked) this.#client?.sendStatus(lsn);
-    else this.#laterTimer ??= setTimeout(() => this.tell(), BATCH_MS);
+    else this.#laterTimer ??= setTimeout(() => this.reportStatus(), BATCH_MS);
   };
   readonly #onDrain = (): void => {
     this.#isFull = false;
@@ -125,7 +125,7 @@ export class WalPush {
   }
 
   /** Reports the commit LSN, which also makes Postgres send its pending WAL immediately. */
-  tell(): void {
+  reportStatus(): void {
     clearTimeout(this.#laterTimer);
     this.#laterTimer = undefined;
     this.#client?.sendStatus(this.#options.proposer.commitLsn);
@@ -137,7 +137,7 @@ export class WalPush {
     this.#followTimer = setTimeout(() => {
       this.#followTimer = undefined;
       if (this.#ended || performance.now() - this.#heardAtMs > BATCH_MS) return;
-      this.tell();
+      this.reportStatus();
       this.#askSoon();
     }, FOLLOWED_MS);
   }
@@ -169,16 +169,16 @@ export class WalPush {
     }
     client.sendStatus(proposer.commitLsn);
     if (this.#ended) client.close();
-    else this.#keepSenderSoon(client);
+    else this.#pinSenderSoon(client);
   }
 
-  #keepSenderSoon(client: ReplicationClient): void {
+  #pinSenderSoon(client: ReplicationClient): void {
     const { processor } = this.#options;
     const { serverPid } = client;
     this.#leaveSender();
     if (processor === undefined || serverPid === undefined) return;
     this.#keepTimer = setTimeout(() => {
-      if (this.#client === client) this.#leaveProcessor = processor.keepSender(serverPid);
+      if (this.#client === client) this.#leaveProcessor = processor.pinSender(serverPid);
     }, KEEP_AFTER_MS);
     this.#keepTimer.unref();
   }

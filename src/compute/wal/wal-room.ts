@@ -12,13 +12,13 @@ import { type Lsn, segmentStart, WAL_SEGMENT_SIZE, writeLsn } from '../../postgr
 import type { Proposer } from '../../proposer/proposer.ts';
 
 /** Several times the size of Postgres' WAL buffers, which is the most that it writes at once. */
-const WAL_ROOM_BYTES = 16 * WAL_SEGMENT_SIZE;
+const WAL_LIMIT_BYTES = 16 * WAL_SEGMENT_SIZE;
 
 /** Limits the WAL of the Postgres in this instance directory, for as long as the proposer lives. */
-export function boundWal(instanceDir: string, proposer: Proposer): void {
+export function limitWal(instanceDir: string, proposer: Proposer): void {
   let endLsn: Lsn = 0;
   const move = (takenLsn: Lsn): void => {
-    const nextLsn = segmentStart(takenLsn) + WAL_ROOM_BYTES;
+    const nextLsn = segmentStart(takenLsn) + WAL_LIMIT_BYTES;
     if (nextLsn <= endLsn) return;
     try {
       writeInPlace(join(instanceDir, 'wal-room'), nextLsn);

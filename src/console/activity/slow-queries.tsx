@@ -21,7 +21,7 @@ const STATEMENTS = `
 /** SQLSTATEs meaning that pg_stat_statements is not installed (42P01) or its library is not loaded (55000). */
 const NOT_COUNTED = new Set(['42P01', '55000']);
 
-const LOOK_AGAIN_MS = 200;
+const POLL_INTERVAL_MS = 200;
 
 interface SlowQueriesProps {
   readonly project: Project;
@@ -130,6 +130,6 @@ async function finished(project: string, operation: string): Promise<void> {
     const { status, error } = response.operation;
     if (status === 'finished') return;
     if (status === 'failed') throw new Error(error ?? 'Could not start the endpoint.');
-    await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+    await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
   }
 }

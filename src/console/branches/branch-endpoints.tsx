@@ -133,7 +133,7 @@ interface EndpointSettingsProps {
 }
 
 /** In the API, a suspend timeout of 0 means the platform's default. */
-const PLATFORMS_OWN = 0;
+const PLATFORM_DEFAULT = 0;
 const NEVER = -1;
 
 function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
@@ -149,7 +149,7 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const changed = [...wanted].filter(([name, value]) => settings.pg_settings?.[name] !== value);
   const changes = [...changed.map(([name, value]) => `${name}=${value}`), ...gone];
   const sizeChange = size === sizeBefore ? [] : ['--cu', size === '' ? 'none' : size];
-  const seconds = isNever ? NEVER : minutes === '' ? PLATFORMS_OWN : Math.round(Number(minutes) * 60);
+  const seconds = isNever ? NEVER : minutes === '' ? PLATFORM_DEFAULT : Math.round(Number(minutes) * 60);
   // The CLI has no command that changes the suspend timeout.
   const hasCommand = seconds === before && changes.length + sizeChange.length > 0;
   const save = () =>

@@ -28,7 +28,7 @@ const SPANS = [
 ] as const;
 const TICKS = 4;
 /** With more branches than this, the tree starts collapsed to its first level. */
-const SHOWN_AT_FIRST = 50;
+const COLLAPSE_THRESHOLD = 50;
 
 interface BranchTreeProps {
   readonly branches: readonly Branch[];
@@ -45,7 +45,7 @@ export function BranchTree({ branches, endpoints, merges, selectedId, momentMs, 
   const [span, setSpan] = useState('');
   const [pointedMs, setPointedMs] = useState<number>();
   const foldAll = () => foldable(branches);
-  const [folded, setFolded] = useState<ReadonlySet<string>>(branches.length > SHOWN_AT_FIRST ? foldAll : new Set());
+  const [folded, setFolded] = useState<ReadonlySet<string>>(branches.length > COLLAPSE_THRESHOLD ? foldAll : new Set());
   const nowMs = useMemo(Date.now, [branches, endpoints, merges, momentMs]);
   const rows = useMemo(
     () => layOutTree(branches, endpoints, { folded, search, nowMs }, merges),
@@ -86,7 +86,7 @@ export function BranchTree({ branches, endpoints, merges, selectedId, momentMs, 
       <div class="toolbar">
         <TextField label="Search branches" value={search} onChange={setSearch} placeholder="Branch name" />
         <Choice label="Time range" value={span} options={SPANS} onChange={setSpan} />
-        {branches.length > SHOWN_AT_FIRST && (
+        {branches.length > COLLAPSE_THRESHOLD && (
           <>
             <button type="button" class="small" disabled={search !== ''} onClick={() => setFolded(foldAll)}>
               Collapse all

@@ -10,7 +10,7 @@ import { Failure, Loading } from '../parts/notice.tsx';
 import { ResultTable } from '../sql/result-table.tsx';
 import { type Base, keyOf } from './comparison.ts';
 import type { Wanted } from './patch-statements.ts';
-import { bringBack, compareRows, rowsOf } from './row-differences.ts';
+import { restoreRows, compareRows, rowsOf } from './row-differences.ts';
 
 interface ChangedRowsProps {
   readonly project: Project;
@@ -94,7 +94,7 @@ export function ChangedRows({ project, branch, base, database, connectionString 
           {...{ branch, base }}
           table={brought}
           onConfirm={async (wanted) => {
-            await bringBack(project.id, branch, base, database, brought, wanted, connectionString);
+            await restoreRows(project.id, branch, base, database, brought, wanted, connectionString);
             void refetch();
           }}
           onClose={() => setBrought(undefined)}

@@ -49,7 +49,7 @@ export function rowsOf({ rows }: TableDifference, branchName: string, baseName: 
  * Restores a table's rows from the base in one transaction. Nothing is applied if the same rows were changed
  * concurrently.
  */
-export async function bringBack(
+export async function restoreRows(
   projectId: string,
   branch: Branch,
   base: Base,

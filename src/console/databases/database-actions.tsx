@@ -9,7 +9,7 @@ import { formatBytes } from '../../base/format.ts';
 import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
-import type { DatabaseUse } from './database-use.ts';
+import type { DatabaseUsage } from './database-use.ts';
 
 interface ActionProps {
   readonly branch: Branch;
@@ -17,7 +17,7 @@ interface ActionProps {
   readonly defaultOwner: string;
   /** The database to act on, or undefined when creating one. */
   readonly database: Database | undefined;
-  readonly use: DatabaseUse | undefined;
+  readonly use: DatabaseUsage | undefined;
   readonly onClose: () => void;
 }
 

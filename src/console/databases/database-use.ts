@@ -4,7 +4,7 @@
  */
 import { runSql } from '../sql/run-sql.ts';
 
-export interface DatabaseUse {
+export interface DatabaseUsage {
   /** Size of the database, or undefined if the role lacks the CONNECT privilege. */
   readonly sizeBytes: number | undefined;
   readonly sessions: number;
@@ -16,10 +16,10 @@ const USE = `
     FROM pg_database WHERE NOT datistemplate`;
 
 /** Returns each database's usage, keyed by database name. */
-export async function readUse(
+export async function readUsage(
   connectionString: string,
   signal: AbortSignal,
-): Promise<ReadonlyMap<string, DatabaseUse>> {
+): Promise<ReadonlyMap<string, DatabaseUsage>> {
   const url = new URL(connectionString);
   url.pathname = '/postgres';
   const [result] = await runSql(url.href, [{ query: USE }], { signal, isReadOnly: true });

@@ -12,7 +12,7 @@ import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
 import { Command, CopyButton } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { DATABASE_ACTIONS, type DatabaseAction } from './database-actions.tsx';
-import { readUse } from './database-use.ts';
+import { readUsage } from './database-use.ts';
 import { ROLE_ACTIONS, type RoleAction } from './role-actions.tsx';
 
 /** The `postgres` database, which every cluster has and Strata requires. */
@@ -64,7 +64,7 @@ function Databases({ branch, databases, roles, uri, shardedDatabase }: Databases
   const names = databases.map(({ name }) => name);
   const { data: uses } = useQuery({
     queryKey: ['database use', branch.id, names],
-    queryFn: ({ signal }) => readUse(uri!, signal),
+    queryFn: ({ signal }) => readUsage(uri!, signal),
     enabled: uri !== undefined,
     staleTime: 0,
   });

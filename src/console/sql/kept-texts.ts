@@ -17,7 +17,7 @@ function write(name: string, value: unknown): void {
   }
 }
 
-export class KeptTexts {
+export class QueryStorage {
   readonly #name: string;
 
   constructor(projectId: string) {

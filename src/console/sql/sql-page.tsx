@@ -15,7 +15,7 @@ import { Command } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
-import { KeptTexts } from './kept-texts.ts';
+import { QueryStorage } from './kept-texts.ts';
 import { PastBranch } from './past-branch.ts';
 import { Plan, type PlanNode } from './plan.tsx';
 import { ResultTable } from './result-table.tsx';
@@ -51,7 +51,7 @@ interface BranchSqlProps extends Omit<SqlPageProps, 'branchId'> {
 
 function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [, navigate] = useLocation();
-  const kept = useMemo(() => new KeptTexts(project.id), [project.id]);
+  const kept = useMemo(() => new QueryStorage(project.id), [project.id]);
   const [opened, open] = useState({ text: kept.draft });
   const [{ text, selected }, setWritten] = useState({ text: opened.text, selected: '' });
   const [runs, setRuns] = useState<readonly Run[]>([]);

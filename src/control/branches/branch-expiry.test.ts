@@ -25,11 +25,11 @@ test('an expired branch is deleted with its computes, even after a restart', asy
   await using _ = world;
   assert.equal(branch.ttl_seconds, 7200);
   world.nowMs += 2 * HOUR_MS - 1;
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert.deepEqual(names(), ['dev', 'main']);
   await world.restart();
   world.nowMs += 1;
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert.deepEqual(names(), ['main']);
 });
 
@@ -43,7 +43,7 @@ test("a branch's expiration can be changed or removed, and must be in the future
   const stays = update(branch.id, { expires_at: null });
   assert.deepEqual([stays.expires_at, stays.ttl_seconds], [null, null]);
   world.nowMs += 5 * HOUR_MS;
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert.deepEqual(names(), ['main', 'test']);
 });
 
@@ -64,7 +64,7 @@ test('default and protected branches cannot expire, nor a parent before its chil
   await assert.rejects(create({ parent_id: branch.id, expires_at: at(2) }), fails('conflict', 'its parent dev'));
   assert.equal((await create({ parent_id: branch.id })).expires_at, world.nowMs + HOUR_MS);
   world.nowMs += HOUR_MS;
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert.deepEqual(names(), ['main']);
 });
 

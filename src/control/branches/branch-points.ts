@@ -121,7 +121,7 @@ export class BranchPoints {
     const advice = backup === undefined ? '' : `; the history from before the restore is in branch ${backup.name}`;
     return new StrataError(
       'bad-request',
-      `LSN ${formatLsn(lsn)} is ${where} of branch ${branch.name}: ${keptText(kept)}${advice}`,
+      `LSN ${formatLsn(lsn)} is ${where} of branch ${branch.name}: ${retainedRangeText(kept)}${advice}`,
     );
   }
 
@@ -156,7 +156,7 @@ export class BranchPoints {
       .catch(async (error: unknown) => {
         if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
         // Replace the error from storage with one that names the branch.
-        const kept = keptText(await storage.status(keeper.timeline_id));
+        const kept = retainedRangeText(await storage.status(keeper.timeline_id));
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
         throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
       });
@@ -274,7 +274,7 @@ export class BranchPoints {
   }
 }
 
-function keptText({ oldestLsn, oldestTimeMs, newestLsn }: TimelineStatus): string {
+function retainedRangeText({ oldestLsn, oldestTimeMs, newestLsn }: TimelineStatus): string {
   const time = oldestTimeMs === undefined ? '' : ` (the state of ${formatTimestampMs(oldestTimeMs)})`;
   return `oldest ${formatLsn(oldestLsn)}${time}, newest ${formatLsn(newestLsn)}`;
 }

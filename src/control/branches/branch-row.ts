@@ -2,9 +2,16 @@
 import { newTimelineId } from '../core/ids.ts';
 import type { BranchRow } from '../state/state.ts';
 
-type Said = 'id' | 'project_id' | 'ancestor_timeline_id' | 'ancestor_lsn' | 'pg_version' | 'name' | 'created_at';
+type RequiredColumn =
+  | 'id'
+  | 'project_id'
+  | 'ancestor_timeline_id'
+  | 'ancestor_lsn'
+  | 'pg_version'
+  | 'name'
+  | 'created_at';
 
-export function newBranchRow(row: Pick<BranchRow, Said> & Partial<BranchRow>): BranchRow {
+export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<BranchRow>): BranchRow {
   return {
     timeline_id: newTimelineId(),
     upgraded_lsn: null,

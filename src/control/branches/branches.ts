@@ -20,7 +20,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { labelOf } from '../state/branch-labels.ts';
 import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import { keptShards, rejectSharded, updateShardsOf } from '../state/shard-layouts.ts';
+import { retainedShards, rejectSharded, updateShardsOf } from '../state/shard-layouts.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
 import { ShardLanes } from './shard-lanes.ts';
@@ -31,7 +31,7 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { idsAheadAt, takeIdsAhead } from './ids-apart.ts';
+import { sequenceOffsetAt, allocateSequenceOffset } from './ids-apart.ts';
 import { newBranchId } from '../core/ids.ts';
 import { Lanes } from '../../base/concurrency/lanes.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
@@ -203,7 +203,7 @@ export class Branches {
     const asked = this.ready(project.id, options.parent_id ?? this.defaultBranch(project.id).id);
     // Read the parent's roles and databases before its head LSN, so that the new branch contains all of them.
     await this.#endpoints.catalogSync.look(asked.id);
-    const isCatalogSeen = this.#catalog.isSettled(this.get(project.id, asked.id));
+    const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
     // An internal branch, such as the one for a schema diff, copies only the home shard.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
@@ -231,8 +231,8 @@ export class Branches {
         protected: options.protected ? 1 : 0,
         catalog_is_seen: point.isHead && isCatalogSeen ? 1 : 0,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: idsAheadAt(state, point.branch, point.lsn),
-        ids_apart: options.ids_apart === true ? takeIdsAhead(state, project.id) : 0,
+        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
+        ids_apart: options.ids_apart === true ? allocateSequenceOffset(state, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
         kept_for: keptFor,
         // Without an expiration of its own, a child inherits its parent's expiration.
@@ -434,13 +434,13 @@ export class Branches {
     const { state, operations, storage } = this.#context;
     const { tenant_id: tenantId } = state.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
-      for (const shard of keptShards(state, branch)) this.remove(shard);
+      for (const shard of retainedShards(state, branch)) this.remove(shard);
       // Discard the compute's unsent WAL. On a full disk the safekeepers could not store it, and the deletion would
       // wait for the very space that it should free.
       await this.#context.computeFiles.discardWal(branch.timeline_id);
       const endpoints = state.all(endpointIdsOf(branch.id));
       await Promise.all(endpoints.map((endpoint) => this.#endpoints.lifecycle.destroyCompute(endpoint.id)));
-      if (this.#hasOthers(branch)) return false;
+      if (this.#hasChildTimelines(branch)) return false;
       await this.#context.computeFiles.discardBases(branch.timeline_id);
       await storage.deleteTimeline(tenantId, branch.timeline_id);
       return true;
@@ -485,7 +485,7 @@ export class Branches {
     const deleted = state.all(removable());
     return deleted.toReversed().filter((branch) => {
       const hasEndpoints = state.has(endpointIdsOf(branch.id));
-      return !busy.has(branch.id) && (hasEndpoints || !this.#hasOthers(branch));
+      return !busy.has(branch.id) && (hasEndpoints || !this.#hasChildTimelines(branch));
     });
   }
 
@@ -507,7 +507,7 @@ export class Branches {
           ),
         ),
     );
-    if (branch !== undefined && !this.#hasOthers(branch)) this.#beginRemoval(branch);
+    if (branch !== undefined && !this.#hasChildTimelines(branch)) this.#beginRemoval(branch);
   }
 
   #beginRemoval(branch: BranchRow): void {
@@ -518,7 +518,7 @@ export class Branches {
   }
 
   /** Returns true if another branch was created from this branch's timeline. */
-  #hasOthers({ id, timeline_id: timelineId }: BranchRow): boolean {
+  #hasChildTimelines({ id, timeline_id: timelineId }: BranchRow): boolean {
     return this.#context.state.has(
       db.selectFrom('branches').select('id').where('ancestor_timeline_id', '=', timelineId).where('id', '<>', id),
     );

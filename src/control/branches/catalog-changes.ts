@@ -75,7 +75,7 @@ export class CatalogChanges {
 
   /** Returns undefined if the role does not exist. */
   async deleteRole(projectId: string, branchId: string, name: string): Promise<RoleChange | undefined> {
-    const branch = await this.#look(projectId, branchId);
+    const branch = await this.#refreshCatalog(projectId, branchId);
     const role = this.#catalog.roles(branchId).find((each) => each.name === name);
     if (role === undefined) {
       if (isReservedRole(name)) throw belongsToPlatform('role', name);
@@ -91,7 +91,7 @@ export class CatalogChanges {
     { name, owner_name: ownerName }: { readonly name: string; readonly owner_name: string },
   ): Promise<DatabaseChange> {
     assertDatabaseName(name);
-    const branch = await this.#look(projectId, branchId);
+    const branch = await this.#refreshCatalog(projectId, branchId);
     const owner = this.#catalog.role(branchId, ownerName);
     const change = { kind: 'create-database', name, ownerName: owner.name } as const;
     const operationId = await this.#change(branch, change);
@@ -105,7 +105,7 @@ export class CatalogChanges {
     name: string,
     asked: { readonly name?: string; readonly owner_name?: string },
   ): Promise<DatabaseChange> {
-    const branch = await this.#look(projectId, branchId);
+    const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
     const database = this.#catalog.database(branchId, name);
     const newName = asked.name === name ? undefined : asked.name;
@@ -121,7 +121,7 @@ export class CatalogChanges {
 
   /** Returns undefined if the database does not exist. */
   async deleteDatabase(projectId: string, branchId: string, name: string): Promise<DatabaseChange | undefined> {
-    const branch = await this.#look(projectId, branchId);
+    const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
     const database = this.#catalog.databases(branchId).find((each) => each.name === name);
     if (database === undefined) return undefined;
@@ -129,9 +129,9 @@ export class CatalogChanges {
     return operationId === undefined ? undefined : { database, operationIds: [operationId] };
   }
 
-  async #look(projectId: string, branchId: string): Promise<BranchRow> {
+  async #refreshCatalog(projectId: string, branchId: string): Promise<BranchRow> {
     const branch = this.changeable(projectId, branchId);
-    await this.#endpoints.catalogSync.lookOrFail(branch);
+    await this.#endpoints.catalogSync.refreshOrFail(branch);
     return branch;
   }
 

@@ -18,7 +18,7 @@ const nextMove = prepared((timelineId: Parameter<string>, lsn: Parameter<number>
 );
 
 /** Allocates a sequence offset that no branch of the project has used. */
-export function takeIdsAhead(state: State, projectId: string): number {
+export function allocateSequenceOffset(state: State, projectId: string): number {
   const take = db
     .updateTable('projects')
     .set((eb) => ({ ids_taken: eb('ids_taken', '+', lit(1)) }))
@@ -28,6 +28,10 @@ export function takeIdsAhead(state: State, projectId: string): number {
 }
 
 /** Returns the sequence offset that the branch had at the given LSN. */
-export function idsAheadAt(state: State, { timeline_id: timelineId, ids_ahead: current }: BranchRow, lsn: Lsn): number {
+export function sequenceOffsetAt(
+  state: State,
+  { timeline_id: timelineId, ids_ahead: current }: BranchRow,
+  lsn: Lsn,
+): number {
   return state.get(nextMove(timelineId, lsn))?.ids_ahead ?? current;
 }

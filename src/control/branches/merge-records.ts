@@ -226,7 +226,7 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
-    if (!isPartial) forgetPicks(state, record, database);
+    if (!isPartial) forgetCherryPicks(state, record, database);
     forgetOldCounterparts(state, record, database);
   }
 }
@@ -248,7 +248,7 @@ function forgetOldCounterparts(state: State, record: MergeRecord, database: stri
  * Drops the row data of cherry-picks that precede a full merge older than the maximum retention period. No restore or
  * undo can revert such a merge.
  */
-function forgetPicks(state: State, record: MergeRecord, database: string): void {
+function forgetCherryPicks(state: State, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
   const lastWhole = db
     .selectFrom('merges')
@@ -335,7 +335,7 @@ export function forgetUnreachedMerges(state: State): void {
 }
 
 /** Returns the stored conflict resolutions, by conflict ID. */
-export function settledConflicts(state: State, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
+export function resolvedConflicts(state: State, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
   const rows = state.all(
     db
       .selectFrom('settled_conflicts')
@@ -346,7 +346,7 @@ export function settledConflicts(state: State, { source, branch }: MergedPair): 
 }
 
 /** Stores conflict resolutions. A null value marks the conflict as unresolved again. */
-export function settleConflicts(
+export function resolveConflicts(
   state: State,
   { source, branch }: MergedPair,
   settlements: Readonly<Record<string, Settlement | null>>,

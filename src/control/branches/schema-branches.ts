@@ -117,7 +117,7 @@ export class SchemaBranches {
         const at = now();
         const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
         state.update('branches', branchId, change);
-        this.#catalog.see(row('id'), catalog);
+        this.#catalog.store(row('id'), catalog);
         this.#branches.remove(original);
       },
       onFailed: () => {
@@ -140,7 +140,7 @@ export class SchemaBranches {
         pg_version: owner.pg_version,
         parent_id: source.id,
         name: `${source.name}, for the schema of ${branch.name}`,
-        catalog_is_seen: isHead && this.#catalog.isSettled(source) ? 1 : 0,
+        catalog_is_seen: isHead && this.#catalog.isInSync(source) ? 1 : 0,
         kept_for: branch.id,
         deleted_at: branch.created_at,
         created_at: branch.created_at,

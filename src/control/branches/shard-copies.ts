@@ -106,7 +106,7 @@ export class ShardCopies {
       pg_version: home.pg_version,
       parent_id: source.id,
       parent_lsn: lsn,
-      catalog_is_seen: cut.isHead && this.#catalog.isSettled(source) ? 1 : 0,
+      catalog_is_seen: cut.isHead && this.#catalog.isInSync(source) ? 1 : 0,
       created_at: home.created_at,
     });
     state.insert('branches', row);

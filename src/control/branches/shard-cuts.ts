@@ -128,7 +128,7 @@ export class ShardCuts {
     const split = homes.filter((home) => (currentLayout(state, home)?.shards.length ?? 0) > 1);
     const { awake = [], asleep = [] } = Object.groupBy(split, (home) => {
       const writer = home.deleted_at === null ? records.writerOf(home.id) : undefined;
-      return writer === undefined || !records.isThere(writer.id) || lifecycle.isAsleep(writer) ? 'asleep' : 'awake';
+      return writer === undefined || !records.exists(writer.id) || lifecycle.isAsleep(writer) ? 'asleep' : 'awake';
     });
     const heads = async () => (await Promise.all(asleep.map((home) => storage.headLsn(home.timeline_id)))).join();
     let done: { result: T } | undefined;

@@ -111,7 +111,7 @@ test("the audit log records the platform's automatic changes with their reason",
   ]);
   const wait = async (hours: number) => {
     world.nowMs += hours * 3_600_000;
-    control.dueWork.look();
+    control.dueWork.runOnce();
     await control.operations.idle();
   };
   await wait(1);

@@ -4,7 +4,7 @@
  */
 import type { Gate, Route } from '../../api/door/routes.ts';
 import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
-import { balancedReplicas, keptReplicas, replicaOf } from '../endpoints/replicas.ts';
+import { balancedReplicas, stickyReplicas, replicaOf } from '../endpoints/replicas.ts';
 import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
 import { type EndpointRow, PAST_BRANCH, type State } from '../state/state.ts';
@@ -63,7 +63,7 @@ function replicasOf(state: State, row: EndpointRow, ofBranch: readonly EndpointR
     readOnly: {
       writerId: ofBranch.find(({ type }) => type === 'read_write')?.id,
       balancedIds: balancedReplicas(state, all).map(({ id }) => id),
-      keptIds: keptReplicas(state, all).map(({ id }) => id),
+      keptIds: stickyReplicas(state, all).map(({ id }) => id),
     },
   };
 }

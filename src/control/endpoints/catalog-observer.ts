@@ -27,7 +27,7 @@ export class CatalogObserver {
    * Refreshes the branch's roles and databases from its compute, if one is running. If the read fails, the metadata
    * stays unchanged.
    */
-  async look(branchId: string): Promise<void> {
+  async refresh(branchId: string): Promise<void> {
     const { computes, computeAdmin, state, log } = this.#context;
     const endpoint = this.#records.writerOf(branchId);
     if (endpoint === undefined || computes.running(endpoint.id) === undefined) return;
@@ -35,7 +35,7 @@ export class CatalogObserver {
     try {
       const found = await within(LOOK_TIMEOUT_MS, computeAdmin.catalog(endpoint.id));
       // Discard the result if a change was applied meanwhile, because the result may predate that change.
-      if (appliedCount === this.#appliedCount) state.transaction(() => this.see(branchId, found));
+      if (appliedCount === this.#appliedCount) state.transaction(() => this.store(branchId, found));
     } catch (error) {
       log.debug({ endpointId: endpoint.id, err: error }, 'could not read the roles and databases of a compute');
     }
@@ -45,9 +45,9 @@ export class CatalogObserver {
    * Stores the cluster's roles and databases. Call it in a transaction. `applied` is the change that the compute has
    * just applied.
    */
-  see(branchId: string, found: ClusterCatalog, applied?: CatalogSpec): void {
+  store(branchId: string, found: ClusterCatalog, applied?: CatalogSpec): void {
     const branch = this.#context.state.byId('branches', branchId);
-    if (branch !== undefined) this.#catalog.see(branch, found, applied);
+    if (branch !== undefined) this.#catalog.store(branch, found, applied);
     if (applied !== undefined) this.#appliedCount++;
   }
 }

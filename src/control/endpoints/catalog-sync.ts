@@ -47,7 +47,7 @@ export class CatalogSync {
       return { spec, found: await computeAdmin.applyCatalog(endpoint.id, spec) };
     };
     const onFinished = (applied: Awaited<ReturnType<typeof apply>>) => {
-      if (applied !== undefined) this.#observer.see(branch.id, applied.found, applied.spec);
+      if (applied !== undefined) this.#observer.store(branch.id, applied.found, applied.spec);
     };
     const run = () =>
       this.#lifecycle.inLane(endpoint?.id ?? branch.id, () => operations.run(operationId, apply, { onFinished }));
@@ -70,7 +70,7 @@ export class CatalogSync {
         const found = await change(endpoint.id);
         return state.transaction(() => {
           also();
-          this.#observer.see(branch.id, found, { passwords: [] });
+          this.#observer.store(branch.id, found, { passwords: [] });
           return operations.begin('apply_config', refsOf(endpoint), 'finished');
         });
       }),
@@ -90,21 +90,21 @@ export class CatalogSync {
 
   /** Refreshes the branch's roles and databases if its compute is running. Never rejects. */
   look(branchId: string): Promise<void> {
-    return this.#observer.look(branchId);
+    return this.#observer.refresh(branchId);
   }
 
   /**
    * Like `look()`, but starts a compute if the branch's catalog has never been read, as for a point-in-time branch.
    * Rejects if the compute fails to start.
    */
-  lookOrFail(branch: BranchRow): Promise<void> {
+  refreshOrFail(branch: BranchRow): Promise<void> {
     if (branch.catalog_is_seen === 1 || branch.state !== 'ready') return this.look(branch.id);
     return this.#lifecycle.withCompute(branch, () => Promise.resolve());
   }
 
   /** Like `lookOrFail()`, but only logs a failure. For callers that can use the stored roles and databases. */
-  lookOrWake(branch: BranchRow): Promise<void> {
-    return this.lookOrFail(branch).catch((error: unknown) =>
+  refreshOrWake(branch: BranchRow): Promise<void> {
+    return this.refreshOrFail(branch).catch((error: unknown) =>
       this.#context.log.warn({ branchId: branch.id, err: error }, 'could not read the roles and databases of a branch'),
     );
   }

@@ -10,7 +10,7 @@
  * Strata and left alone. A project can also opt out of storing passwords.
  */
 import { expressionBuilder } from 'kysely';
-import { type CatalogSpec, type ClusterCatalog, RIGHTS_REVISION } from '../../api/control.ts';
+import { type CatalogSpec, type ClusterCatalog, PRIVILEGES_REVISION } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { newPassword, scramVerifier } from '../core/secrets.ts';
@@ -270,7 +270,7 @@ export class Catalog {
    * Marks the current passwords as pending, for a branch whose data is replaced. The next start reapplies them, so
    * connection strings stay valid.
    */
-  askForPasswords(branchId: string): void {
+  markPasswordsPending(branchId: string): void {
     this.#context.state.run(
       db
         .updateTable('roles')
@@ -296,18 +296,18 @@ export class Catalog {
    * After a change of `RIGHTS_REVISION`, marks every branch's catalog as unread, so that its next start applies the new
    * privileges. Call it before any compute starts.
    */
-  unsettleEarlier(): void {
+  invalidateOldRevision(): void {
     const { state } = this.#context;
     const settings = new Settings(state);
-    if (settings.get('rights-revision') === String(RIGHTS_REVISION)) return;
+    if (settings.get('rights-revision') === String(PRIVILEGES_REVISION)) return;
     state.transaction(() => {
       state.run(db.updateTable('branches').set({ catalog_is_seen: 0 }));
-      settings.set('rights-revision', String(RIGHTS_REVISION));
+      settings.set('rights-revision', String(PRIVILEGES_REVISION));
     });
   }
 
   /** Returns true if the branch's catalog has been read and no change is pending. */
-  isSettled(branch: BranchRow): boolean {
+  isInSync(branch: BranchRow): boolean {
     return branch.catalog_is_seen === 1 && this.#asked(branch.id).length === 0;
   }
 
@@ -331,7 +331,7 @@ export class Catalog {
    * Stores the cluster's roles and databases. `applied` is the change that the compute has just applied. Call it in a
    * transaction.
    */
-  see(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
+  store(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
     const { state, now } = this.#context;
     for (const { name, scramVerifier: verifier } of applied?.passwords ?? []) {
       // Match on the verifier, because a newer password may have been requested meanwhile.

@@ -5,7 +5,7 @@
  * The API must report limits for such an endpoint too, and clients send back what they read. Therefore 56 CU, the
  * largest size in Neon, stands for "no size".
  */
-import { LEAST_CU } from '../../api/settings/compute-sizes.ts';
+import { MIN_CU } from '../../api/settings/compute-sizes.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { EndpointRow } from '../state/state.ts';
 
@@ -29,15 +29,16 @@ export interface SizeLimits {
 export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLimits | undefined {
   const least = toStep(asked.autoscaling_limit_min_cu);
   const greatest = toStep(asked.autoscaling_limit_max_cu);
-  if (least === undefined && greatest === undefined && (isSaid(asked) || !isSaid(known))) return undefined;
-  const from = Math.min(least ?? known.autoscaling_limit_min_cu ?? LEAST_CU, greatest ?? Infinity);
+  if (least === undefined && greatest === undefined && (hasSizeOptions(asked) || !hasSizeOptions(known)))
+    return undefined;
+  const from = Math.min(least ?? known.autoscaling_limit_min_cu ?? MIN_CU, greatest ?? Infinity);
   const to = greatest ?? Math.max(known.autoscaling_limit_max_cu ?? from, from);
   return from === MACHINE_CU ? undefined : { autoscaling_limit_min_cu: from, autoscaling_limit_max_cu: to };
 }
 
 /** Rounds a limit up to a valid size. Releases that did not enforce sizes accepted any number. */
 function toStep(limitCu: number | null | undefined): number | undefined {
-  return typeof limitCu === 'number' ? Math.ceil(limitCu / LEAST_CU) * LEAST_CU : undefined;
+  return typeof limitCu === 'number' ? Math.ceil(limitCu / MIN_CU) * MIN_CU : undefined;
 }
 
 /** Returns the endpoint's size limits as the API reports them. */
@@ -60,14 +61,14 @@ export function sizeColumns(
   if (limits === undefined) {
     // An endpoint without a size still stores the smallest size as its limits, because consumption.ts meters it by
     // them.
-    const counted = { autoscaling_limit_min_cu: LEAST_CU, autoscaling_limit_max_cu: LEAST_CU };
+    const counted = { autoscaling_limit_min_cu: MIN_CU, autoscaling_limit_max_cu: MIN_CU };
     return { ...counted, size_cu: null, size_reason: null };
   }
   const { autoscaling_limit_min_cu: least, autoscaling_limit_max_cu: greatest } = limits;
   return { ...limits, size_cu: Math.max(least, Math.min(current ?? greatest, greatest)), size_reason: null };
 }
 
-export function isSaid(options: SizeOptions): boolean {
+export function hasSizeOptions(options: SizeOptions): boolean {
   return options.autoscaling_limit_min_cu !== undefined || options.autoscaling_limit_max_cu !== undefined;
 }
 

@@ -11,7 +11,7 @@ import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 import { hasLogicalReplication } from './logical-replication.ts';
-import { pgSettingsOf, withRoomOf } from './pg-settings.ts';
+import { pgSettingsOf, withStandbyMinimums } from './pg-settings.ts';
 import { replicaOf } from './replicas.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 
@@ -41,7 +41,7 @@ export class ComputeSpecs {
     }
     refuseDisabled(endpoint);
     if (branch.state !== 'ready') throw new StrataError('unavailable', `branch ${branch.id} is still being created`);
-    if (endpoint.type === 'read_only' && branch.kept_for === PAST_BRANCH && !this.#catalog.isSettled(branch)) {
+    if (endpoint.type === 'read_only' && branch.kept_for === PAST_BRANCH && !this.#catalog.isInSync(branch)) {
       const nextStep = 'connect again, and see the platform log for the cause';
       throw new StrataError(
         'unavailable',
@@ -87,9 +87,7 @@ export class ComputeSpecs {
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(branch.kept_for === PAST_BRANCH ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),
-      ...(this.#catalog.isSettled(branch)
-        ? {}
-        : { catalog: this.#catalog.spec(branch.id), ...this.#adoption(project) }),
+      ...(this.#catalog.isInSync(branch) ? {} : { catalog: this.#catalog.spec(branch.id), ...this.#adoption(project) }),
     };
   }
 
@@ -97,7 +95,7 @@ export class ComputeSpecs {
     const { pg_version: pgVersion } = this.#context.state.byId('branches', endpoint.branch_id)!;
     const settings = settingsForVersion(pgSettingsOf(project, endpoint), pgVersion);
     const writer = endpoint.type === 'read_only' ? this.#records.writerOf(endpoint.branch_id) : undefined;
-    return writer === undefined ? settings : withRoomOf(settings, pgSettingsOf(project, writer));
+    return writer === undefined ? settings : withStandbyMinimums(settings, pgSettingsOf(project, writer));
   }
 
   /**

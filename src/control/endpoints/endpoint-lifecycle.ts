@@ -369,7 +369,7 @@ export class EndpointLifecycle {
     if (branch?.state !== 'ready' || branch.deleted_at !== null) return;
     try {
       // A shard may have prepared transactions, which only the start of its primary resolves.
-      const isSettled = this.#catalog.isSettled(branch) && !isShard(branch);
+      const isSettled = this.#catalog.isInSync(branch) && !isShard(branch);
       if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
         await storage.headLsn(branch.timeline_id); // Ensures that storage has the changes that the start applied.
@@ -525,7 +525,7 @@ export class EndpointLifecycle {
         const at = now();
         state.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
         this.#clearPending(endpointId, 'active');
-        if (catalog !== undefined) this.#observer.see(branchId, catalog, applied);
+        if (catalog !== undefined) this.#observer.store(branchId, catalog, applied);
         if (hasMovedIds) {
           state.run(
             db

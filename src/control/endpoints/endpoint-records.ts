@@ -11,7 +11,7 @@ import { IS_LISTED_ENDPOINT, IS_LIVE_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../st
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow, TEMPORARY_ENDPOINT } from '../state/state.ts';
 import { endpointForClient } from './client-endpoint.ts';
-import { isSaid, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
+import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
 
@@ -31,7 +31,7 @@ const ofBranch = prepared((branchId: Parameter<string>) =>
   writersFirst.where('branch_id', '=', branchId).where('deleted_at', 'is', null),
 );
 const active = prepared(() => endpoints.where('state', '=', lit('active')).where('deleted_at', 'is', null));
-const missed = prepared(() =>
+const stoppedSubscribers = prepared(() =>
   endpoints
     .where('subscriptions', '<>', lit('[]'))
     .where('state', '=', lit('idle'))
@@ -75,7 +75,7 @@ export class EndpointRecords {
     );
   }
 
-  isThere(endpointId: string): boolean {
+  exists(endpointId: string): boolean {
     return this.find(endpointId) !== undefined;
   }
 
@@ -108,7 +108,7 @@ export class EndpointRecords {
    * they stopped, and no user suspended them.
    */
   missed(): EndpointRow[] {
-    return this.#context.state.all(missed());
+    return this.#context.state.all(stoppedSubscribers());
   }
 
   /** Returns the names of the branch's known subscriptions, as a JSON array. */
@@ -210,7 +210,9 @@ export class EndpointRecords {
       const change = {
         name: options.name,
         settings: options.settings === undefined ? undefined : settingsJson(options.settings),
-        ...(isSaid(options) ? sizeColumns(sizeLimits(options, row.size_cu === null ? {} : row), row.size_cu) : {}),
+        ...(hasSizeOptions(options)
+          ? sizeColumns(sizeLimits(options, row.size_cu === null ? {} : row), row.size_cu)
+          : {}),
         suspend_timeout_seconds: options.suspend_timeout_seconds,
         pooler_enabled: flag(options.pooler_enabled),
         disabled: flag(options.disabled),

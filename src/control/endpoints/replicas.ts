@@ -45,7 +45,11 @@ export function replicasOf(state: State, endpoint: EndpointRow): EndpointRow[] {
   return state.all(bySource(endpoint.branch_id, madeBy(endpoint.id).creation_source));
 }
 
-export function takesPart({ state, pending_state: pending, suspended_by_user: isToLeave }: EndpointRow): boolean {
+export function acceptsNewClients({
+  state,
+  pending_state: pending,
+  suspended_by_user: isToLeave,
+}: EndpointRow): boolean {
   return state === 'active' && pending === null && isToLeave === 0;
 }
 
@@ -58,7 +62,7 @@ let turn = 0;
 export function chooseReplica(state: State, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
   const all = [endpoint, ...replicasOf(state, endpoint)];
   if (all.length === 1) return endpoint;
-  if (lastId !== undefined) return keptReplicas(state, all).find(({ id }) => id === lastId) ?? endpoint;
+  if (lastId !== undefined) return stickyReplicas(state, all).find(({ id }) => id === lastId) ?? endpoint;
   const there = balancedReplicas(state, all);
   return there[turn++ % there.length]!;
 }
@@ -66,11 +70,11 @@ export function chooseReplica(state: State, endpoint: EndpointRow, lastId: strin
 /** Returns the endpoints that receive new connections. `all` is an endpoint followed by its replicas, in order. */
 export function balancedReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(state, all[0]!);
-  return all.filter((each, at) => at < least || takesPart(each));
+  return all.filter((each, at) => at < least || acceptsNewClients(each));
 }
 
 /** Returns the endpoints to which a pooled client may return. */
-export function keptReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
+export function stickyReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(state, all[0]!);
   return all.filter((each, at) => at < least || each.state === 'active');
 }

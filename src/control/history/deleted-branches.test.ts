@@ -56,7 +56,7 @@ test('a deleted branch is recovered with its endpoint and passwords, even after 
   await using _ = world;
   world.nowMs += 7 * DAY_MS - 1;
   await world.restart();
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   await world.control.operations.idle();
   const { control } = world;
   const recovered = control.deletedBranches.recover(project.id, branch.id);
@@ -81,7 +81,7 @@ test('a deleted branch is purged on request or after seven days, unless its proj
   world.nowMs += 1;
   assert.throws(() => control.deletedBranches.recover(project.id, branch.id), fails('not-found'));
   assert(storage.timelines.has(branch.timeline_id));
-  control.dueWork.look();
+  control.dueWork.runOnce();
   await control.operations.idle();
   assert(!storage.timelines.has(branch.timeline_id));
   assert.deepEqual(names(), ['main']);
@@ -103,7 +103,7 @@ test('an expired branch can be recovered, and then no longer expires', async () 
   control.deletedBranches.recover(project.id, branch.id);
   control.branches.update(project.id, branch.id, { expires_at: new Date(world.nowMs + 1000).toISOString() });
   world.nowMs += 1000;
-  control.dueWork.look();
+  control.dueWork.runOnce();
   assert.deepEqual(names(), ['main']);
   assert.equal(control.deletedBranches.recover(project.id, branch.id).expires_at, null);
 });

@@ -11,7 +11,7 @@ import { recoveryMs } from '../projects/deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { IS_IN_LIVE_PROJECT } from '../state/conditions.ts';
 import { db } from '../state/query.ts';
-import { branchDeletion, noteOwnChange } from '../usage/own-changes.ts';
+import { branchDeletion, auditAutomaticChange } from '../usage/own-changes.ts';
 import type { BranchRow } from '../state/state.ts';
 import { servingShards, updateShardsOf } from '../state/shard-layouts.ts';
 
@@ -95,7 +95,7 @@ export class DeletedBranches {
         'permanently removing a deleted branch: its recovery period has ended',
       );
       const { branch } = this.remove(projectId, id);
-      noteOwnChange(this.#context, 'end of recovery', { ...branchDeletion(branch), isForGood: true });
+      auditAutomaticChange(this.#context, 'end of recovery', { ...branchDeletion(branch), isForGood: true });
     }
   }
 

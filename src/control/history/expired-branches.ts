@@ -3,7 +3,7 @@ import type { ControlContext } from '../core/context.ts';
 import { IS_VISIBLE } from '../state/conditions.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow } from '../state/state.ts';
-import { branchDeletion, noteOwnChange } from '../usage/own-changes.ts';
+import { branchDeletion, auditAutomaticChange } from '../usage/own-changes.ts';
 import type { DeletedBranches } from './deleted-branches.ts';
 
 /**
@@ -20,7 +20,7 @@ export function deleteExpired(context: ControlContext, branches: DeletedBranches
     for (const child of children.get(row.id) ?? []) remove(child);
     const { id, project_id: projectId, name } = row;
     try {
-      noteOwnChange(context, 'expiry', branchDeletion(branches.delete(projectId, id)));
+      auditAutomaticChange(context, 'expiry', branchDeletion(branches.delete(projectId, id)));
       log.info({ projectId, branchId: id, name }, 'deleted an expired branch');
     } catch (error) {
       log.warn({ err: error, projectId, branchId: id, name }, 'could not delete an expired branch');

@@ -25,7 +25,7 @@ test('a merge base is pinned from half the retention period until superseded or 
   };
   const keptAfter = async (ms: number): Promise<number[]> => {
     world.nowMs += ms;
-    control.dueWork.look();
+    control.dueWork.runOnce();
     await control.operations.idle();
     return state
       .all(rawSql<BranchRow>('SELECT * FROM branches WHERE kept_for = ? ORDER BY created_at', MERGE_BASE))

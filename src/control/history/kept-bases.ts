@@ -84,7 +84,7 @@ function wantedBases(nowMs: number): Query<Base> {
 const INTERVAL_MS = 60_000;
 const RETRY_MS = 30 * 60_000;
 
-export class KeptBases {
+export class PinnedMergeBases {
   readonly #context: ControlContext;
   readonly #branches: Branches;
   /**

@@ -12,9 +12,9 @@ import type { Projects } from '../projects/projects.ts';
 import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 
-const KEPT_MS = 60_000;
+const CACHE_TTL_MS = 60_000;
 /** Maximum number of cached internal branches. Each has a running Postgres. */
-const KEPT_MAX = 4;
+const CACHE_SIZE_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
   readonly branchId: string;
@@ -39,7 +39,7 @@ export interface PastBranchesParts {
   readonly endpoints: Endpoints;
 }
 
-interface Kept {
+interface CachedBranch {
   readonly branch: BranchRow;
   readonly isBeforeMerge: boolean;
   readonly isWritten: boolean;
@@ -49,7 +49,7 @@ interface Kept {
 export class PastBranches {
   readonly #parts: PastBranchesParts;
   /** The cached internal branches that are not in use, oldest first. */
-  #kept: readonly Kept[] = [];
+  #kept: readonly CachedBranch[] = [];
 
   constructor(parts: PastBranchesParts) {
     this.#parts = parts;
@@ -74,7 +74,7 @@ export class PastBranches {
       isKept = isAsBefore(used);
       return used;
     } finally {
-      const untilMs = context.now() + KEPT_MS;
+      const untilMs = context.now() + CACHE_TTL_MS;
       if (isKept) this.#kept = [...this.#kept, { branch, isBeforeMerge, isWritten, untilMs }];
       else if (this.#isThere(branch)) branches.remove(branch);
       this.removeIdle();
@@ -84,7 +84,7 @@ export class PastBranches {
   /** Removes the cached branches that have expired or exceed the cache limit. */
   removeIdle(): void {
     const { context, branches } = this.#parts;
-    const most = context.disk?.shortage() === undefined ? KEPT_MAX : 0;
+    const most = context.disk?.shortage() === undefined ? CACHE_SIZE_MAX : 0;
     const kept = this.#kept.filter(({ untilMs }, at) => untilMs > context.now() && at >= this.#kept.length - most);
     const gone = this.#kept.filter((each) => !kept.includes(each));
     this.#kept = kept;

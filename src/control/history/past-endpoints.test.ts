@@ -23,6 +23,6 @@ test('the number of point-in-time endpoints is limited, and idle ones free their
   for (const id of world.computes.specs.keys()) world.control.endpoints.lifecycle.suspend(projectId, id);
   await world.control.operations.idle();
   world.nowMs += 120_000;
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert.notEqual((await look(0)).endpointId, first.endpointId);
 });

@@ -6,7 +6,7 @@
  * A temporary primary first writes a checkpoint and the current passwords to the branch. It stops before the standby is
  * used, and clients never reach it.
  */
-import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
+import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { HistoryPoint } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -24,7 +24,7 @@ const UNUSED_MS = 60_000;
  * Maximum number of point-in-time endpoints per project. A limit is needed because clients request one before they
  * authenticate.
  */
-const MOST = 10;
+const ENDPOINTS_MAX = 10;
 
 export interface PastEndpointsParts {
   readonly context: ControlContext;
@@ -70,14 +70,14 @@ export class PastEndpoints {
     await this.#parts.endpoints.catalogSync.look(branchId); // Refreshes the roles that may log in.
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
-      if (endpointId !== undefined && !this.#parts.endpoints.records.isThere(endpointId)) this.#opened.delete(old);
+      if (endpointId !== undefined && !this.#parts.endpoints.records.exists(endpointId)) this.#opened.delete(old);
     }
     const had = [...this.#opened.values()].find(({ endpointId }) => lastId !== undefined && endpointId === lastId);
     const known = had ?? this.#opened.get(key);
     if (known !== undefined) return known.opening;
-    if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= MOST) {
+    if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= ENDPOINTS_MAX) {
       const message =
-        `too many point-in-time connections: ${MOST} other points of this project's history are in use; ` +
+        `too many point-in-time connections: ${ENDPOINTS_MAX} other points of this project's history are in use; ` +
         'try again in a minute';
       throw new StrataError('unavailable', message);
     }
@@ -111,13 +111,13 @@ export class PastEndpoints {
       [
         {
           type: 'read_only',
-          settings: PAST_SETTINGS,
+          settings: POINT_IN_TIME_SETTINGS,
           suspend_timeout_seconds: suspendTimeoutSeconds > 0 ? suspendTimeoutSeconds : UNUSED_MS / 1000,
         },
       ],
       PAST_BRANCH,
     );
-    catalog.askForPasswords(branch.id); // Clients authenticate with the current passwords.
+    catalog.markPasswordsPending(branch.id); // Clients authenticate with the current passwords.
     return endpoints[0]!.id;
   }
 

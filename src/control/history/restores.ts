@@ -21,7 +21,7 @@ import type { CopyPoint } from '../branches/shard-cuts.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { idsAheadAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/ids-apart.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow, ProjectRow, RestoreRow } from '../state/state.ts';
@@ -93,7 +93,7 @@ export class Restores {
         ...parentPoint(current, source, point),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
-        ids_ahead: idsAheadAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
       });
       this.#branches.shardCopies.insert(id, point.cut);
       state.insert('restores', {
@@ -266,7 +266,7 @@ export class Restores {
     state.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
     updateProjectVersion(state, branch.id);
     this.#catalog.copy(branch.id, backup.id, true);
-    this.#catalog.askForPasswords(branch.id);
+    this.#catalog.markPasswordsPending(branch.id);
     this.#branches.shardCopies.afterExchange(branch.id, backup.id);
     state.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
   }

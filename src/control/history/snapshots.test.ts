@@ -34,7 +34,7 @@ test('a snapshot retains a point of a branch, without appearing as a branch, unt
   assert.deepEqual([renamed.name, renamed.expires_at], ['first', Date.UTC(2030, 0)]);
   assert.equal(update({ expires_at: null }).expires_at, null);
   assert.throws(() => snapshots.get(project.id, 'snap-none'), fails('not-found', 'snap-none'));
-  world.control.dueWork.look();
+  world.control.dueWork.runOnce();
   assert(world.storage.timelines.has(snapshot.timeline_id));
   world.control.snapshots.delete(project.id, id);
   await operations.idle();
@@ -171,7 +171,7 @@ test('scheduled snapshots are taken when due, only once after downtime, and then
   await using _ = world;
   const names = () => world.control.snapshots.list(project.id).length;
   const look = async () => {
-    world.control.dueWork.look();
+    world.control.dueWork.runOnce();
     await world.control.operations.idle();
   };
   const schedule: ScheduleItem[] = [{ frequency: 'daily', hour: 3, retention_seconds: 2 * 86_400 }];
@@ -196,8 +196,8 @@ test('a failed scheduled snapshot is retried a minute later and taken only once'
   await using _ = world;
   const countAfter = async (ms: number) => {
     world.nowMs += ms;
-    world.control.dueWork.look();
-    world.control.dueWork.look();
+    world.control.dueWork.runOnce();
+    world.control.dueWork.runOnce();
     await world.control.operations.idle();
     return world.control.snapshots.list(project.id).length;
   };

@@ -19,12 +19,12 @@ import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import type { BranchChange, Branches } from '../branches/branches.ts';
-import { idsAheadAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/ids-apart.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newBranchId, newSnapshotId } from '../core/ids.ts';
-import { noteOwnChange, snapshotDeletion, snapshotTaking } from '../usage/own-changes.ts';
+import { auditAutomaticChange, snapshotDeletion, snapshotTaking } from '../usage/own-changes.ts';
 import { backupName } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../state/state.ts';
 import { updateProjectVersion } from '../state/branch-versions.ts';
@@ -105,9 +105,9 @@ export class Snapshots {
         parent_lsn: point.lsn,
         parent_timestamp_us: timestampUs ?? null,
         name: this.#nameFor(branch, options.name, snapshotId),
-        catalog_is_seen: point.isHead && this.#catalog.isSettled(branch) ? 1 : 0,
+        catalog_is_seen: point.isHead && this.#catalog.isInSync(branch) ? 1 : 0,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(branch.id),
-        ids_ahead: idsAheadAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
         creation_source: source,
         kept_for: snapshotId,
         ...expiryAt(options.expires_at, at),
@@ -151,7 +151,7 @@ export class Snapshots {
     const { state, operations, now } = this.#context;
     const snapshot = this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
-    const targetId = options.target_branch_id ?? this.#heirOf(snapshot);
+    const targetId = options.target_branch_id ?? this.#currentBranchOf(snapshot);
     // A restore that is not finalized needs no existing target, so the snapshot of a deleted branch can still be
     // inspected.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
@@ -274,14 +274,14 @@ export class Snapshots {
     this.#pausedUntilMs.set(branch.id, Infinity);
     try {
       const { snapshot } = await this.create(branch.project_id, branch.id, options, SCHEDULED);
-      noteOwnChange(this.#context, 'schedule', snapshotTaking(branch, snapshot));
+      auditAutomaticChange(this.#context, 'schedule', snapshotTaking(branch, snapshot));
       state.run(
         db.updateTable('branches').set({ backed_up_at: at }).where('id', '=', branch.id).where('backed_up_at', '<', at),
       );
       this.#pausedUntilMs.delete(branch.id);
     } catch (error) {
       this.#pausedUntilMs.set(branch.id, now() + RETRY_MS);
-      noteOwnChange(this.#context, 'schedule', { ...snapshotTaking(branch), error: toStrataError(error) });
+      auditAutomaticChange(this.#context, 'schedule', { ...snapshotTaking(branch), error: toStrataError(error) });
       throw error;
     }
   }
@@ -291,7 +291,7 @@ export class Snapshots {
     const expired = READY_SNAPSHOTS.where('expires_at', '<=', now()).where(IS_IN_LIVE_PROJECT);
     for (const { project_id: projectId, kept_for: id, name } of state.all(expired)) {
       log.info({ projectId, snapshotId: id, name }, 'deleting an expired snapshot');
-      noteOwnChange(this.#context, 'expiry', snapshotDeletion(this.delete(projectId, id!).snapshot));
+      auditAutomaticChange(this.#context, 'expiry', snapshotDeletion(this.delete(projectId, id!).snapshot));
     }
   }
 
@@ -299,7 +299,7 @@ export class Snapshots {
    * Returns the ID of the branch that the snapshot belongs to. Follows finalized restores, because earlier releases
    * left snapshots with the replaced branch.
    */
-  #heirOf(snapshot: BranchRow): string {
+  #currentBranchOf(snapshot: BranchRow): string {
     const heirs = db
       .selectFrom('restores')
       .innerJoin('branches', 'branches.id', 'branch_id')
@@ -387,7 +387,7 @@ export class Snapshots {
       state.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
     }
     this.#catalog.copy(replaced.id, restored.id, true);
-    this.#catalog.askForPasswords(restored.id);
+    this.#catalog.markPasswordsPending(restored.id);
     // Record the restore, so that a time after `sharedUntilUs` and before now resolves to the replaced branch.
     const earlier = state.all(db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id));
     const sharedUntilUs = Math.min(

@@ -14,7 +14,7 @@ import type { FastifyInstance, FastifyReply } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import type { ApiKeys } from '../core/api-keys.ts';
 
-const FOLDER = fileURLToPath(new URL('../../console/build/', import.meta.url));
+const BUILD_DIRECTORY = fileURLToPath(new URL('../../console/build/', import.meta.url));
 const FILE_NAME = /^[\w-]+\.(?:js|css)$/;
 const TYPES: Readonly<Record<string, string>> = {
   '.js': 'text/javascript; charset=utf-8',
@@ -66,13 +66,13 @@ export class ConsoleLinks {
 
 export function registerConsole(server: FastifyInstance, links: ConsoleLinks): void {
   server.get('/', async (_request, reply) => {
-    if (!existsSync(join(FOLDER, 'index.html'))) {
+    if (!existsSync(join(BUILD_DIRECTORY, 'index.html'))) {
       const isClone = import.meta.url.endsWith('.ts');
       const step = isClone ? 'run "npm ci" or "npm run build:console"' : 'install the package again';
       throw new StrataError('not-found', `the console is not built: ${step}`);
     }
     const nonce = randomBytes(16).toString('base64');
-    const page = await readFile(join(FOLDER, 'index.html'), 'utf8');
+    const page = await readFile(join(BUILD_DIRECTORY, 'index.html'), 'utf8');
     return secured(reply, nonce)
       .header('cache-control', 'no-store')
       .type('text/html; charset=utf-8')
@@ -81,7 +81,7 @@ export function registerConsole(server: FastifyInstance, links: ConsoleLinks): v
 
   server.get<{ Params: { file: string } }>('/console/:file', async (request, reply) => {
     const { file } = request.params;
-    if (!FILE_NAME.test(file) || !existsSync(join(FOLDER, file))) {
+    if (!FILE_NAME.test(file) || !existsSync(join(BUILD_DIRECTORY, file))) {
       throw new StrataError('not-found', `console file ${file} does not exist: reload the page`);
     }
     const isCompressed = /\bgzip\b/.test(request.headers['accept-encoding'] ?? '');
@@ -91,7 +91,7 @@ export function registerConsole(server: FastifyInstance, links: ConsoleLinks): v
       .header('cache-control', 'public, max-age=31536000, immutable')
       .header('vary', 'accept-encoding')
       .header('x-content-type-options', 'nosniff')
-      .send(await readFile(join(FOLDER, isCompressed ? `${file}.gz` : file)));
+      .send(await readFile(join(BUILD_DIRECTORY, isCompressed ? `${file}.gz` : file)));
   });
 
   server.post<{ Body: { code?: unknown } | undefined }>('/console/sign-in', (request) => {

@@ -1,7 +1,7 @@
 /** On a full disk, the API serves only reads and the changes that free space or need almost none. */
 import type { FastifyRequest } from 'fastify';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
-import { isLook } from '../routes/access.ts';
+import { isReadOnly } from '../routes/access.ts';
 
 /** PATCH is allowed because it can shorten the retention period or unprotect a branch. */
 const ALLOWED_METHODS = new Set(['DELETE', 'PATCH']);
@@ -13,7 +13,7 @@ const ALLOWED_ACTIONS = /\/(api_keys|backups|collect|doctor|links|set_as_default
 
 /** Throws `disk-full` if the request is not allowed while the disk is full. */
 export function admitOnFullDisk(request: FastifyRequest, disk: DiskMonitor | undefined): void {
-  if (disk === undefined || isLook(request) || disk.level === 'ok') return;
+  if (disk === undefined || isReadOnly(request) || disk.level === 'ok') return;
   if (!ALLOWED_METHODS.has(request.method) && !ALLOWED_ACTIONS.test(request.routeOptions.url ?? '')) throw disk.error();
   disk.reserve.makeRoom(); // Free some of the reserved disk space for the request's change and its audit log entry.
 }

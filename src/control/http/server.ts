@@ -104,7 +104,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     },
     genReqId: (request) => chooseRequestId(request.headers['x-request-id']),
     ajv: { customOptions: { coerceTypes: false, removeAdditional: false, verbose: true, allowUnionTypes: true } },
-    schemaController: { compilersFactory: { buildValidator: compileWhenAsked } },
+    schemaController: { compilersFactory: { buildValidator: compileLazily } },
     schemaErrorFormatter: (errors, part) => new StrataError('bad-request', describeInvalid(errors[0], part)),
   });
   readBodies(server);
@@ -189,7 +189,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
 }
 
 /** Compiles a route's schema on its first request. Compiling all schemas eagerly added 0.3 s to each start. */
-const compileWhenAsked: typeof compiler = (schemas, options) => (route) => {
+const compileLazily: typeof compiler = (schemas, options) => (route) => {
   let validate: Validate | undefined;
   const validateLater: Validate = (value) => {
     validate ??= compiler(schemas, options)(route) as Validate;

@@ -13,8 +13,8 @@ import {
   type MergeRecord,
   noteStarted,
   recordMerge,
-  settleConflicts,
-  settledConflicts,
+  resolveConflicts,
+  resolvedConflicts,
   startedMerges,
   undoableFastForward,
   undoableMerges,
@@ -30,7 +30,7 @@ import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts'
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergeParts } from './merge-parts.ts';
-import { MovedOn, refuseUnseen } from './moved-on.ts';
+import { BranchChangedError, rejectStalePreview } from './moved-on.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 import { rejectSharded } from '../state/shard-layouts.ts';
@@ -72,7 +72,7 @@ export async function mergeBranch(
   if (options.undo === true && options.pick !== undefined) {
     throw new StrataError('bad-request', 'cannot undo part of a merge: omit cherry_pick');
   }
-  if (options.settle !== undefined) settleConflicts(parts.context.state, pair, options.settle);
+  if (options.settle !== undefined) resolveConflicts(parts.context.state, pair, options.settle);
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations } = parts.context;
   const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
@@ -80,7 +80,7 @@ export async function mergeBranch(
   // changes again.
   const work = () => parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), options));
   const onFinished = (merged: BranchMerge): void => {
-    if (countConflicts(merged) > 0) operations.fail(operationId, refusalOf(merged));
+    if (countConflicts(merged) > 0) operations.fail(operationId, conflictMessage(merged));
   };
   return { ...(await operations.run(operationId, work, { onFinished })), operationId };
 }
@@ -90,7 +90,7 @@ export function countConflicts({ databases }: BranchMerge): number {
 }
 
 /** Returns the error message for a merge that has conflicts. */
-export function refusalOf(merged: BranchMerge): string {
+export function conflictMessage(merged: BranchMerge): string {
   const count = countConflicts(merged);
   return (
     `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; ` +
@@ -151,7 +151,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
  * a newer write or an invalid option.
  */
 function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeOptions): error is StrataError {
-  if (!(error instanceof StrataError) || error instanceof MovedOn || maxWaitMs !== undefined) return false;
+  if (!(error instanceof StrataError) || error instanceof BranchChangedError || maxWaitMs !== undefined) return false;
   const hasResolutions = Object.keys({ ...rules, ...settle }).length > 0;
   return error.code === 'conflict' || (error.code === 'bad-request' && !hasResolutions);
 }
@@ -192,7 +192,7 @@ async function merge(
       : undone.map((each) => undoingPoints(parts, pair, each));
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const common = {
-    ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair), listedRows: options.rows },
+    ...{ prefer, pick, isOneOfSeveral, settled: resolvedConflicts(state, pair), listedRows: options.rows },
     ...rulesOf(options),
   };
   const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
@@ -211,7 +211,7 @@ async function merge(
     withGroups(parts, branch.project_id, groups, hold);
   return holdAll([target, others], async ([endpointId, compared]): Promise<BranchMerge> => {
     const sourceLsn = compared[0]!.compared.lsn;
-    await refuseUnseen(parts, pair, options, { sourceLsn, lsn });
+    await rejectStalePreview(parts, pair, options, { sourceLsn, lsn });
     const sequenceSteps =
       undo === true || pick !== undefined
         ? undefined
@@ -334,7 +334,7 @@ async function mergedDatabases(
   { source, branch }: MergedPair,
   { db_name: asked, pick }: MergeOptions,
 ): Promise<{ readonly names: readonly string[]; readonly isOneOfSeveral: boolean }> {
-  await Promise.all([endpoints.catalogSync.lookOrWake(branch), endpoints.catalogSync.lookOrWake(source)]);
+  await Promise.all([endpoints.catalogSync.refreshOrWake(branch), endpoints.catalogSync.refreshOrWake(source)]);
   const names = catalog.databases(branch.id).map(({ name }) => name);
   const isOneOfSeveral = names.length > 1;
   if (asked !== undefined) return { names: [catalog.database(branch.id, asked).name], isOneOfSeveral };

@@ -17,7 +17,7 @@ export interface EarlierMerge extends Pick<EarlierTable, 'side' | 'isOfOthers' |
 
 export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair, base: BranchPoint): EarlierMerges {
   const inBase = graph.contentsOf(base);
-  const known = picksOf(graph, pair).filter(({ merge }) => merge.isRemembered && !graph.hasUndone(merge));
+  const known = cherryPicksOf(graph, pair).filter(({ merge }) => merge.isRemembered && !graph.hasUndone(merge));
   const picks = known.filter(({ merge: { from, into } }) => !isIn(inBase, from) && !isIn(inBase, into));
   const isBaseUnsure = haveMoreInCommon(graph, pair, base, new Set(known.map(({ merge }) => merge.sequence)));
   return {
@@ -40,7 +40,7 @@ export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPai
  * Returns the cherry-picks from one branch's history into the other's, except those that were undone. A branch's
  * history includes its ancestor timelines, from before a restore or its branch point.
  */
-function picksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerge[] {
+function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerge[] {
   const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
   return graph.merges.flatMap((merge) => {
     const isInOurs = hasMerge(ours, merge);

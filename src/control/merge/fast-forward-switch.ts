@@ -12,7 +12,7 @@ import type { BranchPoint, CatalogSpec, ClusterRole } from '../../api/control.ts
 import type { Counterparts } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { idsAheadAt, takeIdsAhead } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/ids-apart.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import { type BranchRow, PAST_BRANCH, type RoleRow } from '../state/state.ts';
@@ -97,9 +97,9 @@ async function prepare(
     await parts.endpoints.catalogSync.look(branch.id);
     await computeAdmin.applyCatalog(endpointId, ownPasswords(catalog.roles(branch.id), roles, logins, trustsPasswords));
 
-    const copiedAhead = idsAheadAt(state, owner, contents.lsn);
+    const copiedAhead = sequenceOffsetAt(state, owner, contents.lsn);
     const isDisjoint = copiedAhead !== branch.ids_ahead || branch.ids_apart !== 0;
-    const idsAhead = isDisjoint ? takeIdsAhead(state, branch.project_id) : copiedAhead;
+    const idsAhead = isDisjoint ? allocateSequenceOffset(state, branch.project_id) : copiedAhead;
     if (isDisjoint) {
       await computeAdmin.moveSequences(endpointId, idsAhead - copiedAhead);
       state.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });

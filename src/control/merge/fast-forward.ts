@@ -11,10 +11,10 @@ import { type FastForward, markUndone, type MergedPair, recordFastForward } from
 import { compareObjects } from '../diff/branch-objects.ts';
 import { hasTransactionEnded, inspect, type Inspection, pointOf, type Replacement } from './fast-forward-check.ts';
 import { type PreparedTimeline, switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
-import { findBase, lastKept } from './merge-base.ts';
+import { findBase, lastRetained } from './merge-base.ts';
 import { headOf, isIn, MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
-import { refuseUnseen } from './moved-on.ts';
+import { rejectStalePreview } from './moved-on.ts';
 
 /**
  * Maximum number of attempts at a fast-forward. A commit by autovacuum also fails an attempt, and the next inspection
@@ -60,7 +60,9 @@ export async function undoFastForward(
   const { context } = parts;
   const { branch } = pair;
   const what = `cannot undo the fast-forward of ${branch.name}`;
-  const [kept, keptEnd] = await Promise.all([previous, end].map(async (point) => point && lastKept(context, point)));
+  const [kept, keptEnd] = await Promise.all(
+    [previous, end].map(async (point) => point && lastRetained(context, point)),
+  );
   const backup = kept?.owner.deleted_at === null ? kept.owner.name : undefined;
   const nextStep =
     backup === undefined
@@ -99,7 +101,7 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
   if (!branches.points.areRelated(source, branch)) {
     throw new StrataError('conflict', `${what}: a schema-only branch shares no history with the other branch`);
   }
-  await Promise.all([source, branch].map((each) => endpoints.catalogSync.lookOrWake(each)));
+  await Promise.all([source, branch].map((each) => endpoints.catalogSync.refreshOrWake(each)));
   const contents = { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) };
   const graph = new MergeGraph(state, { source, branch }, '');
   const sourcePast = graph.pastOf(contents);
@@ -144,7 +146,7 @@ async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options:
       throw new StrataError('conflict', `${refusal[0]}: ${inspection.reason}; ${inspection.nextStep ?? refusal[1]}`);
     }
     const lsns = { sourceLsn: contents.lsn, lsn: inspection.head.lsn };
-    await refuseUnseen(parts, pair, options, lsns);
+    await rejectStalePreview(parts, pair, options, lsns);
     const databases = await describeDatabases(parts, plan, inspection);
     const notes = plan.isUndo ? [] : notesOnSource(parts, pair);
     if (options.preview === true) return { ...lsns, databases, fastForward: { notes } };

@@ -41,8 +41,8 @@ export async function findBase(
     );
     return routesTo(point).some((route) => route.some((merge) => others.some((each) => isSamePair(each, merge))));
   };
-  const found = await newestKept(context, graph, pair, (each) => !isRenumbered(each));
-  const point = found?.point ?? (await partedAt(context, pair));
+  const found = await newestRetained(context, graph, pair, (each) => !isRenumbered(each));
+  const point = found?.point ?? (await divergedAt(context, pair));
   const [theirs, ours] = routesTo(point) as [readonly Merge[], readonly Merge[]];
   return {
     base: {
@@ -62,7 +62,7 @@ export async function findBase(
  * Returns the newest retained state that both branches contain. If no such state includes all the others, returns the
  * one with the most history.
  */
-async function newestKept(
+async function newestRetained(
   context: ControlContext,
   graph: MergeGraph,
   { source, branch }: MergedPair,
@@ -75,7 +75,7 @@ async function newestKept(
   for (const [timelineId, inOurs] of graph.contentsOf(headOf(branch))) {
     const common = { timelineId, lsn: Math.min(inOurs, inTheirs.get(timelineId) ?? 0) };
     if (isIn(best?.contents ?? new Map(), common)) continue;
-    const kept = await lastKept(context, common);
+    const kept = await lastRetained(context, common);
     if (kept === undefined || !graph.hasOwnWrites(kept.point) || !isFit(kept)) continue;
     const contents = graph.contentsOf(kept.point);
     if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...kept, contents };
@@ -87,7 +87,7 @@ async function newestKept(
  * Returns the point if it is still retained. Otherwise returns the last earlier point of the timeline that a child
  * branch pins.
  */
-export async function lastKept(
+export async function lastRetained(
   { state, storage }: ControlContext,
   { timelineId, lsn }: BranchPoint,
 ): Promise<Candidate | undefined> {
@@ -105,7 +105,7 @@ export async function lastKept(
 }
 
 /** Returns the point where two branches diverged, for branches that share only the template. */
-async function partedAt({ storage }: ControlContext, { source, branch }: MergedPair): Promise<BranchPoint> {
+async function divergedAt({ storage }: ControlContext, { source, branch }: MergedPair): Promise<BranchPoint> {
   const [theirs, ours] = await Promise.all(
     [source, branch].map(async ({ timeline_id: timelineId }) => ({
       timelineId,

@@ -13,29 +13,29 @@ import { compareObjects } from '../diff/branch-objects.ts';
 import { type ComparedPoints, type DiffParts, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../state/state.ts';
 
-export class MovedOn extends StrataError {}
+export class BranchChangedError extends StrataError {}
 
 /** Throws if a branch has changed since the preview LSN that the request gives for it. */
-export async function refuseUnseen(
+export async function rejectStalePreview(
   parts: DiffParts,
   { source, branch }: MergedPair,
   { source_lsn: seenSource, lsn: seen, db_name: database, undo }: MergeOptions,
   { sourceLsn, lsn }: { readonly sourceLsn: Lsn; readonly lsn: Lsn },
 ): Promise<void> {
   if (seenSource !== undefined && undo !== true) {
-    await refuseMovedOn(parts, source, { seen: seenSource, lsn: sourceLsn }, database);
+    await rejectIfChanged(parts, source, { seen: seenSource, lsn: sourceLsn }, database);
   } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
     const message = `the last merge is at ${formatLsn(sourceLsn)}, not at ${seenSource}, so nothing was undone`;
-    throw new MovedOn('conflict', `${message}: run the preview again`);
+    throw new BranchChangedError('conflict', `${message}: run the preview again`);
   }
-  if (seen !== undefined) await refuseMovedOn(parts, branch, { seen, lsn }, database);
+  if (seen !== undefined) await rejectIfChanged(parts, branch, { seen, lsn }, database);
 }
 
 /**
  * Throws `conflict` if rows or schemas differ between `seen` and `lsn`. Checks all databases if `database` is
  * undefined.
  */
-async function refuseMovedOn(
+async function rejectIfChanged(
   parts: DiffParts,
   branch: BranchRow,
   { seen, lsn }: { readonly seen: string; readonly lsn: Lsn },
@@ -47,7 +47,7 @@ async function refuseMovedOn(
   const points = { base: { branchId, lsn: seen }, changed: { branchId, lsn: formatLsn(lsn) } };
   const change = await findChange(parts, projectId, points, database);
   if (change === undefined) return;
-  throw new MovedOn(
+  throw new BranchChangedError(
     'conflict',
     `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: ` +
       'run the preview again',

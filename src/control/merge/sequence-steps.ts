@@ -1,6 +1,6 @@
 /** Keeps the sequence ranges of two branches disjoint when one is merged into the other (branches/ids-apart.ts). */
 import type { Branches } from '../branches/branches.ts';
-import { takeIdsAhead } from '../branches/ids-apart.ts';
+import { allocateSequenceOffset } from '../branches/ids-apart.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db } from '../state/query.ts';
@@ -23,7 +23,7 @@ export async function sequenceStepsOf(
   let idsAhead = branch.ids_ahead;
   if (endpointId !== undefined && branch.ids_apart === 0 && source.ids_ahead > idsAhead) {
     const lsn = await storage.headLsn(branch.timeline_id);
-    idsAhead = takeIdsAhead(state, branch.project_id);
+    idsAhead = allocateSequenceOffset(state, branch.project_id);
     await computeAdmin.moveSequences(endpointId, idsAhead - branch.ids_ahead);
     state.transaction(() => {
       state.insert('ids_moves', { timeline_id: branch.timeline_id, lsn, ids_ahead: branch.ids_ahead });

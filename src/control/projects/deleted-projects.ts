@@ -10,7 +10,7 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { db } from '../state/query.ts';
-import { noteOwnChange, projectRemoval } from '../usage/own-changes.ts';
+import { auditAutomaticChange, projectRemoval } from '../usage/own-changes.ts';
 import type { ProjectRow } from '../state/state.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
@@ -88,7 +88,7 @@ export class DeletedProjects {
     const expired = db.selectFrom('projects').selectAll().where('recoverable_until', '<=', now());
     for (const { id, name } of state.all(expired)) {
       log.info({ projectId: id, name }, 'permanently removing a deleted project: its recovery period has ended');
-      noteOwnChange(this.#context, 'end of recovery', projectRemoval(this.remove(id)));
+      auditAutomaticChange(this.#context, 'end of recovery', projectRemoval(this.remove(id)));
     }
   }
 

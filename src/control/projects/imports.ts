@@ -19,7 +19,7 @@ import { db, lit } from '../state/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
-import { noteOwnChange, projectRemoval } from '../usage/own-changes.ts';
+import { auditAutomaticChange, projectRemoval } from '../usage/own-changes.ts';
 import type { Projects } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, ProjectRow } from '../state/state.ts';
 
@@ -31,7 +31,7 @@ export interface BegunImport {
   readonly operationIds: readonly string[];
 }
 
-const FAILED_KEPT_MS = 24 * 3_600_000;
+const FAILED_RETENTION_MS = 24 * 3_600_000;
 
 export class Imports {
   readonly #context: ControlContext;
@@ -136,7 +136,7 @@ export class Imports {
       db
         .deleteFrom('imports')
         .where('state', '=', lit('failed'))
-        .where('updated_at', '<', now() - FAILED_KEPT_MS),
+        .where('updated_at', '<', now() - FAILED_RETENTION_MS),
     );
     for (const row of state.all(db.selectFrom('imports').selectAll().where('state', '=', lit('starting')))) {
       if (!this.#projects.has(row.project_id)) continue;
@@ -165,7 +165,11 @@ export class Imports {
       );
       // If a user deleted the project meanwhile, leave it recoverable.
       if (row.keep === 0 && this.#projects.has(row.project_id)) {
-        noteOwnChange(this.#context, 'unfinished import', projectRemoval(this.#deletedProjects.remove(row.project_id)));
+        auditAutomaticChange(
+          this.#context,
+          'unfinished import',
+          projectRemoval(this.#deletedProjects.remove(row.project_id)),
+        );
       }
       throw error;
     }

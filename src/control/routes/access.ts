@@ -23,11 +23,11 @@ declare module 'fastify' {
   interface FastifyContextConfig extends RouteAccess {}
 }
 
-const LOOKS = new Set(['GET', 'HEAD', 'OPTIONS']);
+const READ_ONLY_METHODS = new Set(['GET', 'HEAD', 'OPTIONS']);
 
 /** Returns true if the request's method is read-only. */
-export function isLook(request: FastifyRequest): boolean {
-  return LOOKS.has(request.method);
+export function isReadOnly(request: FastifyRequest): boolean {
+  return READ_ONLY_METHODS.has(request.method);
 }
 
 /**
@@ -38,7 +38,7 @@ export function admit(request: FastifyRequest, keys: ApiKeys): void {
   const key = keys.authenticate(request.headers.authorization, request.ip);
   request.apiKey = key;
   const { config, url = '' } = request.routeOptions;
-  const scope = config.scope ?? (isLook(request) ? 'read' : 'all');
+  const scope = config.scope ?? (isReadOnly(request) ? 'read' : 'all');
   const who = `API key ${key.id} (${key.name})`;
   if (API_KEY_SCOPES.indexOf(key.scope) < API_KEY_SCOPES.indexOf(scope)) {
     const message = `${who} has the scope "${key.scope}", but ${request.method} ${url} requires the scope "${scope}"`;

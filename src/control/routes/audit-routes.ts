@@ -6,7 +6,7 @@ import type { FastifyInstance, FastifyRequest } from 'fastify';
 import type { AuditLogEntry } from '../../api/v2/accounts.ts';
 import type { Logger } from '../../base/log.ts';
 import type { AuditEntry, AuditLog, AuditRow } from '../core/audit-log.ts';
-import { isLook } from './access.ts';
+import { isReadOnly } from './access.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { ApiKeyRow } from '../state/state.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
@@ -19,7 +19,7 @@ const LIMIT_DEFAULT = 100;
 
 export function registerAuditLog(api: FastifyInstance, audit: AuditLog, log: Logger): void {
   api.addHook('onSend', (request, reply, payload, done) => {
-    if (request.apiKey !== undefined && !isLook(request)) {
+    if (request.apiKey !== undefined && !isReadOnly(request)) {
       try {
         audit.add(entryOf(request, request.apiKey, reply.statusCode, payload));
       } catch (error) {

@@ -6,7 +6,7 @@ import type { FastifyInstance } from 'fastify';
 import type { DatabaseChange, RoleChange } from '../branches/catalog-changes.ts';
 import type { Control } from '../control.ts';
 import * as fields from './request-fields.ts';
-import { refuseUnserved } from './request-fields.ts';
+import { rejectUnsupportedFields } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 
@@ -27,7 +27,7 @@ function registerRoles(api: FastifyInstance, control: Control): void {
   }));
 
   serve(api, 'POST /projects/:project/branches/:branch/roles', async ({ params, body }) => {
-    refuseUnserved(body, fields.roleCreateFields);
+    rejectUnsupportedFields(body, fields.roleCreateFields);
     return changed(await catalogChanges.createRole(params.project, params.branch, body.role));
   });
 
@@ -57,7 +57,7 @@ function registerRoles(api: FastifyInstance, control: Control): void {
               passwordOf: () => password,
             }),
           };
-    await control.endpoints.catalogSync.lookOrWake(catalogChanges.changeable(project, branch));
+    await control.endpoints.catalogSync.refreshOrWake(catalogChanges.changeable(project, branch));
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
     const { operationId, ...reset } = await control.resetPassword(project, branch, role);
@@ -77,7 +77,7 @@ function registerDatabases(api: FastifyInstance, control: Control): void {
   }));
 
   serve(api, 'POST /projects/:project/branches/:branch/databases', async ({ params, body }) => {
-    refuseUnserved(body, fields.databaseFields);
+    rejectUnsupportedFields(body, fields.databaseFields);
     return changed(await catalogChanges.createDatabase(params.project, params.branch, body.database));
   });
 
@@ -86,7 +86,7 @@ function registerDatabases(api: FastifyInstance, control: Control): void {
   }));
 
   serve(api, 'PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
-    refuseUnserved(body, fields.databaseFields);
+    rejectUnsupportedFields(body, fields.databaseFields);
     const { project, branch, database } = params;
     return changed(await catalogChanges.updateDatabase(project, branch, database, body.database));
   });
@@ -100,7 +100,7 @@ function registerDatabases(api: FastifyInstance, control: Control): void {
 /** Refreshes the branch's roles and databases, and returns its ID. */
 async function branchId(control: Control, params: Readonly<Record<'project' | 'branch', string>>): Promise<string> {
   const branch = control.branches.get(params.project, params.branch);
-  await control.endpoints.catalogSync.lookOrWake(branch);
+  await control.endpoints.catalogSync.refreshOrWake(branch);
   return branch.id;
 }
 

@@ -107,7 +107,7 @@ function showUsage(api: FastifyInstance, consumption: Consumption, now: () => nu
     const start = startOf('month', now());
     for (const project of [answer['project'] ?? [], answer['projects'] ?? []].flat() as Record<string, unknown>[]) {
       if (typeof project['id'] !== 'string') continue;
-      const used = figuresOf(consumption.thisMonth(project['id']));
+      const used = usageFieldsOf(consumption.thisMonth(project['id']));
       const period = {
         consumption_period_start: formatTimestampMs(start),
         consumption_period_end: formatTimestampMs(endOf('month', start)),
@@ -117,19 +117,19 @@ function showUsage(api: FastifyInstance, consumption: Consumption, now: () => nu
     for (const branch of [answer['branch'], answer['backup']]) {
       const { id, project_id: projectId } = (branch ?? {}) as { id?: string; project_id?: string };
       if (id === undefined || projectId === undefined) continue;
-      fill(branch as Record<string, unknown>, figuresOf(consumption.thisMonth(projectId, id)));
+      fill(branch as Record<string, unknown>, usageFieldsOf(consumption.thisMonth(projectId, id)));
     }
     const branches = (answer['branches'] ?? []) as Record<string, unknown>[];
     const projectId = branches[0]?.['project_id'];
     if (typeof projectId === 'string') {
       const used = consumption.branchesThisMonth(projectId);
-      for (const branch of branches) fill(branch, figuresOf(used.get(String(branch['id'])) ?? NOTHING_USED));
+      for (const branch of branches) fill(branch, usageFieldsOf(used.get(String(branch['id'])) ?? NOTHING_USED));
     }
     done(null, payload);
   });
 }
 
-function figuresOf(used: Usage) {
+function usageFieldsOf(used: Usage) {
   const computeSeconds = Math.round(used.compute_ms / 1000);
   return {
     active_time_seconds: Math.round(used.active_ms / 1000),
@@ -142,7 +142,7 @@ function figuresOf(used: Usage) {
 
 function timeframe(rows: readonly ConsumptionRow[]): TimeframeUsage {
   const used = sumOf(rows);
-  const { cpu_used_sec: _same, ...figures } = figuresOf(used);
+  const { cpu_used_sec: _same, ...figures } = usageFieldsOf(used);
   return { ...figures, synthetic_storage_size_bytes: used.stored_bytes };
 }
 

@@ -9,7 +9,7 @@ import { serve } from './serve.ts';
 /** Changes within this interval are coalesced into one event. */
 const GATHER_MS = 100;
 /** The interval of keep-alive comments. Writing them also detects a disconnected client. */
-const SIGN_OF_LIFE_MS = 20_000;
+const KEEP_ALIVE_MS = 20_000;
 
 interface Watched {
   watch(onChange: () => void): () => void;
@@ -38,7 +38,7 @@ export function registerEvents(
     };
     const stops = state.map((each) => each?.watch(onChange));
     const stopSamples = history?.watch(() => raw.write('event: sample\ndata: {}\n\n'));
-    const alive = setInterval(() => raw.write(': \n\n'), SIGN_OF_LIFE_MS);
+    const alive = setInterval(() => raw.write(': \n\n'), KEEP_ALIVE_MS);
     raw.once('close', () => {
       for (const stop of stops) stop?.();
       stopSamples?.();

@@ -3,7 +3,13 @@ import { test } from 'node:test';
 import { StrataError } from '../../base/errors.ts';
 import * as fields from './request-fields.ts';
 
-const { projectCreateFields, projectUpdateFields, branchCreateFields, endpointUpdateFields, refuseUnserved } = fields;
+const {
+  projectCreateFields,
+  projectUpdateFields,
+  branchCreateFields,
+  endpointUpdateFields,
+  rejectUnsupportedFields: refuseUnserved,
+} = fields;
 
 function refused(code: string, words: readonly string[], ...call: Parameters<typeof refuseUnserved>): void {
   assert.throws(

@@ -14,9 +14,9 @@ export interface Fields {
 }
 
 /** `served` means that the handler implements or stores the field, and validates it itself. */
-type Field = 'served' | Fields | Unserved;
+type Field = 'served' | Fields | UnsupportedField;
 
-interface Unserved {
+interface UnsupportedField {
   /** Returns true if the value requests what Strata does anyway. */
   readonly isHarmless: (value: unknown, current: unknown) => boolean;
   /** The hint in the error that rejects an unsupported value. */
@@ -143,7 +143,7 @@ export const databaseFields: Fields = { database: { name: 'served', owner_name: 
  * Throws for the first field that requests something unsupported. `current` is the object being updated, as the API
  * shows it, under the same key as in `body`.
  */
-export function refuseUnserved(body: unknown, fields: Fields, current?: unknown): void {
+export function rejectUnsupportedFields(body: unknown, fields: Fields, current?: unknown): void {
   let unknownCount = 0;
   let paths: readonly string[] | undefined;
   refuseIn(body, fields, current, '', (name, at) => {
@@ -239,15 +239,15 @@ function editDistance(a: string, b: string): number {
   return row[b.length]!;
 }
 
-function unserved(isHarmless: Unserved['isHarmless'], advice: string): Unserved {
+function unserved(isHarmless: UnsupportedField['isHarmless'], advice: string): UnsupportedField {
   return { isHarmless, advice };
 }
 
-function only(values: readonly unknown[], advice: string): Unserved {
+function only(values: readonly unknown[], advice: string): UnsupportedField {
   return unserved((value) => values.includes(value), advice);
 }
 
-function fixed(advice: string): Unserved {
+function fixed(advice: string): UnsupportedField {
   return unserved((value, current) => value === current, advice);
 }
 
@@ -258,7 +258,7 @@ function isNothing(value: unknown): boolean {
     : value === null || value === 0;
 }
 
-function isUnserved(field: Field): field is Unserved {
+function isUnserved(field: Field): field is UnsupportedField {
   return typeof field === 'object' && typeof field['isHarmless'] === 'function';
 }
 

@@ -1,13 +1,13 @@
 /** The Neon-compatible route that restores a branch in place. A reset from the parent uses the same route. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
-import { refuseUnserved, restoreFields } from './request-fields.ts';
+import { rejectUnsupportedFields, restoreFields } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 
 export function registerRestores(api: FastifyInstance, { projects, restores, operations }: Control): void {
   serve(api, 'POST /projects/:project/branches/:branch/restore', async (request) => {
-    refuseUnserved(request.body, restoreFields);
+    rejectUnsupportedFields(request.body, restoreFields);
     const { project, branch } = request.params;
     const restored = await restores.restore(projects.get(project), branch, request.body);
     return {

@@ -12,19 +12,19 @@ import { db } from '../state/query.ts';
 import { registerCatalog } from './catalog-routes.ts';
 import type { Control } from '../control.ts';
 import { registerDeletedBranches } from './deleted-branch-routes.ts';
-import { isSaid } from '../endpoints/compute-size.ts';
+import { hasSizeOptions } from '../endpoints/compute-size.ts';
 import { withDefaultPgSettings, withPgSettings } from '../endpoints/pg-settings.ts';
 import { checkPreloadLibraries } from './preload-routes.ts';
 import { updateProject } from '../projects/project-update.ts';
 import * as fields from './request-fields.ts';
-import { refuseUnserved, withFormerNames } from './request-fields.ts';
+import { rejectUnsupportedFields, withFormerNames } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 import { registerSnapshots } from './snapshot-routes.ts';
 import type { BranchRow, EndpointRow, ProjectRow, RoleRow, State } from '../state/state.ts';
 import { registerUpgrades } from './upgrade-routes.ts';
 import { registerUser } from './user-routes.ts';
-import { branchesWithLayouts, hasShardHistory, keptShards, shardNameOf } from '../state/shard-layouts.ts';
+import { branchesWithLayouts, hasShardHistory, retainedShards, shardNameOf } from '../state/shard-layouts.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 const OPERATIONS_LIMIT = { default: 1000, max: 1000 };
@@ -66,7 +66,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /projects/shared', () => ({ projects: [], unavailable_project_ids: [] }));
 
   serve(api, 'POST /projects', async (request) => {
-    refuseUnserved(request.body, fields.projectCreateFields);
+    rejectUnsupportedFields(request.body, fields.projectCreateFields);
     const { project } = request.body;
     const version = project.pg_version ?? context.config.defaultPgVersion;
     await checkPreloadLibraries(context, version, project);
@@ -116,7 +116,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
 
   serve(api, 'PATCH /projects/:project', async (request) => {
     const current = { project: show(projects.get(request.params.project)) };
-    refuseUnserved(request.body, fields.projectUpdateFields, current);
+    rejectUnsupportedFields(request.body, fields.projectUpdateFields, current);
     const { pg_version: pgVersion } = current.project;
     await checkPreloadLibraries(context, pgVersion, request.body.project);
     const asked = await withDefaultPgSettings(context, pgVersion, request.body.project);
@@ -162,7 +162,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
     const { branch_id, endpoint_id, database_name, role_name, pooled, host } = request.query;
     const projectId = projects.get(request.params.project).id;
     const endpoint = control.endpointFor(projectId, branch_id, endpoint_id);
-    await control.endpoints.catalogSync.lookOrWake(control.branches.get(projectId, endpoint.branch_id));
+    await control.endpoints.catalogSync.refreshOrWake(control.branches.get(projectId, endpoint.branch_id));
     control.knownPassword(endpoint.branch_id, role_name);
     return { uri: control.connectionUri(endpoint, role_name, database_name, { host, isPooled: pooled === 'true' }) };
   });
@@ -176,7 +176,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
   });
 
   serve(api, 'POST /projects/:project/branches', async (request) => {
-    refuseUnserved(request.body, fields.branchCreateFields);
+    rejectUnsupportedFields(request.body, fields.branchCreateFields);
     const project = projects.get(request.params.project);
     const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
     const creator = branch?.init_source === 'schema-only' ? control.schemaBranches : branches;
@@ -189,7 +189,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const endpoint = created.endpoints[0];
     // Without an endpoint, no compute starts, and the response has the parent's current roles and databases.
     if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
-      await control.endpoints.catalogSync.lookOrWake(created.branch);
+      await control.endpoints.catalogSync.refreshOrWake(created.branch);
     return {
       ...changed(created.branch, created.operationIds),
       ...(upgraded && { upgrade: upgraded.upgrade }),
@@ -251,7 +251,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
   });
 
   serve(api, 'PATCH /projects/:project/branches/:branch', (request) => {
-    refuseUnserved(request.body, fields.branchUpdateFields);
+    rejectUnsupportedFields(request.body, fields.branchUpdateFields);
     return changed(branches.update(request.params.project, request.params.branch, request.body.branch));
   });
 
@@ -277,7 +277,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
   }));
 
   serve(api, 'POST /projects/:project/endpoints', async (request) => {
-    refuseUnserved(request.body, fields.endpointCreateFields);
+    rejectUnsupportedFields(request.body, fields.endpointCreateFields);
     const project = projects.get(request.params.project);
     const { pg_version: pgVersion } = branches.get(project.id, request.body.endpoint.branch_id);
     const endpoint = await withPgSettings(context, pgVersion, request.body.endpoint);
@@ -300,7 +300,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
     const { project, endpoint } = request.params;
     const { branch_id: branchId, ...options } = request.body.endpoint;
     const row = endpoints.records.get(project, endpoint);
-    refuseUnserved(request.body, fields.endpointUpdateFields, { endpoint: row });
+    rejectUnsupportedFields(request.body, fields.endpointUpdateFields, { endpoint: row });
     if (branchId !== undefined && branchId !== row.branch_id) {
       throw new StrataError(
         'not-implemented',
@@ -309,7 +309,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
     }
     const checked = await withPgSettings(context, context.state.byId('branches', row.branch_id)!.pg_version, options);
     const change = endpoints.lifecycle.update(project, endpoint, checked);
-    if (isSaid(options)) await endpoints.lifecycle.resize(endpoint);
+    if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);
     const restart = await endpoints.lifecycle.configure(project, endpoint);
     return changed({
@@ -382,7 +382,7 @@ function shardsByBranch(state: State, projectId: string | undefined): Map<string
   const homes = projectId === undefined ? [] : branchesWithLayouts(state, projectId);
   return new Map(
     homes.flatMap((home) =>
-      keptShards(state, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
+      retainedShards(state, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
     ),
   );
 }

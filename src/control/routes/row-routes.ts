@@ -6,7 +6,13 @@ import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import { countConflicts, FastForwardPossible, mergeBranch, notesOnUnknown, refusalOf } from '../merge/branch-merge.ts';
+import {
+  countConflicts,
+  FastForwardPossible,
+  mergeBranch,
+  notesOnUnknown,
+  conflictMessage,
+} from '../merge/branch-merge.ts';
 import { notesOnDefaultRules } from '../merge/default-rules.ts';
 import { pastMerges } from '../merge/past-merges.ts';
 import { pointsOf, withComparedBranches } from '../diff/branch-rows.ts';
@@ -129,7 +135,7 @@ function registerMerge(api: FastifyInstance, control: Control): void {
     };
     const ids = merge.operationId === undefined ? [] : [merge.operationId];
     const operations = control.operations.byIds(ids).map(shapes.operation);
-    const refusal = isRefused ? { request_id: id, code: 'CONFLICT', message: refusalOf(merge) } : {};
+    const refusal = isRefused ? { request_id: id, code: 'CONFLICT', message: conflictMessage(merge) } : {};
     if (isRefused) reply.code(409);
     return { ...refusal, ...answer, operations };
   });

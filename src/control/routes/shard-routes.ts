@@ -27,7 +27,7 @@ export function registerShards(api: FastifyInstance, control: Control): void {
 
   serve(api, 'POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
     const home = branches.ready(params.project, params.branch);
-    await endpoints.catalogSync.lookOrFail(home);
+    await endpoints.catalogSync.refreshOrFail(home);
     const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
     const database =
       body.database ?? currentLayout(control.context.state, home)?.database.name ?? catalog.databases(home.id)[0]?.name;

@@ -1,7 +1,7 @@
 /** The routes of a major upgrade in place. They are not in Neon's API. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
-import { refuseUnserved, upgradeFields } from './request-fields.ts';
+import { rejectUnsupportedFields, upgradeFields } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 
@@ -13,7 +13,7 @@ export function registerUpgrades(api: FastifyInstance, { branches, upgrades, ope
   });
 
   serve(api, 'POST /projects/:project/branches/:branch/upgrade', async ({ params, body }) => {
-    refuseUnserved(body, upgradeFields);
+    rejectUnsupportedFields(body, upgradeFields);
     const upgraded = await upgrades.inPlace(branches.ready(params.project, params.branch), body);
     return {
       branch: shapes.branch(upgraded.branch),

@@ -68,10 +68,10 @@ export class Autoscaler {
       .filter((row) => row.size_cu !== null && row.autoscaling_limit_min_cu < row.autoscaling_limit_max_cu);
     const ids = new Set(rows.map(({ id }) => id));
     for (const id of this.#seen.keys()) if (!ids.has(id)) this.#seen.delete(id);
-    for (const id of this.#tooSmall.keys()) if (!this.#endpoints.records.isThere(id)) this.#tooSmall.delete(id);
+    for (const id of this.#tooSmall.keys()) if (!this.#endpoints.records.exists(id)) this.#tooSmall.delete(id);
     await Promise.all([
-      ...rows.map((row) => this.#begin(`size of ${row.id}`, () => this.#look(row))),
-      ...this.#replicas.endpoints().map((row) => this.#begin(`replicas of ${row.id}`, () => this.#replicas.look(row))),
+      ...rows.map((row) => this.#begin(`size of ${row.id}`, () => this.#check(row))),
+      ...this.#replicas.endpoints().map((row) => this.#begin(`replicas of ${row.id}`, () => this.#replicas.check(row))),
     ]);
   }
 
@@ -84,7 +84,7 @@ export class Autoscaler {
     return looking;
   }
 
-  async #look(row: EndpointRow): Promise<void> {
+  async #check(row: EndpointRow): Promise<void> {
     const { log } = this.#context;
     const load = await this.#endpoints.lifecycle.sizes?.load(row.id);
     if (load === undefined) return;

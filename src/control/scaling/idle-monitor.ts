@@ -18,9 +18,9 @@ const LAST_ACTIVE_STEP_MS = 60_000;
 const RESTART_DELAY_MS = 2000;
 const RESTART_DELAY_MS_MAX = 300_000;
 /** A compute that has run for this long counts as stable, which resets its restart backoff. */
-const STAYS_AFTER_MS = 60_000;
+const STABLE_AFTER_MS = 60_000;
 /** The interval between reads of the roles and databases of a compute that writes no WAL. */
-const CATALOG_LOOK_MS = 20_000;
+const CATALOG_REFRESH_MS = 20_000;
 
 export class IdleMonitor {
   readonly #context: ControlContext;
@@ -67,7 +67,7 @@ export class IdleMonitor {
     const free = active.filter((endpoint) => !this.#looks.has(endpoint.id));
     await Promise.all(
       free.map((endpoint) => {
-        const look = this.#look(endpoint).finally(() => this.#looks.delete(endpoint.id));
+        const look = this.#check(endpoint).finally(() => this.#looks.delete(endpoint.id));
         this.#looks.set(endpoint.id, look);
         return look;
       }),
@@ -87,15 +87,15 @@ export class IdleMonitor {
     this.#endpoints.lifecycle.start(projectId, id);
   }
 
-  async #look(endpoint: EndpointRow): Promise<void> {
+  async #check(endpoint: EndpointRow): Promise<void> {
     if (this.#context.computes.running(endpoint.id) === undefined) {
       this.#endpoints.lifecycle.noteStopped(endpoint.id);
       return;
     }
     if (!this.#endpoints.records.hasClients(endpoint)) return;
-    if (this.#context.now() - (endpoint.started_at ?? 0) >= STAYS_AFTER_MS) this.#restarts.delete(endpoint.id);
+    if (this.#context.now() - (endpoint.started_at ?? 0) >= STABLE_AFTER_MS) this.#restarts.delete(endpoint.id);
     const decision = await this.#decide(endpoint);
-    await this.#lookAtCatalog(endpoint, decision.lsn);
+    await this.#refreshCatalog(endpoint, decision.lsn);
     if (decision.kind === 'stay') return;
     // Run the compute's maintenance outside the endpoint's mutex, so that clients do not wait for it.
     if (await this.#context.computes.maintain(endpoint.id, decision.lastActiveMs)) return;
@@ -110,10 +110,10 @@ export class IdleMonitor {
    * Refreshes the roles and databases if the LSN has advanced, because they cannot change without WAL. Also refreshes
    * them periodically, because a refresh can fail silently.
    */
-  async #lookAtCatalog({ id, branch_id: branchId }: EndpointRow, lsn: string | undefined): Promise<void> {
+  async #refreshCatalog({ id, branch_id: branchId }: EndpointRow, lsn: string | undefined): Promise<void> {
     const nowMs = this.#context.now();
     const last = this.#catalogLooks.get(id);
-    if (lsn !== undefined && lsn === last?.lsn && nowMs - last.atMs < CATALOG_LOOK_MS) return;
+    if (lsn !== undefined && lsn === last?.lsn && nowMs - last.atMs < CATALOG_REFRESH_MS) return;
     this.#catalogLooks.set(id, { lsn, atMs: nowMs });
     await this.#endpoints.catalogSync.look(branchId);
   }

@@ -14,7 +14,7 @@ import type { EndpointRow } from '../state/state.ts';
 /**
  * How long a client waits for the read replica before it falls back. This is many times the duration of a normal wake.
  */
-const PATIENCE_MS = 2000;
+const FALLBACK_AFTER_MS = 2000;
 
 const fallbacks = counters(
   'strata_replica_fallbacks_total',
@@ -64,8 +64,8 @@ export class PrimaryFallback {
     if (this.#late.has(endpointId) && this.#context.computes.running(endpointId) === undefined) return undefined;
     const patience = new AbortController();
     const timer = setTimeout(
-      () => patience.abort(new Error(`the read replica did not start within ${PATIENCE_MS} ms`)),
-      PATIENCE_MS,
+      () => patience.abort(new Error(`the read replica did not start within ${FALLBACK_AFTER_MS} ms`)),
+      FALLBACK_AFTER_MS,
     );
     try {
       return await this.#endpoints.lifecycle.admit(endpointId, AbortSignal.any([signal, patience.signal]));
@@ -75,7 +75,7 @@ export class PrimaryFallback {
         { endpointId, err: error },
         'read replica is unavailable; its clients fall back to the primary',
       );
-      for (const id of this.#late) if (!this.#endpoints.records.isThere(id)) this.#late.delete(id);
+      for (const id of this.#late) if (!this.#endpoints.records.exists(id)) this.#late.delete(id);
       this.#late.add(endpointId);
       return undefined;
     } finally {

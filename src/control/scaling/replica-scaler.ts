@@ -10,7 +10,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { pgSettingsOf } from '../endpoints/pg-settings.ts';
 import { withLoad } from './recent-loads.ts';
 import { decideReplicas, type ReadersLoad } from './replica-decision.ts';
-import { madeBy, replicaLimits, replicaOf, replicasOf, takesPart } from '../endpoints/replicas.ts';
+import { madeBy, replicaLimits, replicaOf, replicasOf, acceptsNewClients } from '../endpoints/replicas.ts';
 import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
 import type { EndpointRow } from '../state/state.ts';
@@ -53,7 +53,7 @@ export class ReplicaScaler {
     return rows.filter((row) => replicaLimits(state, row).greatest > 1 || replicasOf(state, row).length > 0);
   }
 
-  async look(endpoint: EndpointRow): Promise<void> {
+  async check(endpoint: EndpointRow): Promise<void> {
     const { state } = this.#context;
     const limits = replicaLimits(state, endpoint);
     const replicas = replicasOf(state, endpoint);
@@ -73,7 +73,7 @@ export class ReplicaScaler {
     state.transaction(() => {
       const { id } = this.#endpoints.records.insert(project, endpoint.branch_id, {
         type: 'read_only',
-        ...wishesOf(endpoint),
+        ...inheritedOptionsOf(endpoint),
       });
       state.update('endpoints', id, madeBy(endpoint.id));
     });
@@ -81,22 +81,22 @@ export class ReplicaScaler {
 
   /** Copies the endpoint's settings and size limits to one of its replicas. */
   async #follow(endpoint: EndpointRow, replica: EndpointRow): Promise<void> {
-    const wishes = wishesOf(endpoint);
-    if (JSON.stringify(wishes) === JSON.stringify(wishesOf(replica))) return;
+    const wishes = inheritedOptionsOf(endpoint);
+    if (JSON.stringify(wishes) === JSON.stringify(inheritedOptionsOf(replica))) return;
     this.#endpoints.lifecycle.update(replica.project_id, replica.id, wishes);
     await this.#endpoints.lifecycle.resize(replica.id);
     await this.#endpoints.lifecycle.configure(replica.project_id, replica.id);
   }
 
   async #remove(replica: EndpointRow): Promise<void> {
-    this.#leave(replica, 'the maximum number of computes of its endpoint was lowered');
+    this.#drain(replica, 'the maximum number of computes of its endpoint was lowered');
     await this.#sleep(replica);
     if (this.#endpoints.lifecycle.isAsleep(this.#endpoints.records.get(replica.project_id, replica.id)))
       this.#endpoints.lifecycle.delete(replica.project_id, replica.id);
   }
 
   /** Starts draining a replica: it receives no new clients. */
-  #leave({ id, suspended_by_user: isToLeave }: EndpointRow, reason: string): void {
+  #drain({ id, suspended_by_user: isToLeave }: EndpointRow, reason: string): void {
     if (isToLeave === 0) this.#context.state.update('endpoints', id, { suspended_by_user: 1, size_reason: reason });
   }
 
@@ -116,7 +116,7 @@ export class ReplicaScaler {
 
   async #scale(endpoint: EndpointRow, replicas: readonly EndpointRow[], limits: ReplicaLimits): Promise<void> {
     const { state, log } = this.#context;
-    const running = [endpoint, ...replicas].filter(takesPart);
+    const running = [endpoint, ...replicas].filter(acceptsNewClients);
     const load = await this.#load(running);
     if (load === undefined) return void this.#seen.delete(endpoint.id);
     const known = this.#seen.get(endpoint.id);
@@ -128,14 +128,14 @@ export class ReplicaScaler {
     const decision = decideReplicas(loads, limits, running.length, maxConnections);
     if (decision === undefined) return;
     const isMore = decision.count > running.length;
-    const replica = isMore ? replicas.find((each) => !takesPart(each)) : replicas.findLast(takesPart);
+    const replica = isMore ? replicas.find((each) => !acceptsNewClients(each)) : replicas.findLast(acceptsNewClients);
     if (replica === undefined) return;
     changes.of(decision.cause).value++;
     log.info(
       { endpointId: endpoint.id, replicaId: replica.id, ...decision },
       'changing the number of computes of a read replica',
     );
-    if (!isMore) return this.#leave(replica, decision.reason);
+    if (!isMore) return this.#drain(replica, decision.reason);
     state.update('endpoints', replica.id, { suspended_by_user: 0, size_reason: decision.reason });
     this.#endpoints.lifecycle.start(replica.project_id, replica.id);
   }
@@ -168,7 +168,12 @@ export class ReplicaScaler {
   }
 }
 
-function wishesOf({ settings, size_cu: size, suspend_timeout_seconds, ...row }: EndpointRow): EndpointOptions {
+function inheritedOptionsOf({
+  settings,
+  size_cu: size,
+  suspend_timeout_seconds,
+  ...row
+}: EndpointRow): EndpointOptions {
   const { pg_settings: pgSettings = {}, ...others } = JSON.parse(settings) as {
     readonly pg_settings?: Record<string, string>;
   };

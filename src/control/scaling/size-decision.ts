@@ -5,7 +5,7 @@
  * usage plus 50% for two minutes. Short bursts have low average usage but are still throttled. To prevent oscillation,
  * a compute does not return for an hour to a size that was too small (autoscaler.ts).
  */
-import { BYTES_PER_CU, type ComputeLoad, LEAST_CU } from '../../api/settings/compute-sizes.ts';
+import { BYTES_PER_CU, type ComputeLoad, MIN_CU } from '../../api/settings/compute-sizes.ts';
 import { lastOf } from './recent-loads.ts';
 
 export interface SizeDecision {
@@ -38,7 +38,7 @@ export function decideSize(
   tooSmallCu = 0,
 ): SizeDecision | undefined {
   const within = (wantedCu: number): number =>
-    Math.min(limits.greatestCu, Math.max(limits.leastCu, Math.ceil(wantedCu / LEAST_CU) * LEAST_CU));
+    Math.min(limits.greatestCu, Math.max(limits.leastCu, Math.ceil(wantedCu / MIN_CU) * MIN_CU));
   const largerCu = within(2 * sizeCu);
   const recent = lastOf(loads, GROW_AFTER_MS);
   if (recent !== undefined && largerCu > sizeCu) {
@@ -57,7 +57,7 @@ export function decideSize(
     ...long.map((load) => Math.max(load.workingSetBytes, (load.sessionCount ?? 0) * BYTES_PER_SESSION)),
   );
   const neededCu = Math.max(ROOM * cpus, (ROOM * bytes) / BYTES_PER_CU);
-  const smallerCu = within(Math.max(neededCu, sizeCu / 2, tooSmallCu + LEAST_CU));
+  const smallerCu = within(Math.max(neededCu, sizeCu / 2, tooSmallCu + MIN_CU));
   if (smallerCu >= sizeCu) return undefined;
   const needed = `${cpus.toFixed(2)} CPUs and ${Math.round(bytes / 2 ** 20)} MB`;
   return { sizeCu: smallerCu, cause: 'idle', reason: `it needed at most ${needed} in the last two minutes` };

@@ -5,7 +5,7 @@ import { fails, World } from '../../../test/harness/fake-world.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db } from '../state/query.ts';
 import { Settings } from '../state/settings.ts';
-import { keptShards, layoutsOf } from '../state/shard-layouts.ts';
+import { retainedShards, layoutsOf } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
 
@@ -89,7 +89,7 @@ test('a blocked split reopens the buckets between attempts and names the blocker
   await assert.rejects(shop.split('s1', 0), fails('locked', 'split shard s1', 'process 7'));
   await world.control.operations.idle();
   assert.deepEqual(
-    [shop.ranges(), keptShards(world.state, shop.row()), world.shards.isClosed(shop.homeId)],
+    [shop.ranges(), retainedShards(world.state, shop.row()), world.shards.isClosed(shop.homeId)],
     [WHOLE, [], false],
   );
 
@@ -99,7 +99,7 @@ test('a blocked split reopens the buckets between attempts and names the blocker
   await shop.split('s1');
   await world.control.operations.idle();
   assert.deepEqual(
-    keptShards(world.state, shop.row()).map((shard) => shard.ancestor_lsn),
+    retainedShards(world.state, shop.row()).map((shard) => shard.ancestor_lsn),
     [lsn],
   );
   assert.deepEqual([shop.ranges(), world.storage.timelines.size], [HALVES, 3]);

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { withDefaults } from '../../pg-tools/source/connection-defaults.ts';
 import { CommitCount } from './commit-count.ts';
-import { awaitVacancy, signalLife } from './leadership.ts';
+import { awaitVacancy, sendHeartbeat } from './leadership.ts';
 import { PostgresDatabase } from './postgres-database.ts';
 import { Settings } from './settings.ts';
 import { State } from './state.ts';
@@ -38,13 +38,11 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test('a standby waits while the leader sends heartbeats, and a deposed leader cannot write', async ({
-  signal,
-}) => {
+test('a standby waits while the leader sends heartbeats, and a deposed leader cannot write', async ({ signal }) => {
   using leader = lead();
   const vacancy = standBy(signal).then(() => 'vacant');
   for (let seenCount = 0; seenCount < 20;) {
-    if (signalLife(leader.state, locate())) seenCount++;
+    if (sendHeartbeat(leader.state, locate())) seenCount++;
     assert.equal(await Promise.race([vacancy, sleep(100, 'led')]), 'led');
   }
   await vacancy;

@@ -103,7 +103,7 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
 const catalog = queryBuilder<{ pg_stat_activity: { application_name: string } }>();
 
 /** Sends the leader's heartbeat. Returns true if a standby is watching. */
-export function signalLife(state: State, { platform }: PostgresLocation): boolean {
+export function sendHeartbeat(state: State, { platform }: PostgresLocation): boolean {
   const sessions = catalog.selectFrom('pg_stat_activity').select('application_name');
   return state.has(sessions.where('application_name', '=', standbyName(platform)));
 }

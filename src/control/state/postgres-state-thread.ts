@@ -66,7 +66,7 @@ type Statement = Extract<Request, { kind: 'statement' }>;
 /** How long to wait for the advisory lock, which a platform that is stopping may still hold. */
 const LOCK_WAIT_MS = 5_000;
 const ANSWER_MAX_MS = 20_000;
-const AWAY_MAX_MS = 60_000;
+const UNREACHABLE_MAX_MS = 60_000;
 const RETRY_MS = 100;
 const NOTHING: Answer = { rows: [], count: 0 };
 
@@ -89,7 +89,7 @@ const HOLDER = `CREATE TABLE IF NOT EXISTS state_holder (
   commits BIGINT NOT NULL)`;
 
 /** Selects one relation of another program in the schema, if there is any. Relations of extensions are ignored. */
-const STRANGER = `SELECT relname AS name FROM pg_class
+const FOREIGN_RELATION = `SELECT relname AS name FROM pg_class
   WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
     AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
     AND NOT EXISTS (
@@ -193,7 +193,7 @@ class StateSession {
       const sql = 'SELECT schema_version, platform, is_in_use, commits FROM state_holder';
       const rows = tables.length === 0 ? [] : (await client.query<Holder>({ text: sql, types })).rows;
       const holder = rows[0] ?? { schema_version: 0, platform: '', is_in_use: 0, commits: 0 };
-      const [stranger] = holder.schema_version > 0 ? [] : (await client.query<{ name: string }>(STRANGER)).rows;
+      const [stranger] = holder.schema_version > 0 ? [] : (await client.query<{ name: string }>(FOREIGN_RELATION)).rows;
       if (stranger !== undefined) {
         throw new StateLost(
           `the schema must be empty, but contains ${stranger.name}: create a separate database for the metadata, ` +
@@ -298,7 +298,7 @@ class StateSession {
   /** Runs `work` in the current session, and retries it in a new session if the current one is lost. */
   async #inSession<T>(work: (client: Client) => Promise<T>): Promise<T> {
     for (;;) {
-      this.#client ??= await this.#follow();
+      this.#client ??= await this.#reconnect();
       const client = this.#client;
       const { stream } = connectionOf(client);
       try {
@@ -313,14 +313,14 @@ class StateSession {
   }
 
   /** Opens a session to replace a lost one, retrying for up to `AWAY_MAX_MS`. */
-  async #follow(): Promise<Client> {
-    const deadline = performance.now() + AWAY_MAX_MS;
+  async #reconnect(): Promise<Client> {
+    const deadline = performance.now() + UNREACHABLE_MAX_MS;
     for (;;) {
       let client: Client | undefined;
       try {
         client = await this.#connect();
         await this.#lock(client);
-        await this.#goOn(client);
+        await this.#resume(client);
         return client;
       } catch (error) {
         if (client !== undefined) connectionOf(client).stream.destroy();
@@ -336,7 +336,7 @@ class StateSession {
    * Verifies `state_holder` and replays the open transaction. `client` has the advisory lock, so the previous session
    * has ended.
    */
-  async #goOn(client: Client): Promise<void> {
+  async #resume(client: Client): Promise<void> {
     if (!this.#isTaken) throw new StateLost('the connection was lost during startup: start the platform again');
     const { rows } = await client.query({ text: 'SELECT session, commits FROM state_holder', types });
     const [row] = rows as { session: string; commits: number }[];

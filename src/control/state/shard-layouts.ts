@@ -138,7 +138,7 @@ export function servingShards(state: State, home: BranchRow): BranchRow[] {
 }
 
 /** Returns all shard branches of the timeline, including those of earlier layouts and one that a split is creating. */
-export function keptShards(state: State, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
+export function retainedShards(state: State, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
   return state.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
 }
 

@@ -14,7 +14,7 @@ import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
-import { idsAheadAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/ids-apart.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { RestoredBranch, Restores } from '../history/restores.ts';
@@ -116,7 +116,7 @@ export class Upgrades {
         protected: options.protected ? 1 : 0,
         copies_subscriptions: 0,
         disabled_subscriptions: endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: idsAheadAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
         annotation: JSON.stringify(options.annotation ?? {}),
         expires_at,
         ttl_seconds,

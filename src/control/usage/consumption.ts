@@ -27,9 +27,9 @@ const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 
 /** How long rows of each granularity are retained. This is slightly longer than Neon's API allows querying. */
-const KEPT_MS = { hour: 8 * DAY_MS, day: 62 * DAY_MS, month: 400 * DAY_MS } as const;
-export type ConsumptionUnit = keyof typeof KEPT_MS;
-const UNITS = Object.keys(KEPT_MS) as ConsumptionUnit[];
+const RETENTION_MS = { hour: 8 * DAY_MS, day: 62 * DAY_MS, month: 400 * DAY_MS } as const;
+export type ConsumptionUnit = keyof typeof RETENTION_MS;
+const UNITS = Object.keys(RETENTION_MS) as ConsumptionUnit[];
 
 const FILE: SideFileKind = {
   name: 'the consumption history',
@@ -400,7 +400,7 @@ export class Consumption {
           fileDb
             .deleteFrom('consumption')
             .where('unit', '=', unit)
-            .where('start', '<', now() - KEPT_MS[unit]),
+            .where('start', '<', now() - RETENTION_MS[unit]),
         );
       }
       this.#file.run(fileDb.deleteFrom('consumption').where('project_id', 'not in', projects));

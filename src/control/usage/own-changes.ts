@@ -6,9 +6,9 @@ import { errorTable, type StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { BranchRow, ProjectRow } from '../state/state.ts';
 
-export type OwnCause = 'expiry' | 'end of recovery' | 'schedule' | 'unfinished import';
+export type AutomaticCause = 'expiry' | 'end of recovery' | 'schedule' | 'unfinished import';
 
-export interface OwnChange {
+export interface AutomaticChange {
   readonly method: 'POST' | 'DELETE';
   /** The request path, relative to the project's path. */
   readonly path: string;
@@ -22,7 +22,11 @@ export interface OwnChange {
 const OWN_KEY_ID = 0;
 
 /** Adds an automatic change to the audit log. Never throws, because the change has already been made. */
-export function noteOwnChange({ audit, now, log }: ControlContext, cause: OwnCause, change: OwnChange): void {
+export function auditAutomaticChange(
+  { audit, now, log }: ControlContext,
+  cause: AutomaticCause,
+  change: AutomaticChange,
+): void {
   const { method, path, entity, isForGood, error } = change;
   try {
     audit.add({
@@ -39,28 +43,28 @@ export function noteOwnChange({ audit, now, log }: ControlContext, cause: OwnCau
   }
 }
 
-export function projectRemoval({ id, name }: ProjectRow): OwnChange {
+export function projectRemoval({ id, name }: ProjectRow): AutomaticChange {
   return { method: 'DELETE', path: '', entity: { project_id: id, project_name: name }, isForGood: true };
 }
 
-export function branchDeletion(branch: BranchRow): OwnChange {
+export function branchDeletion(branch: BranchRow): AutomaticChange {
   return { method: 'DELETE', path: `/branches/${branch.id}`, entity: branchEntity(branch) };
 }
 
 /** Describes the creation of a scheduled snapshot. `snapshot` is absent if it failed. */
-export function snapshotTaking(branch: BranchRow, snapshot?: BranchRow): OwnChange {
+export function snapshotTaking(branch: BranchRow, snapshot?: BranchRow): AutomaticChange {
   const entity = { ...branchEntity(branch), ...(snapshot && snapshotEntity(snapshot)) };
   return { method: 'POST', path: `/branches/${branch.id}/snapshot`, entity };
 }
 
-export function snapshotDeletion(snapshot: BranchRow): OwnChange {
+export function snapshotDeletion(snapshot: BranchRow): AutomaticChange {
   return { method: 'DELETE', path: `/snapshots/${snapshot.kept_for}`, entity: snapshotEntity(snapshot) };
 }
 
-function branchEntity({ project_id: projectId, id, name }: BranchRow): OwnChange['entity'] {
+function branchEntity({ project_id: projectId, id, name }: BranchRow): AutomaticChange['entity'] {
   return { project_id: projectId, branch_id: id, branch_name: name };
 }
 
-function snapshotEntity({ project_id: projectId, kept_for: id, name }: BranchRow): OwnChange['entity'] {
+function snapshotEntity({ project_id: projectId, kept_for: id, name }: BranchRow): AutomaticChange['entity'] {
   return { project_id: projectId, snapshot_id: id!, snapshot_name: name };
 }

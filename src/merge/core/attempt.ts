@@ -3,7 +3,7 @@ import type { Client, DatabaseError } from 'pg';
 import type { MergeConflictKind } from '../../api/row-comparison.ts';
 
 /** The SQLSTATEs lock_not_available and deadlock_detected. */
-export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
+export const LOCK_FAILURES: ReadonlySet<string> = new Set(['55P03', '40P01']);
 
 /** The kind of conflict for each SQLSTATE that rows can cause. */
 export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
@@ -28,7 +28,7 @@ export async function attempt(client: Client, work: () => Promise<unknown>): Pro
     await client.query('RELEASE changing');
     return undefined;
   } catch (error) {
-    if (WAITED_IN_VAIN.has((error as DatabaseError).code ?? '')) throw error;
+    if (LOCK_FAILURES.has((error as DatabaseError).code ?? '')) throw error;
     await client.query('ROLLBACK TO changing; RELEASE changing');
     return error as DatabaseError;
   }

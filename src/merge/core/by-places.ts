@@ -6,7 +6,7 @@ import { arrayLiteral } from '../../postgres/sql-text.ts';
  * per `ctid`, and would scan a large table for some ten thousand of them. A cursor is planned when it is declared, so
  * only its DECLARE must run here.
  */
-export async function byPlaces<T>(client: Client, work: () => Promise<T>): Promise<T> {
+export async function withoutSeqScan<T>(client: Client, work: () => Promise<T>): Promise<T> {
   await client.query('SET LOCAL enable_seqscan = off');
   const result = await work();
   await client.query('SET LOCAL enable_seqscan TO DEFAULT');
@@ -14,6 +14,6 @@ export async function byPlaces<T>(client: Client, work: () => Promise<T>): Promi
 }
 
 /** Returns a SQL condition that a row is at one of `places`, which are `ctid` values in text form. */
-export function isAtOneOf(places: readonly string[]): string {
+export function hasCtidIn(places: readonly string[]): string {
   return `ctid = ANY (${arrayLiteral(places)})`;
 }

@@ -60,7 +60,7 @@ export class Conflicts {
     this.all[index] = { ...this.all[index]!, ...explanation };
   }
 
-  settlementOf(conflict: FoundConflict): Settlement | undefined {
+  resolutionOf(conflict: FoundConflict): Settlement | undefined {
     const id = this.idOf(conflict);
     if (this.#settled.has(id)) this.settledIds.add(id);
     const resolution = this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
@@ -82,12 +82,12 @@ export class Conflicts {
 
   /** Returns the chosen side, for a conflict that can be resolved only by taking one of the two sides. */
   sideOf(conflict: FoundConflict): MergeSide | undefined {
-    const settlement = this.settlementOf(conflict);
+    const settlement = this.resolutionOf(conflict);
     return settlement !== undefined && 'take' in settlement ? settlement.take : undefined;
   }
 
   /** Returns true if the user resolved this specific conflict, rather than preferring a side in general. */
-  isSettledAlone(conflict: FoundConflict): boolean {
+  isResolvedIndividually(conflict: FoundConflict): boolean {
     return this.#settled.has(this.idOf(conflict));
   }
 

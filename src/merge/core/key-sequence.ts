@@ -25,7 +25,7 @@ export interface NumberedColumn {
  * without a table, because it would otherwise wait for an ALTER TABLE. That form rejects expressions with column
  * references, so those are skipped.
  */
-const GIVING = `(
+const COLUMN_SEQUENCES = `(
   SELECT refobjid, refobjsubid, objid FROM pg_depend
   WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype = 'i'
   UNION ALL
@@ -34,7 +34,7 @@ const GIVING = `(
   WHERE CASE WHEN adbin::text NOT LIKE '%{VAR %' THEN pg_get_expr(adbin, 0) LIKE 'nextval(%::regclass)' END
 ) AS giving (relation, number, sequence) JOIN pg_sequence ON seqrelid = sequence`;
 
-const SEQUENCE = `SELECT sequence::regclass::text AS name FROM ${GIVING} WHERE relation = $1 AND number = $2`;
+const SEQUENCE = `SELECT sequence::regclass::text AS name FROM ${COLUMN_SEQUENCES} WHERE relation = $1 AND number = $2`;
 
 const NUMBERED = `SELECT json_build_object(
     'table', json_build_object('schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p'),
@@ -45,7 +45,7 @@ const NUMBERED = `SELECT json_build_object(
       'oid', s.oid::int8, 'schema', sn.nspname, 'name', s.relname,
       'isRising', seqincrement > 0, 'isCyclic', seqcycle,
       'min', seqmin::text, 'max', seqmax::text))::text
-  FROM ${GIVING}
+  FROM ${COLUMN_SEQUENCES}
     JOIN pg_class s ON s.oid = sequence
     JOIN pg_namespace sn ON sn.oid = s.relnamespace
     JOIN pg_attribute ON attrelid = relation AND attnum = number

@@ -6,9 +6,9 @@ import type { Client, DatabaseError } from 'pg';
  * The lock timeout of one attempt. It is below `deadlock_timeout` (1 s), so in a deadlock the merge yields rather than
  * a client.
  */
-const TURN_MS = 500;
-const TURNS_MAX = 20;
-const BETWEEN_TURNS_MS = 20;
+const ATTEMPT_MS = 500;
+const ATTEMPTS_MAX = 20;
+const RETRY_DELAY_MS = 20;
 const LOCK_NOT_AVAILABLE = '55P03';
 
 /**
@@ -22,15 +22,15 @@ export async function lockTables(
 ): Promise<void> {
   const { rows } = await client.query<{ lock_timeout: string }>('SHOW lock_timeout');
   for (let count = 1; ; count++) {
-    await client.query(`SAVEPOINT locking; SET LOCAL lock_timeout = ${TURN_MS}`);
+    await client.query(`SAVEPOINT locking; SET LOCAL lock_timeout = ${ATTEMPT_MS}`);
     try {
       await client.query(`LOCK TABLE ${tables.join(', ')} IN ${mode} MODE`);
       await client.query(`SET LOCAL lock_timeout = '${rows[0]!.lock_timeout}'; RELEASE locking`);
       return;
     } catch (error) {
-      if ((error as DatabaseError).code !== LOCK_NOT_AVAILABLE || count === TURNS_MAX) throw error;
+      if ((error as DatabaseError).code !== LOCK_NOT_AVAILABLE || count === ATTEMPTS_MAX) throw error;
       await client.query('ROLLBACK TO locking; RELEASE locking');
-      await sleep(BETWEEN_TURNS_MS);
+      await sleep(RETRY_DELAY_MS);
     }
   }
 }

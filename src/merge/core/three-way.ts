@@ -30,7 +30,7 @@ export interface Decision {
   readonly ruled?: readonly number[];
 }
 
-export interface Settling {
+export interface ResolutionPolicy {
   /** The side that wins a conflict that no rule resolves. If absent, the conflict is reported. */
   readonly prefer?: 'ours' | 'theirs' | undefined;
   /** The merge rules, keyed by the index among the compared columns. */
@@ -71,7 +71,7 @@ const NONE = { kind: 'none' } as const;
  * Decides how to apply one of the source's row changes. `ours` is the target's row with the same key, in the order of
  * the compared columns, or undefined if there is none.
  */
-export function decide(change: RowChange, ours: Cells | undefined, settling: Settling): Decision {
+export function decide(change: RowChange, ours: Cells | undefined, settling: ResolutionPolicy): Decision {
   const { prefer } = settling;
   switch (change.kind) {
     case 'insert': {
@@ -102,7 +102,12 @@ function isSame(a: Cells, b: Cells): boolean {
 }
 
 /** Merges a row cell by cell. `base` is undefined if both sides inserted the row. */
-function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefer, rules }: Settling): Decision {
+function mergeCells(
+  base: Cells | undefined,
+  theirs: Cells,
+  ours: Cells,
+  { prefer, rules }: ResolutionPolicy,
+): Decision {
   const cells = new Map<number, MergedCell>();
   const conflicts: CellConflict[] = [];
   const ruled: number[] = [];

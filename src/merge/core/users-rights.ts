@@ -83,9 +83,9 @@ const DEFERRED_TRIGGERS = `SELECT nspname AS schema, relname AS name,
     WINDOW named AS (PARTITION BY connamespace, conname)) AS found
   JOIN pg_namespace n ON n.oid = relnamespace WHERE has_one_owner GROUP BY nspname, relname ORDER BY 1, 2`;
 /** A built-in role that has no privileges on any user table. */
-const NOBODY = 'pg_checkpoint';
+const UNPRIVILEGED_ROLE = 'pg_checkpoint';
 
-export interface UsersRights {
+export interface UserPrivileges {
   /** Switches the session to a role that can read all user tables. */
   forReading(client: Client): Promise<void>;
   /** Switches the session to a new role that has the privileges of all the project's roles. */
@@ -112,11 +112,11 @@ export interface MergeRole {
    */
   actAsOwnerOf(owned: Owned): Promise<void>;
   /** Acts as the merge role again, with a search path that has only built-in objects. */
-  actForAll(): Promise<void>;
+  actAsMergeRole(): Promise<void>;
   /**
    * Like `actForAll()`, for schema changes. A statement that would run a user function fails with `FUNCTION_REFUSED`.
    */
-  actForAllAlone(): Promise<void>;
+  actAsMergeRoleWithoutFunctions(): Promise<void>;
   /**
    * For one GRANT or REVOKE. A role with all memberships would act as any role that has a grant option, and the owner
    * could not revoke that grant. The platform's role acts as the owner, so it is used for the objects of users.
@@ -131,7 +131,7 @@ export interface MergeRole {
    * Call this before the commit. Reassigns the created objects to the project's owner, and runs deferred triggers with
    * user privileges.
    */
-  takeBack(): Promise<void>;
+  prepareCommit(): Promise<void>;
 }
 
 /** Acts as `role`, a quoted SQL name, until the end of the current transaction. A transaction must be open. */
@@ -142,7 +142,7 @@ export async function actAs(client: Client, role: string, keep = KEEP): Promise<
 
 /** Like `UsersRights.asPlatform`. `rights` is undefined if the sessions act as superuser throughout. */
 export function asPlatformWith<T>(
-  rights: UsersRights | undefined,
+  rights: UserPrivileges | undefined,
   clients: readonly Client[],
   work: () => Promise<T>,
 ): Promise<T> {
@@ -217,12 +217,12 @@ class Acting implements MergeRole {
     ];
   }
 
-  async actForAll(): Promise<void> {
+  async actAsMergeRole(): Promise<void> {
     await this.#free();
     await actAs(this.#client, this.#role);
   }
 
-  async actForAllAlone(): Promise<void> {
+  async actAsMergeRoleWithoutFunctions(): Promise<void> {
     await this.#free();
     await actAs(this.#client, this.#role, KEEP_ALONE);
   }
@@ -238,7 +238,7 @@ class Acting implements MergeRole {
     await this.#client.query(KEEP_ALONE);
   }
 
-  async takeBack(): Promise<void> {
+  async prepareCommit(): Promise<void> {
     await this.#free();
     const [onlyOwner, ...others] = this.#owners;
     // Run each table's deferred triggers as its owner. Up to Postgres 17, they run as whichever role is current when
@@ -259,7 +259,7 @@ class Acting implements MergeRole {
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
     // The deferred triggers may have deferred more work, whose owner is unknown. If the merge acted as several owners,
     // run that work without privileges.
-    await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : NOBODY);
+    await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : UNPRIVILEGED_ROLE);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }
 
@@ -277,7 +277,7 @@ class Acting implements MergeRole {
  * `ownerGroup` is the role whose members own the project. `noPassword` is a verifier that matches no password; roles
  * that have it are hidden from users.
  */
-export function usersRights(ownerGroup: string, noPassword: string): UsersRights {
+export function userPrivileges(ownerGroup: string, noPassword: string): UserPrivileges {
   const owner = async (client: Client): Promise<string> => {
     const { rows } = await client.query<{ name: string }>(OWNER, [noPassword, ownerGroup]);
     if (rows[0] === undefined)

@@ -16,7 +16,7 @@ import type { Conflicts } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { StaleReason } from '../core/open-merge.ts';
 import { type Owned, withOwnersPath } from '../core/owners-path.ts';
-import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from '../core/users-rights.ts';
+import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UserPrivileges } from '../core/users-rights.ts';
 import { changesBetween, type Definition, readDefinitions } from './changed-definitions.ts';
 import { Dependents, readRelations } from './dependents.ts';
 import { readStaleIndexes, type StaleIndex } from './stale-indexes.ts';
@@ -24,7 +24,7 @@ import { readStaleRows, recomputingTrigger, type RowCondition, type StaleRows } 
 
 export interface DerivedTarget {
   readonly client: Client;
-  readonly rights: UsersRights | undefined;
+  readonly rights: UserPrivileges | undefined;
   /** The merge role. The session acts as this role before and after each method call. */
   readonly role: MergeRole | undefined;
   readonly conflicts: Conflicts;
@@ -99,7 +99,7 @@ export class DerivedData {
     for (const kind of ROW_CONDITIONS) {
       const all = await readStaleRows(client, kind, this.#unchecked[kind].splice(0));
       for (const stale of all) await this.#checkRows(kind, stale);
-      if (all.length > 0) await role?.actForAll();
+      if (all.length > 0) await role?.actAsMergeRole();
     }
     this.#markRelations(await this.#readersOf(this.repairedTables), 'rows');
     for (const { table, after } of this.#droppedIndexes.splice(0)) await this.#runForIndex(table, after);
@@ -185,7 +185,7 @@ export class DerivedData {
     if (kind !== 'check') {
       const message = `${problem}: make the same change in the target branch and move the rows, then merge again`;
       conflicts.addOnce({ ...conflict, message });
-    } else if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') {
+    } else if (conflicts.isResolvedIndividually(conflict) && conflicts.sideOf(conflict) === 'ours') {
       // Postgres tolerates existing rows that violate a check constraint, so the user can accept them by resolving this
       // conflict. `--ours` alone does not accept them.
       conflicts.notes.push(`${table.schema}.${table.name}: ${problem}`);
@@ -205,10 +205,10 @@ export class DerivedData {
       await role?.refuseFunctions();
       await client.query(statement);
     };
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     let error = await attempt(client, () => withOwnersPath(client, table)(withoutFunctions));
     if (error?.code === FUNCTION_REFUSED) error = await this.#asOwner(table, () => client.query(statement));
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     return error;
   }
 

@@ -11,7 +11,7 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { FoundConflict } from '../core/conflicts.ts';
 import { pairNamed } from './counterparts.ts';
-import { freeName, INDEXED, makeWay, type Place } from './making-way.ts';
+import { freeName, INDEXED, resolveNameCollisions, type Place } from './making-way.ts';
 import { findReplaced, type Replaced } from './replaced-objects.ts';
 import { readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
@@ -157,7 +157,7 @@ export async function alignNames(
   const sidesOf = (object: Named) => [object, inTheirs.get(object), inOurs.get(object)];
   const schemasOf = (object: Named) =>
     sidesOf(object).map((side, at) => {
-      const schema = side === undefined || goesAlong(side) ? undefined : byId[at]!.get(side.parent);
+      const schema = side === undefined || movesWithParent(side) ? undefined : byId[at]!.get(side.parent);
       return schema && (newNames.get(schema) ?? schema.name);
     });
   const createdIn = (at: number, paired: ReadonlyMap<Named, Named>): Place[] => {
@@ -182,7 +182,11 @@ export async function alignNames(
       placed.set(object.id, place);
       return place;
     });
-    for (const place of makeWay(places, taken, keepsOurs ? [] : [...createdIn(1, inTheirs), ...createdIn(2, inOurs)])) {
+    for (const place of resolveNameCollisions(
+      places,
+      taken,
+      keepsOurs ? [] : [...createdIn(1, inTheirs), ...createdIn(2, inOurs)],
+    )) {
       const { object, name, schema } = place;
       placed.set(object.id, place);
       const schemas = schemasOf(object);
@@ -223,11 +227,11 @@ export async function alignNames(
 }
 
 export function isMoved(object: Named, side: Named): boolean {
-  return !goesAlong(object) && side.parent !== object.parent;
+  return !movesWithParent(object) && side.parent !== object.parent;
 }
 
 /** Returns true if the object moves with its table or type, as indexes and sequences do. */
-function goesAlong({ kind, args }: Named): boolean {
+function movesWithParent({ kind, args }: Named): boolean {
   return PARTS.has(kind) || (kind === 'relation' && /^[iIS]$/.test(args));
 }
 

@@ -8,7 +8,7 @@ import { changedSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readTables, type Table } from '../core/tables.ts';
-import type { UsersRights } from '../core/users-rights.ts';
+import type { UserPrivileges } from '../core/users-rights.ts';
 
 export interface ComparedCluster {
   /** The names of the databases that accept connections. */
@@ -18,7 +18,7 @@ export interface ComparedCluster {
   /** Opens a superuser session whose search path has no user functions ahead of the built-in ones. */
   open(database: string): Promise<Client>;
   /** Controls the privileges of the sessions. If absent, they act as superuser throughout. */
-  readonly rights?: UsersRights;
+  readonly rights?: UserPrivileges;
 }
 
 /** Settings that make all values print the same way, whatever the database's own settings are. */
@@ -111,7 +111,7 @@ async function compareDatabase(
     }
     const isObjects = asked !== undefined && isNamed(LARGE_OBJECTS, asked);
     if (asked === undefined || isObjects) {
-      const compare = () => tellLargeObjects(first, second, options, reader);
+      const compare = () => reportLargeObjects(first, second, options, reader);
       await (after.rights === undefined ? compare() : after.rights.asPlatform([first, second], compare));
     }
     for (const { before, ...change } of asked === undefined ? await changedSequences(first, second, options) : []) {
@@ -139,7 +139,7 @@ export function isNamed({ schema, name }: Pick<Table, 'schema' | 'name'>, asked:
   return [asked, unquoted(asked)].some((each) => each === name || each === `${schema}.${name}`);
 }
 
-async function tellLargeObjects(
+async function reportLargeObjects(
   first: Client,
   second: Client,
   comparison: LargeObjectComparison,

@@ -17,8 +17,8 @@ import { readFacts } from './read-facts.ts';
 import { grantOf, type Holder, readProperties } from './read-properties.ts';
 import { isSameSchema } from './same-schema.ts';
 import { redacted, Secrets } from './secrets.ts';
-import { type RenamedObject, type TakenNames, takeNames } from './take-names.ts';
-import type { UsersRights } from '../core/users-rights.ts';
+import { type RenamedObject, type AppliedRenames, applyRenames } from './take-names.ts';
+import type { UserPrivileges } from '../core/users-rights.ts';
 
 export interface ComparedSchemas {
   readonly before: ComparedCluster;
@@ -66,7 +66,7 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
       return { name, notes: [], objects: [] };
     const common = third && new Set((await readNamed(third)).map(({ id }) => id));
     const isCommon = (id: string): boolean => origin === 'either' || common?.has(id) === true;
-    const taken = await takeNames({ before: first, after: second }, isCommon);
+    const taken = await applyRenames({ before: first, after: second }, isCommon);
     const secrets = new Secrets();
     const [was, is] = await Promise.all([
       readObjects(first, secrets, before.rights),
@@ -96,7 +96,7 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
 /**
  * Returns true if neither side's schema has changed since `past`, which is their common ancestor or one of the sides.
  */
-async function areSame(past: Client, sides: readonly Client[], rights: UsersRights | undefined): Promise<boolean> {
+async function areSame(past: Client, sides: readonly Client[], rights: UserPrivileges | undefined): Promise<boolean> {
   for (const side of sides) {
     if (side !== past && !(await isSameSchema([past, side], undefined, rights))) return false;
   }
@@ -130,7 +130,11 @@ const NOT_COMPARED: ReadonlySet<string> = new Set(['membership', 'role']);
 /** Comments, defaults and security labels are reported as attributes of the object that they describe. */
 const ATTRIBUTES: ReadonlySet<string> = new Set(['comment', 'default', 'securityLabel']);
 
-async function readObjects(client: Client, secrets: Secrets, rights: UsersRights | undefined): Promise<SchemaObjects> {
+async function readObjects(
+  client: Client,
+  secrets: Secrets,
+  rights: UserPrivileges | undefined,
+): Promise<SchemaObjects> {
   const [{ encodeId }, { factBase, diagnostics }, versions] = await Promise.all([
     import('@supabase/pg-delta/core'),
     readFacts(client, secrets, rights),
@@ -223,7 +227,11 @@ function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
   return whole !== undefined && isOfExtension(facts, whole);
 }
 
-function differences(was: SchemaObjects, is: SchemaObjects, { renamed, newSchemas }: TakenNames): ObjectDifference[] {
+function differences(
+  was: SchemaObjects,
+  is: SchemaObjects,
+  { renamed, newSchemas }: AppliedRenames,
+): ObjectDifference[] {
   const formerNames = new Map(renamed.map((each) => [keyOfRenamed(each), each]));
   const found: ObjectDifference[] = [];
   // A default grant is not reported if it differs only because its object was added, dropped or given a new owner.

@@ -7,7 +7,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
-import { byPlaces } from '../core/by-places.ts';
+import { withoutSeqScan } from '../core/by-places.ts';
 import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
@@ -142,7 +142,7 @@ class HashedRows {
     this.#client = client;
     const text = `DECLARE compared NO SCROLL CURSOR FOR
       SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
-    this.#declare = () => (isWhole ? client.query(text) : byPlaces(client, () => client.query(text)));
+    this.#declare = () => (isWhole ? client.query(text) : withoutSeqScan(client, () => client.query(text)));
   }
 
   /** True if all rows with the next hash are buffered, or if the cursor is exhausted. */

@@ -24,7 +24,11 @@ export const INDEXED = 'indexed';
  * existing names, and `created` the objects that only one side has. A dropped type also gives up its name for a created
  * object, because columns still use that type until they get their new one.
  */
-export function makeWay(places: readonly Place[], taken: ReadonlySet<string>, created: readonly Place[]): Place[] {
+export function resolveNameCollisions(
+  places: readonly Place[],
+  taken: ReadonlySet<string>,
+  created: readonly Place[],
+): Place[] {
   const rivals = Map.groupBy(
     places.flatMap((place) => spotsOf(place).map((spot) => ({ spot, place }))),
     ({ spot }) => spot,

@@ -4,7 +4,7 @@ import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
 import { isOpenInMapping, type Secrets } from './secrets.ts';
 import { readJson } from '../core/tables.ts';
-import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
 import { inScope } from '../core/scope.ts';
 
 export type SchemaFacts = Pick<ExtractResult, 'factBase' | 'diagnostics'>;
@@ -38,7 +38,7 @@ const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication
 const FIRST_NORMAL_OID = 16384;
 
 /** Patches for pg-delta's catalog queries, as pairs of original text and replacement. */
-const MENDED: readonly (readonly [string, string])[] = [
+const QUERY_PATCHES: readonly (readonly [string, string])[] = [
   [
     'pg_get_expr(ad.adbin, ad.adrelid) AS default_expr',
     `pg_get_expr(ad.adbin, ad.adrelid) || CASE a.attgenerated WHEN 'v' THEN '${VIRTUAL}' ELSE '' END AS default_expr`,
@@ -76,7 +76,7 @@ export function withVirtualColumns(sql: string): string {
 export async function readFacts(
   client: Client,
   secrets: Secrets,
-  rights: UsersRights | undefined,
+  rights: UserPrivileges | undefined,
 ): Promise<SchemaFacts> {
   const [{ buildFactBase, encodeId }, { extract }] = await Promise.all([
     import('@supabase/pg-delta/core'),
@@ -126,7 +126,7 @@ function poolOf(client: Client): Pool {
     return client.query(
       inScope(
         client,
-        MENDED.reduce((sql, [was, is]) => sql.replace(was, is), text),
+        QUERY_PATCHES.reduce((sql, [was, is]) => sql.replace(was, is), text),
       ),
       values,
     );

@@ -3,7 +3,7 @@
  * change writes catalog rows. VACUUM and ANALYZE update them in place and preserve `xmin`.
  */
 import type { Client } from 'pg';
-import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
 import { differingDatabaseProperties } from './read-database.ts';
 
 /** The system catalogs that hold data or statistics rather than schema. */
@@ -27,7 +27,7 @@ const CATALOGS = `SELECT relname::text FROM pg_class
 export async function isSameSchema(
   clients: readonly [Client, Client],
   written: readonly string[] | undefined,
-  rights: UsersRights | undefined,
+  rights: UserPrivileges | undefined,
 ): Promise<boolean> {
   if ((await differingDatabaseProperties(clients)).length > 0) return false;
   if (written?.length === 0) return true;

@@ -4,7 +4,7 @@
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { joinRanges, type Range } from '../../base/ranges.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
-import { isAtOneOf } from '../core/by-places.ts';
+import { hasCtidIn } from '../core/by-places.ts';
 import type { FileBlocks } from './prefetch.ts';
 import type { ReadPart, Side } from './table-pairs.ts';
 
@@ -40,7 +40,7 @@ async function scan(cells: string, { part, changed, filter }: ReadPart): Promise
   const found = await changed();
   const ranges = joinRanges(found.whole, RANGES_MAX, GAP_BLOCKS);
   const places = outside(ranges, found.places);
-  const isListed = isAtOneOf(places.map(([block, item]) => `(${block},${item})`));
+  const isListed = hasCtidIn(places.map(([block, item]) => `(${block},${item})`));
   return {
     isWhole: false,
     texts: [

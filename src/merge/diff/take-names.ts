@@ -18,7 +18,7 @@ export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
   readonly formerName: string;
 }
 
-export interface TakenNames {
+export interface AppliedRenames {
   readonly renamed: readonly RenamedObject[];
   /** The schemas that were created in the first database for objects that moved into them. */
   readonly newSchemas: ReadonlySet<string>;
@@ -33,10 +33,10 @@ const ASIDE = /strata_aside_(\d+)_/g;
  * Renames the objects of `before` to their names in `after`. `isCommon` returns true if an ID denotes the same object
  * in both databases.
  */
-export async function takeNames(
+export async function applyRenames(
   { before, after }: { readonly before: Client; readonly after: Client },
   isCommon: (id: string) => boolean,
-): Promise<TakenNames> {
+): Promise<AppliedRenames> {
   const [was, is] = (await Promise.all([before, after].map(readNamed))) as [Named[], Named[]];
   const later = new Map(is.filter(({ id }) => isCommon(id)).map((object) => [object.id, object]));
   const changed = was.flatMap((object) => {

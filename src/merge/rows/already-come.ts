@@ -24,7 +24,7 @@ export async function isSmall(client: Client, table: Table): Promise<boolean> {
   return (await client.query<{ isSmall: boolean }>(SIZE, [table.oid])).rows[0]!.isSmall;
 }
 
-export class AlreadyCome {
+export class AlreadyMerged {
   readonly #base: Client;
   readonly #ours: Client;
   readonly #pair: TablePair;

@@ -9,7 +9,7 @@ import { sequenceOf } from '../core/key-sequence.ts';
 import { hasEqualNumberChange } from '../core/merge-json.ts';
 import type { KeyedTable } from '../core/row-statements.ts';
 import type { Column } from '../core/tables.ts';
-import { AS_PICKED, type Settling, SUMMED_AS } from '../core/three-way.ts';
+import { AS_PICKED, type ResolutionPolicy, SUMMED_AS } from '../core/three-way.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findMoves } from './moved-rows.ts';
 
@@ -19,7 +19,7 @@ export interface ComparedColumns {
   readonly inTarget: readonly (Column | undefined)[];
   /** For each compared column, the side that has it, if only one side does. */
   readonly onlyIn: readonly (MergeSide | undefined)[];
-  readonly rules: Settling['rules'];
+  readonly rules: ResolutionPolicy['rules'];
 }
 
 /** The key of the first row that a note applies to, and the number of such rows. */

@@ -74,7 +74,7 @@ export class Composites {
    * Reports attributes that were dropped and recreated, whose values changed without any row being written. Requires
    * the source to be a descendant or an ancestor of the base.
    */
-  lookForRemade(pair: TablePair): void {
+  reportRecreated(pair: TablePair): void {
     for (const column of pair.table.columns) {
       const [was, there, here] = this.#of(pair, column);
       for (const { name, typeOid, number } of there) {

@@ -136,7 +136,7 @@ const deferrable = (oids: string): string => `
  * Reports constraint violations as conflicts. Each statement that can run user functions concerns one table, and runs
  * as that table's owner.
  */
-export async function findBroken(
+export async function findViolations(
   client: Client,
   tables: readonly WrittenTable[],
   role: MergeRole | undefined,
@@ -173,7 +173,7 @@ export async function findBroken(
     // Lock the tables. Postgres lets two sessions write conflicting rows and checks at each commit, so later writers
     // must wait and see the merged rows.
     const locked = new Set(exclusions.map(({ table }) => ownRows(table)));
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     await lockTables(client, [...locked], 'SHARE');
   }
   for (const exclusion of exclusions) {
@@ -183,17 +183,17 @@ export async function findBroken(
 }
 
 /** Like `findBroken`, for tables whose written rows can be identified only by their transaction ID. */
-export async function findBrokenInTables(
+export async function findViolationsInTables(
   { client, role }: { readonly client: Client; readonly role: MergeRole | undefined },
   names: readonly Pick<Table, 'schema' | 'name'>[],
   conflicts: Conflicts,
 ): Promise<void> {
   if (names.length === 0) return;
-  await role?.actForAll();
+  await role?.actAsMergeRole();
   const tables = await readNamed(client, names);
   const unknown = { key: [], written: [], updated: new Map(), gone: [], heldBack: [] };
   const written = tables.map((table) => ({ table, ...unknown }));
-  await findBroken(client, written, role, conflicts);
+  await findViolations(client, written, role, conflicts);
 }
 
 /** Returns SQL conditions that select the inserted and updated rows. The table's alias is `c`. */

@@ -5,7 +5,7 @@
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { byPlaces, isAtOneOf } from '../core/by-places.ts';
+import { withoutSeqScan, hasCtidIn } from '../core/by-places.ts';
 import type { WithPath } from '../core/owners-path.ts';
 import { readCells, type Table } from '../core/tables.ts';
 
@@ -76,8 +76,8 @@ export class KeylessDeletes<T> {
     }
     if (taken.size === 0) return [];
     const text = `DELETE FROM ${this.#table}
-      WHERE tableoid = ${part}::oid AND ${isAtOneOf([...taken.keys()])} RETURNING ctid`;
-    const gone = new Set((await byPlaces(client, () => withPath(() => readCells(client, text)))).flat());
+      WHERE tableoid = ${part}::oid AND ${hasCtidIn([...taken.keys()])} RETURNING ctid`;
+    const gone = new Set((await withoutSeqScan(client, () => withPath(() => readCells(client, text)))).flat());
     const deleted: T[] = [];
     for (const [place, [alike, row]] of taken) (gone.has(place) ? deleted : alike).push(row);
     this.#wantedCount -= deleted.length;

@@ -47,7 +47,7 @@ export async function notesOnLostObjects(
     const text = `SELECT DISTINCT ${quoteName(column)} FROM ${ownRows(table)} AS c
       WHERE ${quoteName(column)} IS NOT NULL AND (${condition})`;
     const rows = await readCells(ours, text);
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     return rows.map(([oid]) => oid!);
   };
 

@@ -14,7 +14,7 @@ import type {
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { AlreadyCome, isSmall } from './already-come.ts';
+import { AlreadyMerged, isSmall } from './already-come.ts';
 import { isNamed } from '../diff/compare-databases.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { Composites } from './composites.ts';
@@ -32,8 +32,8 @@ import { type MergedChange, TableMerge } from './merge-table.ts';
 import { toolTableOf } from './migration-tools.ts';
 import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
-import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
-import { keyOfChange, PickedBefore, PickedNow } from './picked-before.ts';
+import { CHANGES_MAX, IS_DATA_EXCEPTION, cherryPickedKeys } from './picked-keys.ts';
+import { keyOfChange, EarlierCherryPicks, CherryPickRecorder } from './picked-before.ts';
 import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from '../diff/prefetch.ts';
 import { asOfNow, namesOf } from './remembered.ts';
 import {
@@ -47,7 +47,7 @@ import {
   sumOfRenumbered,
 } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
-import { idleRules, ruleOf } from './rules.ts';
+import { unmatchedRules, ruleOf } from './rules.ts';
 import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { ToolTables } from './tool-tables.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
@@ -175,7 +175,7 @@ export class ChangeMerge {
       pairs.push(this.#withCommonKey(this.#context.conversions.applyTo(pair)));
     }
     const newNumbers = await readNewNumbers(sides, this.#context.newColumns, role);
-    this.idleRules = idleRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
+    this.idleRules = unmatchedRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
     const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
     if (missing !== undefined)
       throw new StrataError('not-found', `table ${JSON.stringify(missing.table)} does not exist`);
@@ -193,7 +193,7 @@ export class ChangeMerge {
         const message = `Postgres rejected the rows of ${schema}.${name}, so nothing was merged: ${reason}`;
         throw new StrataError('conflict', message, { cause: error });
       }
-      if (!IS_UNFIT.test(error.code ?? '')) throw error;
+      if (!IS_DATA_EXCEPTION.test(error.code ?? '')) throw error;
       await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
       conflicts.add({ kind: 'cast', schema, table: name, ...conflictMessage('valuesDoNotFit', error.message) });
       return;
@@ -201,7 +201,7 @@ export class ChangeMerge {
     await Promise.all(all.map((client) => client.query('RELEASE tables')));
     if (conflicts.all.length === 0) await separateNewNumbers(sides, newNumbers, role);
     await sharedKeys.dropIndexes();
-    await role?.actForAll();
+    await role?.actAsMergeRole();
   }
 
   count(changes: number): void {
@@ -229,7 +229,7 @@ export class ChangeMerge {
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
     const { sides, merge, conflicts, role } = this.#context;
     const composites = await Composites.read(sides, pairs, conflicts);
-    if (merge.comparison.isBase && merge.pick === undefined) for (const pair of pairs) composites.lookForRemade(pair);
+    if (merge.comparison.isBase && merge.pick === undefined) for (const pair of pairs) composites.reportRecreated(pair);
     const numbering = await this.#renumber(pairs);
     const merged: Batch[] = [];
     let ahead: Batch[] = [];
@@ -291,7 +291,7 @@ export class ChangeMerge {
     const { table } = pair;
     const picks = merge.pick?.filter((each) => isNamed(table, each.table));
     if (picks?.length === 0) return;
-    const keys = await pickedKeys(sides, pair, picks);
+    const keys = await cherryPickedKeys(sides, pair, picks);
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
     const picked = target && this.#pickedBefore(pair, target);
@@ -303,10 +303,10 @@ export class ChangeMerge {
     const skipsEqual = isOnce || merge.hasPartlyCome === true;
     const isCounted =
       !hasKey && target !== undefined && (skipsEqual || (merge.isUndo !== true && (await isSmall(sides.ours, target))));
-    const come = isCounted ? new AlreadyCome(sides, pair, target, translate) : undefined;
+    const come = isCounted ? new AlreadyMerged(sides, pair, target, translate) : undefined;
     let hasEqual = false;
     let merging: TableMerge | undefined;
-    let pickedNow: PickedNow | undefined;
+    let pickedNow: CherryPickRecorder | undefined;
     const found = await this.#compare(pair);
     const isIdle = target !== undefined && picks === undefined && come === undefined;
     const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
@@ -329,7 +329,7 @@ export class ChangeMerge {
         listedRows: merge.listedRows,
       });
       this.count(wanted.length);
-      if (picks !== undefined) (pickedNow ??= new PickedNow(pair, target)).add(wanted);
+      if (picks !== undefined) (pickedNow ??= new CherryPickRecorder(pair, target)).add(wanted);
       const unequal = (await come?.without(wanted)) ?? wanted;
       hasEqual ||= unequal.length < wanted.length;
       const changes = (skipsEqual ? unequal : wanted).map((source): MergedChange => {
@@ -358,8 +358,14 @@ export class ChangeMerge {
     return compareRows(sides.base, sides.theirs, pair);
   }
 
-  #pickedBefore(pair: TablePair, target: Table): PickedBefore {
-    return new PickedBefore(pair, target, this.#earlier, this.#context.timeZone, this.#tools.translatesKeyOf(pair));
+  #pickedBefore(pair: TablePair, target: Table): EarlierCherryPicks {
+    return new EarlierCherryPicks(
+      pair,
+      target,
+      this.#earlier,
+      this.#context.timeZone,
+      this.#tools.translatesKeyOf(pair),
+    );
   }
 
   /**

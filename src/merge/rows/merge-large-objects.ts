@@ -158,7 +158,7 @@ function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflic
       ...describe(kind, change, ours, column),
       ...(isTwo ? twoObjects(oidOf(change)) : {}),
     };
-    const side = isTwo && !conflicts.isSettledAlone(conflict) ? undefined : conflicts.sideOf(conflict);
+    const side = isTwo && !conflicts.isResolvedIndividually(conflict) ? undefined : conflicts.sideOf(conflict);
     if (side === undefined) conflicts.add(conflict, BOTH_SIDES);
     else if (column === undefined) prefer = side;
     else rules.set(column, { rule: side, type: 'text' });

@@ -189,7 +189,7 @@ async function byColumns(
     const text = `SELECT ${isRising ? 'max' : 'min'}(${value})::int8 FROM ${ownRows(column.table)}
       WHERE ${value} BETWEEN ${min} AND ${max}`;
     const lastValue = (await readCells(sides.ours, text))[0]![0]!;
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     if (lastValue !== null) statements.push(toFurther(sequence, { lastValue, isCalled: true }));
   }
   return statements;

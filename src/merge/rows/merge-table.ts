@@ -41,11 +41,18 @@ import {
   textOf,
   updateRow,
 } from '../core/row-statements.ts';
-import { expectedRow, SecondDiff } from './second-diff.ts';
+import { expectedRow, RowVerifier } from './second-diff.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
-import { type CellRule, decide, type Decision, type MergedCell, type Settling, SUMMED_AS } from '../core/three-way.ts';
+import {
+  type CellRule,
+  decide,
+  type Decision,
+  type MergedCell,
+  type ResolutionPolicy,
+  SUMMED_AS,
+} from '../core/three-way.ts';
 import { updateUntouched } from './untouched-rows.ts';
 
 const BATCH_ROWS = 500;
@@ -65,8 +72,8 @@ const NEW_DEFAULTS =
   'and gets a new default value in this column';
 
 const CHECK_VIOLATION = '23514';
-const KEPT_BACK = conflictMessage('writeSuppressed');
-const MOVED_ON = 'other sessions changed the same rows during the merge, so nothing was merged: try again';
+const WRITE_SUPPRESSED = conflictMessage('writeSuppressed');
+const CONCURRENT_CHANGE = 'other sessions changed the same rows during the merge, so nothing was merged: try again';
 const NO_SUM = conflictMessage('sumMayBeApplied');
 const CONVERTED = conflictMessage('sumOfConvertedValues');
 const BY_NUMBER = new Intl.Collator('en', { numeric: true });
@@ -101,7 +108,7 @@ export class TableMerge {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #keyed: KeyedTable;
-  readonly #rules: Settling['rules'];
+  readonly #rules: ResolutionPolicy['rules'];
   readonly #isBaseUnsure: boolean;
   readonly #conflicts: Conflicts;
   /** The index of each compared column in the target's columns, or undefined if the target lacks it. */
@@ -122,7 +129,7 @@ export class TableMerge {
   readonly #placed: Statement[] = [];
   readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
   readonly #missing: MissingColumns;
-  readonly #secondDiff: SecondDiff;
+  readonly #secondDiff: RowVerifier;
   readonly #listed: ListedRows;
   readonly #told: TableConflicts;
   /** Collects notes on ambiguous changes. Undefined for a migration tool's table, which has its own hints. */
@@ -158,7 +165,7 @@ export class TableMerge {
     this.#ownRows = ownRows(target);
     this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
     this.#keyed = { table: target, key: keyColumns(target, key) };
-    this.#secondDiff = new SecondDiff(sides.ours, this.#keyed);
+    this.#secondDiff = new RowVerifier(sides.ours, this.#keyed);
     this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts, options.conflictAdvice);
     this.#onlyIn = columns.map((name, at) =>
       this.#isNew[at]! ? 'theirs' : pair.ownColumns.includes(name) ? 'ours' : undefined,
@@ -306,11 +313,11 @@ export class TableMerge {
       const isPlaced = does.counted === 'inserted' || does.left !== undefined;
       (isPlaced ? this.#placed : statements).push({ ...does, change, ours });
     }
-    await this.#told.checkSettled();
+    await this.#told.checkResolvedValues();
     const error = await this.#tryToEnd(() => this.#write(statements.map(({ sql }) => sql)));
     if (error === undefined) return this.#expect(statements);
     const isSame = isDeepStrictEqual(await this.#present(changes), present);
-    if (!isSame) throw new StrataError('unavailable', MOVED_ON);
+    if (!isSame) throw new StrataError('unavailable', CONCURRENT_CHANGE);
     const refused = new Set(await this.#executeHalves(statements, error));
     await this.#expect(statements.filter((each) => !refused.has(each)));
   }
@@ -346,11 +353,11 @@ export class TableMerge {
     if (conflicts.length === 0) return { action, conflicts: [] };
     const left: FoundConflict[] = [];
     const rules = new Map(this.#rules);
-    let prefer: Settling['prefer'];
+    let prefer: ResolutionPolicy['prefer'];
     for (const { kind, column } of conflicts) {
       const why = column === undefined ? undefined : this.#rules.get(column)?.whyUnsure;
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
-      const settlement = this.#conflicts.settlementOf(conflict);
+      const settlement = this.#conflicts.resolutionOf(conflict);
       if (settlement === undefined) left.push(conflict);
       else if (column !== undefined) rules.set(column, this.#ruleBy(settlement, conflict, column));
       else if ('take' in settlement) prefer = settlement.take;
@@ -363,12 +370,12 @@ export class TableMerge {
 
   #ruleBy(settlement: Settlement, conflict: FoundConflict, column: number): CellRule {
     if ('value' in settlement) {
-      this.#told.isSettledWith(conflict, this.#columnAt(column)!, settlement.value);
+      this.#told.recordResolvedValue(conflict, this.#columnAt(column)!, settlement.value);
       return this.#ruleFor(column, settlement);
     }
     // With the `json` rule, a general preference decides only the keys that both sides changed, not the whole value.
     const rule = this.#rules.get(column);
-    const isByKey = rule?.rule === 'json' && !this.#conflicts.isSettledAlone(conflict);
+    const isByKey = rule?.rule === 'json' && !this.#conflicts.isResolvedIndividually(conflict);
     return isByKey ? { ...rule, prefer: settlement.take } : this.#ruleFor(column, settlement);
   }
 
@@ -552,8 +559,8 @@ export class TableMerge {
     const statement = statements[0]!;
     const { message, detail, code } = error;
     const told =
-      message === KEPT_BACK.message
-        ? KEPT_BACK
+      message === WRITE_SUPPRESSED.message
+        ? WRITE_SUPPRESSED
         : verbatimMessage(detail === undefined ? message : `${message}: ${detail}`);
     const index = this.#refuse(VIOLATIONS[code!]!, statement.change, statement.ours, told);
     if (index !== undefined && VIOLATIONS[code!] === 'unique') {
@@ -576,7 +583,7 @@ export class TableMerge {
       const some = statements.slice(at, at + BATCH_ROWS);
       const results = [await this.#withPath(() => this.#client.query<{ ctid: string }>(textOf(some)))].flat();
       const written = results.reduce((sum, { rowCount }) => sum + (rowCount ?? 0), 0);
-      if (written !== some.length) throw Object.assign(new Error(KEPT_BACK.message), { code: CHECK_VIOLATION });
+      if (written !== some.length) throw Object.assign(new Error(WRITE_SUPPRESSED.message), { code: CHECK_VIOLATION });
       for (const { ctid } of results.flatMap(({ rows }) => rows)) this.#secondDiff.isAt(ctid);
     }
     await this.#client.query('RELEASE merged');

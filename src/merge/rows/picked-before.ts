@@ -5,7 +5,7 @@
  */
 import { hash } from 'node:crypto';
 import type { Client } from 'pg';
-import type { Cells, EarlierTable, PickedCells, RowChange } from '../../api/row-comparison.ts';
+import type { Cells, EarlierTable, CherryPickedCells, RowChange } from '../../api/row-comparison.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
@@ -48,7 +48,7 @@ export function withKnownCells<T extends RowChange>(change: T, ours: Cells | und
  * The rows of a table that earlier cherry-picks copied, in either direction. They are unknown for a table without a
  * key.
  */
-export class PickedBefore {
+export class EarlierCherryPicks {
   /** True if it is unknown which rows were cherry-picked. */
   readonly isUnsure: boolean = false;
   readonly #pair: TablePair;
@@ -161,14 +161,14 @@ export class PickedBefore {
 }
 
 /** Collects the rows to record for the current cherry-pick. */
-export class PickedNow {
+export class CherryPickRecorder {
   readonly #keyAt: readonly number[];
   readonly #key: readonly Column[];
   /**
    * The copied non-key columns, each with its index among the compared columns and its attribute number in the target.
    */
   readonly #columns: readonly { readonly at: number; readonly number: number; readonly isSummed: boolean }[];
-  #rows: NonNullable<PickedCells['cells']>[number][] | null = [];
+  #rows: NonNullable<CherryPickedCells['cells']>[number][] | null = [];
 
   constructor({ table: { key, columns } }: TablePair, target: Table) {
     if (key.length === 0) this.#rows = null;
@@ -192,7 +192,7 @@ export class PickedNow {
     }
   }
 
-  remembered(timeZone: string): PickedCells {
+  remembered(timeZone: string): CherryPickedCells {
     return {
       key: this.#key.map(({ number }) => number),
       keyTypes: this.#key.map(({ type }) => type),

@@ -1,6 +1,6 @@
 /** Determines which rows of a table a cherry-pick selects. */
 import type { Client, DatabaseError } from 'pg';
-import type { Cells, PickedRows } from '../../api/row-comparison.ts';
+import type { Cells, CherryPickedRows } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
@@ -10,13 +10,13 @@ import { AS_TEXT, readCells, type Table } from '../core/tables.ts';
 
 export const CHANGES_MAX = 500_000;
 /** Matches the SQLSTATE class data_exception. */
-export const IS_UNFIT = /^22/;
+export const IS_DATA_EXCEPTION = /^22/;
 
 /** Returns the selected keys as JSON, in the rows' own text format. Undefined if all rows are selected. */
-export async function pickedKeys(
+export async function cherryPickedKeys(
   { base, theirs }: { readonly base: Client; readonly theirs: Client },
   pair: TablePair,
-  picked: readonly PickedRows[] | undefined,
+  picked: readonly CherryPickedRows[] | undefined,
 ): Promise<Set<string> | undefined> {
   if (picked === undefined || picked.some(({ keys, where }) => keys === undefined && where === undefined)) {
     return undefined;
@@ -92,7 +92,7 @@ async function findKey(
   try {
     return (await readCells(client, text))[0];
   } catch (error) {
-    if (!IS_UNFIT.test((error as DatabaseError).code ?? '')) throw error;
+    if (!IS_DATA_EXCEPTION.test((error as DatabaseError).code ?? '')) throw error;
     throw new StrataError(
       'bad-request',
       `invalid key ${JSON.stringify(values)} for table ${table.name}: ${(error as Error).message}`,

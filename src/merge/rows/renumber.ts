@@ -170,7 +170,7 @@ export class RenumberedKey {
           'advance the sequence past them with setval()';
         throw new StrataError('conflict', message);
       }
-      await this.#role?.actForAll();
+      await this.#role?.actAsMergeRole();
       const count = Math.max(ids.length - free.length, 2 ** turn);
       const drawn = await this.#read(`SELECT nextval(${literal(sequence)}) FROM generate_series(1, ${count})`);
       const taken = await this.taken(drawn);

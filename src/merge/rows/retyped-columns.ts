@@ -98,7 +98,7 @@ export async function checkRetyped(
   const check = new RetypedCheck(sides, conflicts);
   // Check key columns first, because the checks of other columns match rows by key.
   for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);
-  if (found.length > 0) await sides.role?.actForAll();
+  if (found.length > 0) await sides.role?.actAsMergeRole();
   return check;
 }
 

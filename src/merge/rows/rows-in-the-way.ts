@@ -34,7 +34,7 @@ const uniqueIndexes = (oid: number): string => `
   WHERE indrelid = ${oid} AND indisunique AND NOT indisexclusion GROUP BY indexrelid, i.relname ORDER BY i.relname`;
 
 /** Returns an explanation for each of `rows`, in the same order. Must run as the table's owner. */
-export async function findRowsInTheWay(
+export async function findCollidingRows(
   client: Client,
   keyed: KeyedTable,
   rows: readonly RefusedRow[],
@@ -61,7 +61,7 @@ export async function findRowsInTheWay(
  * Returns pairs of an index into `rows` and the key of an existing row that collides with it. The table's key must be a
  * single column.
  */
-export async function findKeysInTheWay(
+export async function findCollidingKeys(
   client: Client,
   keyed: KeyedTable,
   rows: readonly PlacedCells[],

@@ -18,7 +18,7 @@ export function ruleOf(rules: Rules, table: Named, column?: string): MergeRule |
 }
 
 /** Returns the names of the rules that match nothing in the tables. */
-export function idleRules(rules: Rules, tables: readonly Table[]): string[] {
+export function unmatchedRules(rules: Rules, tables: readonly Table[]): string[] {
   return [...rules]
     .filter(([given, rule]) => {
       const one = new Map([[given, rule]]);
@@ -35,7 +35,7 @@ export function idleRules(rules: Rules, tables: readonly Table[]): string[] {
  * Throws for a rule that matches nothing in any database, because a cell could silently be merged without it. `idle`
  * has each database's unmatched rules, or undefined if its rows were not merged.
  */
-export function refuseIdleRules(rules: Rules, idle: readonly (readonly string[] | undefined)[]): void {
+export function rejectUnmatchedRules(rules: Rules, idle: readonly (readonly string[] | undefined)[]): void {
   for (const [given, rule] of rules) {
     if (idle.length === 0 || !idle.every((names) => names?.includes(given))) continue;
     const what = rule === 'once' ? 'table' : 'writable column';

@@ -9,7 +9,7 @@ import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import { findKeysInTheWay } from './rows-in-the-way.ts';
+import { findCollidingKeys } from './rows-in-the-way.ts';
 
 /** Returns the table's key column if it is a sequence value or a UUID, and the table has another unique index. */
 export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Table): Promise<Column | undefined> {
@@ -34,7 +34,7 @@ export async function findSameRows(
   });
   const keyed = { table: target, key: keyColumns(target, key) };
   const rows = inserted.map((row) => new Map(shared.map(({ place, at }) => [place, row[at]!])));
-  const candidates = await findKeysInTheWay(sides.ours, keyed, rows);
+  const candidates = await findCollidingKeys(sides.ours, keyed, rows);
   if (candidates.length === 0) return [];
   const read = async (client: Client, table: Table, names: readonly string[]): Promise<Map<string, Cells>> => {
     const isCandidate = hasKeyIn(

@@ -6,7 +6,7 @@ import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn } from '../core/by-keys.ts';
-import { byPlaces, isAtOneOf } from '../core/by-places.ts';
+import { withoutSeqScan, hasCtidIn } from '../core/by-places.ts';
 import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
 import { readCells } from '../core/tables.ts';
 
@@ -19,7 +19,7 @@ export interface ExpectedRow {
 
 const BATCH_ROWS = 5000;
 /** If the buffered rows exceed this size, they are verified at once instead of after all tables are written. */
-const KEPT_CHARACTERS_MAX = 16 * 1024 * 1024;
+const BUFFERED_CHARACTERS_MAX = 16 * 1024 * 1024;
 
 /**
  * Builds the expected row. Cells that a merge rule computes in SQL are omitted, because only Postgres knows their
@@ -30,7 +30,7 @@ export function expectedRow(key: Cells, cells: PlacedCells | undefined): Expecte
   return { key, places: cells && known.map(([place]) => place), cells: known.map(([, cell]) => cell as string | null) };
 }
 
-export class SecondDiff {
+export class RowVerifier {
   /** The number of differing rows, and the key of one of them. */
   remaining = 0;
   example: Cells = [];
@@ -59,7 +59,7 @@ export class SecondDiff {
       alike.push(row);
       for (const cell of row.cells) this.#characters += cell?.length ?? 0;
     }
-    if (this.#characters > KEPT_CHARACTERS_MAX) await this.compare();
+    if (this.#characters > BUFFERED_CHARACTERS_MAX) await this.compare();
   }
 
   isAt(ctid: string): void {
@@ -75,7 +75,7 @@ export class SecondDiff {
         const rows = alike.slice(at, at + size);
         const keys = rows.map((row) => row.key);
         const differing = await (key.length === 0
-          ? byPlaces(this.#client, () => this.#differing(rows, isAtOneOf(this.#ctids)))
+          ? withoutSeqScan(this.#client, () => this.#differing(rows, hasCtidIn(this.#ctids)))
           : this.#differing(rows, hasKeyIn(key, keys)));
         if (this.remaining === 0) this.example = differing[0]?.key ?? [];
         this.remaining += differing.length;

@@ -6,9 +6,9 @@ import { literal } from '../../postgres/sql-text.ts';
 import type { ConflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { findMoves } from './moved-rows.ts';
-import { IS_UNFIT } from './picked-keys.ts';
+import { IS_DATA_EXCEPTION } from './picked-keys.ts';
 import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
-import { findRowsInTheWay, type RefusedRow } from './rows-in-the-way.ts';
+import { findCollidingRows, type RefusedRow } from './rows-in-the-way.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
 
@@ -93,7 +93,7 @@ export class TableConflicts {
     if (this.#notUnique.size < EXPLAINED_MAX) this.#notUnique.set(index, { cells, message });
   }
 
-  isSettledWith(conflict: FoundConflict, column: Column, value: string | null): void {
+  recordResolvedValue(conflict: FoundConflict, column: Column, value: string | null): void {
     this.#settled.push({ id: this.#conflicts.idOf(conflict), column, value });
   }
 
@@ -101,10 +101,10 @@ export class TableConflicts {
    * Validates the custom values of resolutions before they are written, because Postgres' error would not name the
    * conflict.
    */
-  async checkSettled(): Promise<void> {
+  async checkResolvedValues(): Promise<void> {
     for (const { id, column, value } of this.#settled.splice(0)) {
       await this.#sides.ours.query(`SELECT ${literal(value)}::${column.bareType}`).catch((error: DatabaseError) => {
-        if (!IS_UNFIT.test(error.code ?? '')) throw error;
+        if (!IS_DATA_EXCEPTION.test(error.code ?? '')) throw error;
         const message =
           `conflict ${id} was resolved with ${JSON.stringify(value)}, which is not a valid ${column.type} for ` +
           `${this.#keyed.table.name}.${column.name}`;
@@ -159,7 +159,7 @@ export class TableConflicts {
   /** Explains the unique violations. Call it after all rows are written. */
   async explainNotUnique(): Promise<void> {
     if (this.#notUnique.size === 0) return;
-    const others = await findRowsInTheWay(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);
+    const others = await findCollidingRows(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);
     [...this.#notUnique.keys()].forEach((index, at) => this.#conflicts.explain(index, others[at]));
   }
 }

@@ -174,7 +174,7 @@ export class ToolTables {
     const key = target.columns.find(({ name }) => name === tool.columns[0])!;
     const sequence = await sequenceOf(sides.ours, target, key);
     if (sequence === undefined || inserted.length === 0) return;
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     await sides.ours.query(toFurther(sequence, { lastValue: String(greatest(inserted, key.name)), isCalled: true }));
   }
 

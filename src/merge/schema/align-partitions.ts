@@ -147,14 +147,14 @@ async function isSplit(
     ({ of }, at) =>
       `CREATE TABLE ${quoteName(table.schema, `strata_probe_${at}`)} PARTITION OF ${parentOf(table)} ${of!.bound}`,
   );
-  await role?.actForAllAlone();
+  await role?.actAsMergeRoleWithoutFunctions();
   await base.query('SAVEPOINT probing');
   const code = await base.query(probes.join('; ')).then(
     () => undefined,
     (error: DatabaseError) => error.code,
   );
   await base.query('ROLLBACK TO probing; RELEASE probing');
-  await role?.actForAll();
+  await role?.actAsMergeRole();
   return code === CHECK_VIOLATION;
 }
 
@@ -175,7 +175,7 @@ function isSame(a: Partition, b: Partition): boolean {
 async function tryAll(steps: readonly Step[], roles: readonly (MergeRole | undefined)[]): Promise<boolean> {
   const clients = [...new Set(steps.map(([client]) => client))];
   const inAll = (text: string) => Promise.all(clients.map((client) => client.query(text)));
-  for (const role of roles) await role?.actForAllAlone();
+  for (const role of roles) await role?.actAsMergeRoleWithoutFunctions();
   await inAll('SAVEPOINT partitions');
   let isDone = true;
   try {
@@ -186,6 +186,6 @@ async function tryAll(steps: readonly Step[], roles: readonly (MergeRole | undef
     isDone = false;
   }
   await inAll('RELEASE partitions');
-  for (const role of roles) await role?.actForAll();
+  for (const role of roles) await role?.actAsMergeRole();
   return isDone;
 }

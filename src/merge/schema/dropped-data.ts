@@ -24,7 +24,7 @@ interface Compared {
 }
 
 /** Selects a table and all tables that inherit from it. */
-const HEIRS = `WITH RECURSIVE heirs (heir) AS (
+const INHERITING_TABLES = `WITH RECURSIVE heirs (heir) AS (
     SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM heirs JOIN pg_inherits ON inhparent = heir)
   SELECT nspname AS schema, relname AS name
   FROM heirs JOIN pg_class c ON c.oid = heir JOIN pg_namespace n ON n.oid = relnamespace
@@ -64,7 +64,7 @@ export async function droppedWithNewValues(
     }
     if (isNew) found.add(core.encodeId(id));
   }
-  await clients.role?.actForAll();
+  await clients.role?.actAsMergeRole();
   return found;
 }
 
@@ -77,12 +77,12 @@ export async function hasChangedTable({ base, ours, role }: Compared, of: Name):
   const changes = compareRows(base, ours, pair);
   const hasChanged = pair.table.notes.length > 0 || (await changes.next()).done !== true;
   await changes.return(undefined);
-  await role?.actForAll();
+  await role?.actAsMergeRole();
   return hasChanged;
 }
 
 async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> {
-  return (await client.query<Name>(HEIRS, [quoteName(schema, name)])).rows;
+  return (await client.query<Name>(INHERITING_TABLES, [quoteName(schema, name)])).rows;
 }
 
 /**

@@ -6,17 +6,17 @@ import type { Core } from './merge-facts.ts';
 import type { SchemaSides } from './schema-step.ts';
 import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
 
-const JUDGES: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
+const DEFERRED_KINDS: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
 
 /**
  * Returns `merged` without its new constraints, indexes and materialized views, which follow the rows. New columns get
  * a temporary default that gives old rows the same value as in the source.
  */
-export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
+export function schemaDuringRowMerge(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
   const { encodeId } = core;
   const judges = merged.facts().filter((fact) => {
     const isKeyOfNewTable = fact.payload['type'] === 'p' && !ours.has(fact.parent!);
-    const isNew = JUDGES.has(fact.id.kind) && !ours.has(fact.id);
+    const isNew = DEFERRED_KINDS.has(fact.id.kind) && !ours.has(fact.id);
     return isNew && !isKeyOfNewTable && !isOldKey(sides, fact) && !isOfNestedDomain(merged, fact);
   });
   const late = withDependents(core, merged, judges);

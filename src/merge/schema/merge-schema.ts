@@ -11,7 +11,7 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts } from '../core/conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
-import { tableOf, withCollatedTypes, withColumnOrder, withoutJudges } from './early-schema.ts';
+import { tableOf, withCollatedTypes, withColumnOrder, schemaDuringRowMerge } from './early-schema.ts';
 import { extensionUpdates } from '../diff/extension-versions.ts';
 import { dropExpressions, isGenerated } from './generated-columns.ts';
 import { mergeDatabaseProperties } from './merge-database.ts';
@@ -79,7 +79,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: database.notes };
   const plain = dropExpressions(core, facts, merged);
-  const early = withoutJudges(core, plain.ours, merged, sides);
+  const early = schemaDuringRowMerge(core, plain.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: (readonly Action[])[] = [];
   const between = (from: FactBase, to: FactBase): readonly Action[] => {

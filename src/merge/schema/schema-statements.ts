@@ -49,7 +49,7 @@ export async function statementsOf(
       // Create materialized views empty. They are filled later as their owner, who may have fewer privileges than the
       // merge role.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
-      .flatMap((sql) => judgedByOwner(merged, sql))
+      .flatMap((sql) => withSeparateValidation(merged, sql))
       .map(redacted);
   const after = [...texts(late, false), ...columnGrantsAgain(merged, all)];
   const phases = await withPublicationScopes(sides.ours, merged, { before: texts(early, false), after });
@@ -127,7 +127,7 @@ const OWNED_BY = new RegExp(`^ALTER SEQUENCE ${NAME}\\.${NAME} OWNED BY ${NAME}\
  * Splits adding a foreign key into NOT VALID and VALIDATE, because validation alone needs no privileges on both tables.
  * Before Postgres 18, that is impossible for a partitioned table.
  */
-function judgedByOwner(merged: FactBase, sql: string): string[] {
+function withSeparateValidation(merged: FactBase, sql: string): string[] {
   const [, table, schema, name, constraint] = FOREIGN_KEY.exec(sql) ?? [];
   if (table === undefined || / NOT (VALID|ENFORCED)$/.test(sql)) return [sql];
   const [of, inSchema] = [name!, schema!].map((each) => each.replaceAll('""', '"'));

@@ -3,13 +3,13 @@ import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import type { MergedProperties } from './merge-properties.ts';
 import type { Table } from '../core/tables.ts';
-import type { MergeRole, UsersRights } from '../core/users-rights.ts';
+import type { MergeRole, UserPrivileges } from '../core/users-rights.ts';
 
 export interface SchemaSides {
   readonly base: Client;
   readonly theirs: Client;
   readonly ours: Client;
-  readonly rights: UsersRights | undefined;
+  readonly rights: UserPrivileges | undefined;
   /** Switches the role of the target's session. */
   readonly role: MergeRole | undefined;
   readonly baseTables: readonly Table[];

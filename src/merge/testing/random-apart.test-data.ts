@@ -7,7 +7,7 @@
  */
 import { Dice, KEYS, type RandomSchema, TYPES } from './random-schemas.test-data.ts';
 
-export interface ApartSchema extends RandomSchema {
+export interface DisjointSchema extends RandomSchema {
   /** The second side's statements after its first merge. */
   readonly later: readonly string[];
   /** The statements of all sides and of `later`, to run in one database. */
@@ -29,7 +29,7 @@ const SIDES = [0, 1, 2];
 const SHARED_ROWS = 3;
 const ROWS = 12;
 
-export function apartSchema(seed: number): ApartSchema {
+export function disjointSchema(seed: number): DisjointSchema {
   const dice = new Dice(seed);
   const tables: ApartTable[] = [];
   for (let count = 1 + dice.roll(2); tables.length < count;) tables.push(apartTable(dice, tables));

@@ -77,20 +77,20 @@ function fromClauseOf(facts: FactBase, fact: Fact): string {
 }
 
 async function printQuery({ client, role }: VerifiedTarget, view: string, query: string): Promise<Printed> {
-  await role?.actForAllAlone();
+  await role?.actAsMergeRoleWithoutFunctions();
   await client.query('SAVEPOINT parsing');
   let printed: Printed;
   try {
     // Use the extended query protocol, so that the expression cannot add further statements.
     const statement = { text: `CREATE VIEW ${view} AS ${query}`, queryMode: 'extended' };
     await client.query(statement);
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     printed = stableDefinition((await readCells(client, `SELECT pg_get_viewdef(${literal(view)}::regclass)`))[0]![0]!);
   } catch (error) {
     if (!(error instanceof DatabaseError) || INTERRUPTED.test(error.code ?? '')) throw error;
     printed = error.code === SYNTAX_ERROR ? NO_EXPRESSION : REJECTED;
   }
   await client.query('ROLLBACK TO parsing; RELEASE parsing');
-  await role?.actForAll();
+  await role?.actAsMergeRole();
   return printed;
 }

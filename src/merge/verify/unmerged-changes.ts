@@ -6,7 +6,7 @@
 import type { Client } from 'pg';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
-import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
 import { CATALOGS, type Reported } from './catalogs.ts';
 import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
 
@@ -40,7 +40,7 @@ const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
  */
 export async function readUnmergedChanges(
   sides: MergedSides,
-  rights: UsersRights | undefined,
+  rights: UserPrivileges | undefined,
   isSameSchema: boolean,
 ): Promise<UnmergedChanges> {
   const rules = RULES.filter((rule) => !isSameSchema || isShared(rule));

@@ -88,7 +88,7 @@ export async function verifySchema(
       idText: `schema verification ${core.encodeId(id)}`,
     };
     // Only an individual resolution accepts the mismatch. `--ours` does not cover a result that neither branch has.
-    if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
+    if (conflicts.isResolvedIndividually(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
     else conflicts.add(conflict, ['ours']);
   }
 }

@@ -137,7 +137,7 @@ export function openBackup(dataDirectory: string): BackupFile | undefined {
   if (file === undefined) return undefined;
   if (file.finishedAtMs === undefined) throw unfinished(dataDirectory);
   for (const name of [INCOMING, PARTIAL]) rmSync(join(dataDirectory, name), { recursive: true, force: true });
-  ownState(dataDirectory);
+  unshareMetadataFile(dataDirectory);
   return file;
 }
 
@@ -165,7 +165,7 @@ function unfinished(path: string): StrataError {
  * Breaks any hard links to the metadata file. It is the only file modified in place, so linked copies (`cp -l`, `rsync
  * --link-dest`) would change with it.
  */
-function ownState(dataDirectory: string): void {
+function unshareMetadataFile(dataDirectory: string): void {
   const path = join(dataDirectory, STATE_FILE_NAME);
   // The metadata file does not exist if the metadata has moved to Postgres.
   if (!existsSync(path) || statSync(path).nlink === 1) return;

@@ -60,7 +60,7 @@ const ABSENT_PAUSE_MS = 500;
  */
 const SHARD_ATTEMPTS = 20;
 
-interface TakenTimeline {
+interface CapturedTimeline {
   /** Object name of the timeline's index. */
   readonly name: string;
   readonly bytes: Buffer;
@@ -71,7 +71,7 @@ export class BackupRun {
   readonly #source: BackupSource;
   readonly #target: BackupDirectory;
   readonly #signal: AbortSignal;
-  readonly #taken = new Map<string, TakenTimeline>();
+  readonly #taken = new Map<string, CapturedTimeline>();
   readonly #absentCounts = new Map<string, number>();
   /** Shard layout by timeline ID, from the latest copy of the metadata. */
   #layouts = new Map<string, BranchTimeline['layout']>();
@@ -228,7 +228,7 @@ export class BackupRun {
   }
 
   /** Reads a timeline's newest index, which must reach `lsn`. Returns undefined if the timeline is deleted. */
-  async #take(timelineId: string, listed: readonly IndexName[], lsn: Lsn): Promise<TakenTimeline | undefined> {
+  async #take(timelineId: string, listed: readonly IndexName[], lsn: Lsn): Promise<CapturedTimeline | undefined> {
     const { store } = this.#source;
     for (let indexes = listed; ;) {
       const newest = newestIndex(indexes);

@@ -102,7 +102,7 @@ export class Backups implements BackupAdmin {
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
       log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
     } catch (error) {
-      const failure = withRoom(error, target.path);
+      const failure = explainDiskFull(error, target.path);
       end = { state: 'failed', finishedAtMs: Date.now(), error: failure.message };
       log?.error({ directory: target.path, err: error }, 'backup failed');
     }
@@ -141,7 +141,7 @@ export function contains(folder: string, path: string): boolean {
   return way === '' || (way !== '..' && !way.startsWith(`..${sep}`));
 }
 
-function withRoom(error: unknown, path: string): StrataError {
+function explainDiskFull(error: unknown, path: string): StrataError {
   const known = toStrataError(error);
   if (!/\b(ENOSPC|EDQUOT)\b/.test(known.message)) return known;
   return new StrataError('unavailable', `there is no space left in ${path}: free up space, then run the backup again`);

@@ -135,7 +135,7 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
       originCount: countOrigins(staging),
     });
     for (const [name, text] of Object.entries(configuration)) files.write(join(staging, name), Buffer.from(text));
-    fsyncFolders(staging);
+    fsyncDirectories(staging);
     const settings = {
       max_prepared_transactions: String(Math.max(PREPARED_TRANSACTIONS_MIN, prepared)),
       unix_socket_directories: '',
@@ -145,7 +145,7 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
     const session = { installation, dataDir: staging, user, settings, env, sharedMemoryDir, signal };
     await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA]);
     const disabledSubscriptions = await releaseSuperuser(session, superuser);
-    fsyncFolders(staging);
+    fsyncDirectories(staging);
     return {
       pgVersion,
       systemId: controlFile.systemId.toString(),
@@ -239,7 +239,7 @@ function systemUsersOf(user: UnixUser | undefined): readonly string[] {
   return user === undefined ? [userInfo().username] : [user.name, 'root'];
 }
 
-function fsyncFolders(root: string): void {
+function fsyncDirectories(root: string): void {
   for (const entry of readdirSync(root, { recursive: true, withFileTypes: true })) {
     if (entry.isDirectory()) fsyncDirectory(join(entry.parentPath, entry.name));
   }

@@ -54,7 +54,7 @@ export interface WalFinding extends Finding {
 type Statuses = readonly TimelineWalStatus[];
 
 const RESTORE_MS = 90_000;
-const LOOK_MS = 500;
+const POLL_MS = 500;
 const ATTEMPTS = 3;
 
 export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
@@ -71,7 +71,7 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
     if (!isWanted(timelineId)) continue;
     for (const object of await objectsOf(store, tenantId, timelineId)) {
       signal.throwIfAborted();
-      const found = await look(store, tenantId, timelineId, object, result);
+      const found = await checkObject(store, tenantId, timelineId, object, result);
       if (found !== undefined) result.findings.push(found);
       onProgress(result.objects, result.bytes);
     }
@@ -115,7 +115,7 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
       const left = uncovered(await objectsOf(store, tenantId, timelineId), fromLsn, endLsn);
       if (left.length === 0) restored.push(finding);
       if (left.length === 0 || performance.now() > deadline) break;
-      await sleep(LOOK_MS, undefined, { signal });
+      await sleep(POLL_MS, undefined, { signal });
     }
   }
   return restored;
@@ -143,7 +143,7 @@ async function objectsOf(store: ObjectStore, tenantId: string, timelineId: strin
   return found;
 }
 
-async function look(
+async function checkObject(
   store: ObjectStore,
   tenantId: string,
   timelineId: string,

@@ -27,7 +27,7 @@ import { createLog } from '../../base/log.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { LayerDamagedError } from '../../pageserver/layers/block.ts';
+import { LayerCorruptError } from '../../pageserver/layers/block.ts';
 import { type ScrubOptions, scrubStore } from '../../pageserver/scrub/scrub.ts';
 import { FilesReplay } from '../../pageserver/scrub/scrub-files.ts';
 import { StoredPages } from '../../pageserver/scrub/scrub-pages.ts';
@@ -51,7 +51,7 @@ export interface PageserverScrub extends ScrubRequest, Omit<ScrubOptions, keyof 
 
 export async function scrubPlatform(options: PlatformScrubOptions): Promise<ScrubReport> {
   const { dataDirectory, file, branches } = options;
-  beGentle();
+  lowerPriority();
   const { platformSecret } = readSecrets(dataDirectory);
   const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const pageserver = new PageserverClient({ ...file.pageserver, token });
@@ -333,7 +333,7 @@ async function differenceOf(
     const { message } = toStrataError(error);
     return {
       offset: undefined,
-      reason: error instanceof LayerDamagedError ? message : `the pageserver cannot reconstruct the page: ${message}`,
+      reason: error instanceof LayerCorruptError ? message : `the pageserver cannot reconstruct the page: ${message}`,
     };
   }
   if (stored.equals(page)) return undefined;
@@ -357,7 +357,7 @@ async function* upTo<T extends { readonly lsn: Lsn; readonly bytes: Buffer }>(
   }
 }
 
-function beGentle(): void {
+function lowerPriority(): void {
   try {
     setPriority(constants.priority.PRIORITY_LOW);
   } catch {

@@ -9,7 +9,7 @@
 import { escapeIdentifier, escapeLiteral } from 'pg';
 import { SERVER_ROLES } from '../../compute/admin/admin.ts';
 import { runSingleUser, type SingleUserOptions } from '../../compute/process/single-user.ts';
-import { ADMIN_ROLE, replicationRoom } from '../../compute/process/settings.ts';
+import { ADMIN_ROLE, replicationLimits } from '../../compute/process/settings.ts';
 import { DISABLE_SUBSCRIPTIONS, disabledIn } from '../../compute/admin/subscriptions.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -35,7 +35,7 @@ export function vanillaConfiguration(settings: VanillaSettings): Readonly<Record
     min_wal_size: '80MB',
     max_prepared_transactions: String(preparedTransactionsMax),
     ...(trackCommitTimestamp ? { track_commit_timestamp: 'on' } : {}),
-    ...replicationRoom(pgVersion, { origins: originCount, slots: 0 }),
+    ...replicationLimits(pgVersion, { origins: originCount, slots: 0 }),
     dynamic_shared_memory_type: 'posix',
     log_timezone: 'UTC',
     timezone: 'UTC',

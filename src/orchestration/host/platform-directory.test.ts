@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { State } from '../../control/state/state.ts';
-import { loadOrMakeSecrets, openPlatformDirectory, withPlace } from './platform-directory.ts';
+import { loadOrCreateSecrets, openPlatformDirectory, explainDiskFull } from './platform-directory.ts';
 
 test('a Postgres data directory is rejected as a platform directory and left unchanged', (context) => {
   const path = mkdtempSync(join(tmpdir(), 'strata-platform-directory-'));
@@ -22,13 +22,13 @@ test('missing or corrupt secrets are not regenerated, and corrupt metadata is re
     for (const each of [path, directory.runDir]) rmSync(each, { recursive: true });
   });
   State.open(join(path, 'state.db')).close();
-  assert.throws(() => loadOrMakeSecrets(directory), {
+  assert.throws(() => loadOrCreateSecrets(directory), {
     code: 'conflict',
     message: /secrets\.json is missing: restore it/,
   });
   for (const damaged of ['{"version"', '{}']) {
     writeFileSync(join(path, 'secrets.json'), damaged);
-    assert.throws(() => loadOrMakeSecrets(directory), {
+    assert.throws(() => loadOrCreateSecrets(directory), {
       message: /secrets\.json is corrupt: restore it from a backup/,
     });
   }
@@ -41,8 +41,8 @@ test('missing or corrupt secrets are not regenerated, and corrupt metadata is re
 
 test('a full disk error gets the path and a hint, and other errors are unchanged', () => {
   const full = new Error('ENOSPC: no space left on device, write');
-  const named = withPlace(full, '/the/data') as Error;
+  const named = explainDiskFull(full, '/the/data') as Error;
   assert.match(named.message, /no space left in \/the\/data or \/.*: free some space, or .*--data-dir .*ENOSPC/);
   const other = new Error('x');
-  assert.equal(withPlace(other, '/the/data'), other);
+  assert.equal(explainDiskFull(other, '/the/data'), other);
 });

@@ -118,7 +118,7 @@ function assertNoCluster(path: string): void {
  * Loads the secrets, creating them at the first start. Throws `conflict` if they are missing or corrupt later, because
  * no branch could wake with new ones.
  */
-export function loadOrMakeSecrets(
+export function loadOrCreateSecrets(
   directory: PlatformDirectory,
   adminPassword?: string,
   kind: PlatformKind = 'standard',
@@ -200,7 +200,7 @@ function openRunDirectory(dataDir: string, postgresUser: UnixUser | undefined): 
 }
 
 /** Adds the likely directories and a hint to a "disk full" error, because the system's message names no path. */
-export function withPlace(error: unknown, dataDirectory: string): unknown {
+export function explainDiskFull(error: unknown, dataDirectory: string): unknown {
   if (!(error instanceof Error) || !isDiskFull(error)) return error;
   const where = `${resolve(dataDirectory)} or ${tmpdir()}`;
   const next = 'free some space, or choose other directories with --data-dir and TMPDIR';

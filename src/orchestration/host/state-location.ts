@@ -104,7 +104,7 @@ function openPostgres(
       ? OF_ANOTHER
       : isMove
         ? refusalToFill(found, path)
-        : refusalToGoOn(found, place, before, commitCountPath);
+        : outdatedMetadataReason(found, place, before, commitCountPath);
     if (refusal !== undefined) throw new StrataError('conflict', `${name} ${refusal}`);
   };
   const database = new PostgresDatabase({ parameters, onLost, check, commitCountPath });
@@ -133,7 +133,7 @@ function refusalToFill(found: Holder, path: string): string | undefined {
 }
 
 /** Returns the reason for rejecting the database at `place` if it does not hold the current metadata. */
-function refusalToGoOn(
+function outdatedMetadataReason(
   found: Holder,
   place: string,
   before: string | undefined,

@@ -28,7 +28,7 @@
 import assert from 'node:assert/strict';
 import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { ListedTimeline, PageserverClient, PageserverTimelineStatus } from '../../api/pageserver.ts';
-import { describeDamage, type RebuildDamage, type RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import { describeCorruption, type RebuildCorruption, type RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import {
   type SafekeeperAddress,
   SafekeeperClient,
@@ -84,12 +84,12 @@ interface Decision {
   readonly offloaded: OffloadedEnd | undefined;
   /** The survivor whose WAL is copied, followed by the others that have part of it. */
   readonly sources: readonly WalSource[];
-  readonly damage: readonly RebuildDamage[];
+  readonly damage: readonly RebuildCorruption[];
   /** Time of the last commit in the WAL that was read from the survivor. */
   readonly lastCommitMs: number | undefined;
 }
 
-interface Look {
+interface QuorumView {
   readonly timeline: TimelineIdentity;
   readonly members: readonly Member[];
   readonly views: readonly SafekeeperView[];
@@ -202,7 +202,7 @@ export class LogRebuild {
     return { ...(await this.#result(found, decision)), atMs: Date.now() };
   }
 
-  async #result({ timeline, members }: Look, decision: Decision): Promise<Omit<RebuiltLog, 'atMs'>> {
+  async #result({ timeline, members }: QuorumView, decision: Decision): Promise<Omit<RebuiltLog, 'atMs'>> {
     const { plan, damage } = decision;
     const { source, keptLsn, targets, lostLsn } = plan;
     return {
@@ -217,7 +217,7 @@ export class LogRebuild {
   }
 
   /** Collects each safekeeper's status for the timeline. Returns undefined unless a majority has lost its WAL. */
-  async #look(timelineId: string, lost: ReadonlySet<number>, isAsked: boolean): Promise<Look | undefined> {
+  async #look(timelineId: string, lost: ReadonlySet<number>, isAsked: boolean): Promise<QuorumView | undefined> {
     const { pageserver, wal, safekeepers } = this.#options;
     if (safekeepers.current.configuration.newMembers !== undefined)
       throw new StrataError('unavailable', 'a safekeeper membership change is in progress');
@@ -229,11 +229,14 @@ export class LogRebuild {
     );
     const plan = planRebuild(views, timeline, timeline.startLsn, undefined, Date.now(), undefined, isAsked);
     if (plan.kind === 'none') return undefined;
-    if (plan.kind === 'wait') throw silentError(timelineId, views, members);
+    if (plan.kind === 'wait') throw unreachableError(timelineId, views, members);
     return { timeline, members, views, isAsked };
   }
 
-  async #decide({ timeline, views, members, isAsked }: Look, status: PageserverTimelineStatus): Promise<Decision> {
+  async #decide(
+    { timeline, views, members, isAsked }: QuorumView,
+    status: PageserverTimelineStatus,
+  ): Promise<Decision> {
     const { wal, token } = this.#options;
     const { lastRecordLsn, lastRecordStartLsn } = status;
     const offloaded = await findOffloadedEnd(wal, timeline, lastRecordLsn);
@@ -270,7 +273,7 @@ export class LogRebuild {
     const { damage, soundLsn, lastCommitMs } = check;
     if (offloaded !== undefined && soundLsn < offloaded.endLsn) {
       // Offloaded WAL is never rewritten, so readers would mistake it for any new WAL at the same LSNs.
-      const where = damage.map(describeDamage).join('; ');
+      const where = damage.map(describeCorruption).join('; ');
       throw new StrataError(
         'unavailable',
         `timeline ${timelineId} is intact only up to ${formatLsn(soundLsn)}, ` +
@@ -418,7 +421,7 @@ function assertAccepted(timelineId: string, { plan, damage }: Decision, accepted
   const { keptLsn, lostLsn } = plan;
   const kept = formatLsn(keptLsn);
   if (lostLsn !== undefined && acceptedLsn === undefined) {
-    const where = damage.filter(({ remedy }) => remedy === 'none').map(describeDamage);
+    const where = damage.filter(({ remedy }) => remedy === 'none').map(describeCorruption);
     throw new StrataError(
       'conflict',
       `timeline ${timelineId} can be recovered only up to ${kept}, ` +
@@ -459,7 +462,11 @@ function identityOf({ tenantId, timelineId, startLsn, pgVersion, systemId }: Tim
   return { tenantId, timelineId, startLsn, pgVersion, systemId };
 }
 
-function silentError(timelineId: string, views: readonly SafekeeperView[], members: readonly Member[]): StrataError {
+function unreachableError(
+  timelineId: string,
+  views: readonly SafekeeperView[],
+  members: readonly Member[],
+): StrataError {
   const silent = views.flatMap((view, index) =>
     view.kind === 'silent' ? [`safekeeper ${members[index]!.nodeId} (${view.reason})`] : [],
   );

@@ -62,7 +62,7 @@ interface Newcomer {
 class Restart extends Error {}
 
 const CONCURRENCY = 4;
-const LOOK_MS = 20;
+const POLL_MS = 20;
 const ELECTION_TIMEOUT_MS = 20_000;
 const RETRY_MS = 200;
 const LEADER_CHECK_MS = 5_000;
@@ -196,7 +196,7 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
       const proposer = await electProposer({ ...election, signal: electionSignal });
       try {
         while (world.settledVersion(timelineId) < joint.version && !proposer.fenced) {
-          await sleep(LOOK_MS, undefined, { signal: electionSignal });
+          await sleep(POLL_MS, undefined, { signal: electionSignal });
         }
         if (!proposer.fenced) await caughtUp(clients, timeline, move, () => !proposer.fenced, signal);
       } finally {
@@ -286,7 +286,7 @@ async function caughtUp(
         break;
       }
       if (!mayWait()) return false;
-      await sleep(LOOK_MS, undefined, { signal });
+      await sleep(POLL_MS, undefined, { signal });
     }
   }
   return true;

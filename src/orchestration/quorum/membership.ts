@@ -66,7 +66,7 @@ export abstract class Membership extends ChangingSafekeepers {
       this.replace(configuration.version, abandonedConfiguration(configuration));
     if (!isCancelled) throw new StrataError('conflict', 'no safekeeper membership change is in progress');
     this.#options.log.warn({ members: configuration.members }, 'safekeeper membership change cancelled');
-    await this.dismissStrangers();
+    await this.dismissNonMembers();
   }
 
   /** Resolves once no membership change is in progress. Rejects if the change cannot proceed at the moment. */
@@ -89,7 +89,7 @@ export abstract class Membership extends ChangingSafekeepers {
   }
 
   /** Called after a change has ended, to shut down the safekeepers that are no longer members. */
-  protected async dismissStrangers(): Promise<void> {}
+  protected async dismissNonMembers(): Promise<void> {}
 
   /** Starts a change to the members `target`. `from` must not be a joint configuration. */
   protected begin(from: Configuration, target: readonly number[]): void {
@@ -142,7 +142,7 @@ export abstract class Membership extends ChangingSafekeepers {
       try {
         await finishChange(world, signal);
         this.#lastError = undefined;
-        await this.dismissStrangers();
+        await this.dismissNonMembers();
         log.info({ members: this.current.configuration.members }, 'safekeeper membership change completed');
         return;
       } catch (error) {

@@ -9,7 +9,7 @@
  * - WAL that ends before a survivor's has a newer term at its end, so that the survivor's old WAL cannot win an
  *   election if it returns.
  */
-import type { RebuildDamage, RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import type { RebuildCorruption, RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import type { SafekeeperTimelineStatus, TimelineIdentity } from '../../api/safekeeper.ts';
 import type { AcceptorState } from '../../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../../consensus/configuration.ts';
@@ -56,7 +56,7 @@ export interface SurvivorCheck {
   readonly startLsn: Lsn;
   /** The record boundary up to which the WAL from `startLsn` is intact. */
   readonly soundLsn: Lsn;
-  readonly damage: readonly RebuildDamage[];
+  readonly damage: readonly RebuildCorruption[];
   /** Time of the last commit before `soundLsn`, if there is one. */
   readonly lastCommitMs: number | undefined;
 }

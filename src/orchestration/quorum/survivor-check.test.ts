@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { findEndOfWal } from '../../postgres/wal/reader.ts';
-import { type MadeWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
 import type { WalOrigin } from '../../safekeeper/sound-wal.ts';
 import type { SurvivorCheck } from './rebuild-plan.ts';
 import { checkSurvivor } from './survivor-check.ts';
@@ -19,7 +19,7 @@ const TIMELINE = {
   systemId: String(SYSTEM_ID),
 };
 
-function endOf(records: number, wal: MadeWal = WAL): Lsn {
+function endOf(records: number, wal: SyntheticWal = WAL): Lsn {
   return records === 0 ? MID_SEGMENT_LSN : wal.ends[records - 1]!;
 }
 
@@ -44,7 +44,7 @@ function origin(name: string, endLsn: Lsn, damaged: readonly number[], wal = WAL
 async function check(
   origins: readonly WalOrigin[],
   ingested: number,
-  more: { readonly resumePoint?: () => Promise<Lsn>; readonly wal?: MadeWal } = {},
+  more: { readonly resumePoint?: () => Promise<Lsn>; readonly wal?: SyntheticWal } = {},
 ): Promise<SurvivorCheck> {
   const wal = more.wal ?? WAL;
   const endLsn = endOf(ingested, wal);

@@ -10,7 +10,7 @@
  * The pageserver's last record is committed. If the survivor's WAL has a different record there, it came from a deposed
  * leader, and ends there too.
  */
-import type { RebuildDamage } from '../../api/files/rebuilt-logs.ts';
+import type { RebuildCorruption } from '../../api/files/rebuilt-logs.ts';
 import type { TimelineIdentity } from '../../api/safekeeper.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -18,7 +18,7 @@ import { RM_XACT } from '../../postgres/rmgr.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
 import { parseXactRecord, timestampToDate } from '../../postgres/xact-record.ts';
-import { soundWal, type WalDamage, type WalOrigin } from '../../safekeeper/sound-wal.ts';
+import { verifiedWal, type WalCorruption, type WalOrigin } from '../../safekeeper/sound-wal.ts';
 import type { SurvivorCheck } from './rebuild-plan.ts';
 
 export interface SurvivorCheckOptions {
@@ -43,7 +43,7 @@ export interface SurvivorCheckOptions {
 export async function checkSurvivor(options: SurvivorCheckOptions): Promise<SurvivorCheck> {
   const { timeline, origins, localStartLsn, flushLsn, ingested, offloadedLsn } = options;
   const version = toPgVersion(timeline.pgVersion);
-  const damage: RebuildDamage[] = [];
+  const damage: RebuildCorruption[] = [];
   let lastCommitMs: number | undefined;
   const onRecord = (record: WalRecord): void => {
     lastCommitMs = commitTimeMs(record, version) ?? lastCommitMs;
@@ -53,12 +53,12 @@ export async function checkSurvivor(options: SurvivorCheckOptions): Promise<Surv
     fromLsn: Lsn,
     endLsn: Lsn,
     prevLsn: Lsn | undefined,
-    otherwise: RebuildDamage['remedy'],
+    otherwise: RebuildCorruption['remedy'],
   ): Promise<Lsn> => {
-    const found: WalDamage[] = [];
-    const onDamage = (each: WalDamage): void => void found.push(each);
+    const found: WalCorruption[] = [];
+    const onDamage = (each: WalCorruption): void => void found.push(each);
     let lsn = fromLsn;
-    for await (const bytes of soundWal({ timeline, fromLsn, prevLsn, endLsn, origins, onDamage, onRecord })) {
+    for await (const bytes of verifiedWal({ timeline, fromLsn, prevLsn, endLsn, origins, onDamage, onRecord })) {
       lsn += bytes.length;
       options.onRead?.(bytes.length);
     }

@@ -17,7 +17,7 @@ import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../../postgres/ls
 import { runSafekeeper, type Safekeeper } from '../../safekeeper/main.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
 import { segmentPath } from '../../safekeeper/wal-store.ts';
-import { WalHealer } from './wal-healer.ts';
+import { WalRepairer } from './wal-healer.ts';
 
 const SECRET = randomBytes(32);
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
@@ -49,7 +49,7 @@ test('a safekeeper that was down or lost its disk catches up without a running c
     timelineIdentity: () => Promise.resolve({ ...identity, hasWal: true }),
   };
   const directory = fixedSafekeepers(addresses);
-  const healer = new WalHealer({ safekeepers: directory, pageserver, token, log, intervalMs: 1 << 30 });
+  const healer = new WalRepairer({ safekeepers: directory, pageserver, token, log, intervalMs: 1 << 30 });
   context.after(async () => {
     await healer.close();
     for (const safekeeper of safekeepers) await safekeeper.close();

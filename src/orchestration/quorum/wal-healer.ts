@@ -22,7 +22,7 @@ import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import type { LogRebuild } from './log-rebuild.ts';
 
-export interface WalHealerOptions {
+export interface WalRepairerOptions {
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: Pick<PageserverClient, 'timelineIdentity' | 'listTimelines'>;
   readonly token: Token;
@@ -51,8 +51,8 @@ interface Unequal {
   readonly positions: string;
 }
 
-export class WalHealer {
-  readonly #options: WalHealerOptions;
+export class WalRepairer {
+  readonly #options: WalRepairerOptions;
   #seen = new Map<string, string>();
   /** Each safekeeper's timeline count at the last pass. A lower count means that timelines were lost or deleted. */
   #counts: readonly number[] | undefined;
@@ -67,7 +67,7 @@ export class WalHealer {
   readonly #mendedAtMs = new Map<string, number>();
   #lookCount = 0;
 
-  constructor(options: WalHealerOptions) {
+  constructor(options: WalRepairerOptions) {
     this.#options = options;
     this.#connect();
     this.#stopWatching = options.safekeepers.watch(() => this.#connect());
@@ -93,7 +93,7 @@ export class WalHealer {
     // Wait for a running repair pass instead of relying on it, because it may have seen an outdated state.
     await this.#healing;
     if (!signal.aborted) await this.heal();
-    if (await sleep(SECOND_LOOK_MS, true, { signal }).catch(() => false)) await this.heal();
+    if (await sleep(SECOND_PASS_MS, true, { signal }).catch(() => false)) await this.heal();
   }
 
   #connect(): void {
@@ -236,7 +236,7 @@ export class WalHealer {
       this.#closing.signal,
       timeLimitSignal({
         step: `synchronizing the safekeepers of timeline ${timelineId}`,
-        limitMs: HEALING_TIMEOUT_MS,
+        limitMs: REPAIR_TIMEOUT_MS,
         isProgressing: hasChanged(() => copiedSoFar()),
         outcome: 'it was cancelled',
       }),

@@ -9,7 +9,7 @@ import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
-import { DATA_DIRECTORY_FOLDERS } from '../../compute/pgdata/data-directory.ts';
+import { DATA_SUBDIRECTORIES } from '../../compute/pgdata/data-directory.ts';
 import type { UnixUser } from '../../compute/process/installation.ts';
 import { CONTROL_FILE_PATH, decodeControlFile } from '../../postgres/control-file.ts';
 import { forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
@@ -44,7 +44,7 @@ export function writeSmallFiles(job: DirectoryJob, basebackup: Basebackup, files
   const { staging, user, dataChecksums } = job;
   if (user !== undefined) chownSync(staging, user.uid, user.gid);
   files.write(join(staging, GIT_IGNORE_FILE_NAME), Buffer.from(`${EVERYTHING}\n`));
-  for (const folder of DATA_DIRECTORY_FOLDERS) files.folder(join(staging, folder));
+  for (const folder of DATA_SUBDIRECTORIES) files.folder(join(staging, folder));
   for (const { db } of basebackup.databases) if (db !== 0) files.folder(join(staging, 'base', String(db)));
   for (const { path, bytes } of basebackup.files) files.write(join(staging, path), bytes);
   const forged = forgeShutdownCheckpoint({

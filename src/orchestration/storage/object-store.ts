@@ -22,7 +22,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
-import { openObjectStore, withAbilities } from '../../object-store/open-object-store.ts';
+import { openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
 import type { RetryPolicy } from '../../object-store/retry.ts';
 
 const IDENTITY_NAME = 'platform';
@@ -94,7 +94,7 @@ export async function chooseObjectStore(
     // store, or in a copy of that.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
     if (foundId === undefined) await writeIdentity(store, id!);
-    found = await withAbilities(url, { retry: START_RETRY });
+    found = await withDetectedFeatures(url, { retry: START_RETRY });
   } catch (error) {
     throw explained(url, error);
   }

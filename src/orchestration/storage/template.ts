@@ -13,14 +13,14 @@ import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, connectAdmin, createFirstDatabase } from '../../compute/admin/admin.ts';
 import {
   installationEnvironment,
-  makeFolderFor,
+  makeDirectoryFor,
   type PostgresInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
-import { grantOwnerRights } from '../../compute/admin/owner-rights.ts';
+import { grantOwnerPrivileges } from '../../compute/admin/owner-rights.ts';
 import { PostgresProcess } from '../../compute/process/postgres-process.ts';
 import { ADMIN_ROLE, encodeSettings, hbaFile } from '../../compute/process/settings.ts';
-import { lendSharedMemory } from '../../compute/process/shared-memory.ts';
+import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';
 
 export interface TemplateOptions {
   readonly installation: PostgresInstallation;
@@ -85,7 +85,7 @@ export async function importTemplate(
 export async function withFreshCluster<T>(options: TemplateOptions, use: (dataDir: string) => Promise<T>): Promise<T> {
   const workDir = join(options.runDir, `template-${options.installation.pgVersion}`);
   rmSync(workDir, { recursive: true, force: true });
-  makeFolderFor(options.user, workDir);
+  makeDirectoryFor(options.user, workDir);
   try {
     const dataDir = join(workDir, 'data');
     await runInitdb(options, workDir, dataDir);
@@ -118,7 +118,7 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
     ...(installation.pgVersion >= 17 ? ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : []),
     ...(installation.pgVersion >= 18 ? ['--no-data-checksums'] : []),
   ];
-  const memory = lendSharedMemory(options.sharedMemoryDir, user);
+  const memory = allocateSharedMemory(options.sharedMemoryDir, user);
   try {
     await promisify(execFile)(join(installation.binDir, 'initdb'), args, {
       cwd: workDir,
@@ -175,7 +175,7 @@ async function prepareCatalog(options: TemplateOptions, workDir: string, dataDir
       connectAdmin({ socketDir: workDir, password: options.adminPassword }, database, { isUnhurried: true });
     const client = await connect(ADMIN_DATABASE);
     try {
-      await grantOwnerRights(client, connect, installation.pgVersion);
+      await grantOwnerPrivileges(client, connect, installation.pgVersion);
       await createFirstDatabase(client);
     } finally {
       await client.end();

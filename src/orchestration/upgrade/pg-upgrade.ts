@@ -27,7 +27,7 @@ import { StrataError } from '../../base/errors.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import {
   installationEnvironment,
-  makeFolderFor,
+  makeDirectoryFor,
   type PostgresInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
@@ -122,7 +122,7 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
 function writeBinDirectory(options: PgUpgradeOptions, side: 'old' | 'new'): string {
   const { server, toolsDir } = options[side];
   const binDir = join(options.workDir, `${side}-bin`);
-  makeFolderFor(options.user, binDir);
+  makeDirectoryFor(options.user, binDir);
   for (const program of PROGRAMS) symlinkSync(join(toolsDir, program), join(binDir, program));
   const script = (name: string, text: string): void => {
     writeFileSync(join(binDir, name), `#!/bin/sh\n${text}\n`);

@@ -31,13 +31,13 @@ import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import {
   type Installations,
-  makeFolderFor,
+  makeDirectoryFor,
   type PostgresInstallation,
   reachableInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
-import { encodeSettings, hbaFile, replicationRoom, type Settings } from '../../compute/process/settings.ts';
-import { lendSharedMemory } from '../../compute/process/shared-memory.ts';
+import { encodeSettings, hbaFile, replicationLimits, type Settings } from '../../compute/process/settings.ts';
+import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';
 import { runInEachDatabase } from '../../compute/process/single-user.ts';
 import type { ShimLibrary } from '../../compute/shim/library.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -146,7 +146,7 @@ export class LocalUpgrades implements TimelineUpgrades {
     const lease = await LsnLease.take(pageserver, ancestor.timelineId, ancestor.lsn, { signal, log, kind: 'export' });
     cleanup.add(() => lease.release());
     const [old, target] = await Promise.all([this.#programs(from), this.#programs(pgVersion)]);
-    const memory = lendSharedMemory(sharedMemoryDir, user);
+    const memory = allocateSharedMemory(sharedMemoryDir, user);
     cleanup.add(memory.release);
     const workDir = createWorkDirectory(runDir, user);
     cleanup.add(() => removeWorkDirectory(workDir));
@@ -171,7 +171,7 @@ export class LocalUpgrades implements TimelineUpgrades {
       writeOwned(user, join(workDir, side, 'pg_hba.conf'), hbaFile);
     };
     const writeOld = async (): Promise<void> => {
-      makeFolderFor(user, staging);
+      makeDirectoryFor(user, staging);
       await writeSparseDirectory({ ...ancestor, pageserver, staging, user, dataChecksums: false, signal }, basebackup);
       configure('old');
       const session = { installation: run.old.server, dataDir: staging, user, env, signal };
@@ -211,7 +211,7 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
     // pg_dump locks all tables of a database. The lock table has this many entries for each of 100 connections.
     max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
     // Each subscription needs a replication origin, even one that has made no progress.
-    ...replicationRoom(pgVersion, { origins: origins + 100, slots: 0 }),
+    ...replicationLimits(pgVersion, { origins: origins + 100, slots: 0 }),
   };
 }
 

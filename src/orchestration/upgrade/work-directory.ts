@@ -3,13 +3,13 @@ import { randomBytes } from 'node:crypto';
 import { readdir, readlink, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { escapeLiteral } from 'pg';
-import { makeFolderFor, type UnixUser } from '../../compute/process/installation.ts';
+import { makeDirectoryFor, type UnixUser } from '../../compute/process/installation.ts';
 
 const PREFIX = 'upgrade-';
 
 export function createWorkDirectory(runDir: string, user: UnixUser | undefined): string {
   const path = join(runDir, `${PREFIX}${randomBytes(4).toString('hex')}`);
-  makeFolderFor(user, path);
+  makeDirectoryFor(user, path);
   return path;
 }
 

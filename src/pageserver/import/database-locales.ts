@@ -36,7 +36,7 @@ export function databaseLocales(dataDir: string): ReadonlyMap<string, readonly s
 }
 
 /** Returns true if this host has the locale. Also returns true if the `locale` program is not installed. */
-export function isLocaleHere(name: string): boolean {
+export function isLocaleInstalled(name: string): boolean {
   const { stderr } = spawnSync('locale', ['charmap'], { env: { ...process.env, LC_ALL: name }, encoding: 'utf8' });
   return !(stderr ?? '').includes('Cannot set');
 }

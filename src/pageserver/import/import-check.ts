@@ -24,7 +24,7 @@ import type { PgVersion } from '../../postgres/version.ts';
 import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
-import { databaseLocales, isLocaleHere } from './database-locales.ts';
+import { databaseLocales, isLocaleInstalled } from './database-locales.ts';
 
 export interface StoppedCluster {
   /** The end of the shutdown checkpoint record. All imported keys get this LSN. */
@@ -188,7 +188,7 @@ function refusePreparedBySuperuser(dataDir: string): void {
 function refuseMissingLocales(dataDir: string): void {
   let missing: [locale: string, databases: readonly string[]][];
   try {
-    missing = [...databaseLocales(dataDir)].filter(([locale]) => !isLocaleHere(locale));
+    missing = [...databaseLocales(dataDir)].filter(([locale]) => !isLocaleInstalled(locale));
   } catch (error) {
     if (!(error instanceof PageError || error instanceof RangeError)) throw error;
     throw new ImportError(`the list of databases of ${dataDir} is corrupt: ${error.message}`, { cause: error });

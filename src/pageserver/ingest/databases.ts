@@ -6,7 +6,7 @@ import { KEY_KIND, databaseKey, prefixRange, relationBlockKey } from '../key.ts'
 import type { KeyValue, TimelineWriter } from '../timeline/timeline-access.ts';
 import { encodeImage, encodeTombstone } from '../value.ts';
 import type { KeyImage } from '../timeline/read.ts';
-import { readWhole } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 import type { Change } from './change.ts';
 import type { ForkSizes } from './fork-sizes.ts';
@@ -56,7 +56,7 @@ export async function prepareCopy(
   { signal, repair = (damage) => Promise.reject(damage) }: PrepareOptions,
 ): Promise<PreparedCopy> {
   const { fromSpc, fromDb } = change;
-  const [map, forks] = await readWhole(() => {
+  const [map, forks] = await readWithRepair(() => {
     const sizes = writer.scan(prefixRange(KEY_KIND.relationSize, fromSpc, fromDb));
     const found = sizes.map(([{ rel, fork }, image]): CopiedFork => ({ rel, fork, blocks: image.readUInt32LE(0) }));
     return [writer.get(databaseKey(fromSpc, fromDb)) ?? Buffer.alloc(0), found] as const;
@@ -64,7 +64,7 @@ export async function prepareCopy(
   await writer.putBulk(copiedPages(writer, change, forks, repair), endLsn, signal);
   // Fetch the layers that ingesting the record will read. They may have been evicted during the copy, and a miss during
   // ingest would repeat the whole copy.
-  await readWhole(() => void directoryOf(writer, change.spc, change.db), repair);
+  await readWithRepair(() => void directoryOf(writer, change.spc, change.db), repair);
   return { endLsn, map, forks };
 }
 
@@ -78,7 +78,7 @@ async function* copiedPages(
   for (const { rel, fork, blocks } of forks) {
     for (let first = 0; first < blocks; first += PAGES_AT_ONCE) {
       const count = Math.min(PAGES_AT_ONCE, blocks - first);
-      const pages = await readWhole(
+      const pages = await readWithRepair(
         () => writer.getPages({ spc: fromSpc, db: fromDb, rel, fork }, first, count, lsn),
         repair,
       );

@@ -23,7 +23,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import { Ingest } from './ingest.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
 import { isTransient } from '../transient-error.ts';
@@ -36,7 +36,7 @@ export interface WalReceiverOptions {
   readonly timelines: Timelines;
   readonly log: Logger;
   /** Repairs a corrupt layer that ingest has tried to read. */
-  readonly repair?: (damage: LayerDamagedError) => Promise<void>;
+  readonly repair?: (damage: LayerCorruptError) => Promise<void>;
   readonly idleMs?: number;
 }
 
@@ -95,7 +95,7 @@ interface Stream {
 }
 
 /** The feedback channel to one safekeeper. */
-interface Told {
+interface FeedbackChannel {
   readonly tell: (entries: readonly PageserverFeedback[]) => void;
   /** True for a new connection, which needs the progress of all timelines. */
   isNew: boolean;
@@ -107,7 +107,7 @@ export class WalReceiver {
   readonly #options: WalReceiverOptions;
   readonly #receptions = new Map<string, Reception>();
   /** The feedback channel of each safekeeper, or undefined while it is disconnected. */
-  readonly #told: (Told | undefined)[] = [];
+  readonly #told: (FeedbackChannel | undefined)[] = [];
   /** All safekeepers ever configured. A removed safekeeper keeps its index. */
   readonly #safekeepers: { readonly address: SafekeeperAddress; readonly gone: AbortController }[] = [];
   readonly #stopped = new AbortController();
@@ -121,7 +121,7 @@ export class WalReceiver {
   start(): void {
     this.#safekeepers.forEach((_, safekeeper) => this.#track(this.#watch(safekeeper)));
     this.#track(this.#watchLag());
-    this.#track(this.#tellAll());
+    this.#track(this.#feedbackLoop());
   }
 
   get safekeepers(): readonly SafekeeperAddress[] {
@@ -197,7 +197,7 @@ export class WalReceiver {
     let wasLost = false;
     while (!signal.aborted) {
       try {
-        const onConnected = (tell: Told['tell']): void => {
+        const onConnected = (tell: FeedbackChannel['tell']): void => {
           this.#told[safekeeper] = { tell, isNew: true };
         };
         for await (const batch of watchCommits({ address, token, signal, onConnected })) {
@@ -290,7 +290,7 @@ export class WalReceiver {
 
   async #isRepaired(reason: Error): Promise<boolean> {
     const { repair } = this.#options;
-    if (!(reason instanceof LayerDamagedError) || repair === undefined) return false;
+    if (!(reason instanceof LayerCorruptError) || repair === undefined) return false;
     return repair(reason).then(
       () => true,
       () => false,
@@ -355,7 +355,7 @@ export class WalReceiver {
   async #ingestAll(reader: WalReader, reception: Reception, timeline: Timeline, signal: AbortSignal): Promise<boolean> {
     let sliceStartMs = performance.now();
     let count = 0;
-    const repair = (damage: LayerDamagedError): Promise<void> => this.#options.timelines.repair(damage);
+    const repair = (damage: LayerCorruptError): Promise<void> => this.#options.timelines.repair(damage);
     for (let record = reader.next(); record !== undefined; record = reader.next()) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
@@ -368,7 +368,7 @@ export class WalReceiver {
       } catch (error) {
         reception.ingest = undefined;
         if (error instanceof NotPrepared) throw error.reason;
-        if (!(error instanceof LayerDamagedError)) {
+        if (!(error instanceof LayerCorruptError)) {
           throw new IngestStopped(error instanceof Error ? error : new Error(String(error)));
         }
         // Ingest needs a layer that is evicted or corrupt. Nothing of the record was stored, so after the layer is
@@ -393,7 +393,7 @@ export class WalReceiver {
    * Periodically sends new progress to every connected safekeeper. The cost depends only on the number of timelines
    * that have advanced.
    */
-  async #tellAll(): Promise<void> {
+  async #feedbackLoop(): Promise<void> {
     const { signal } = this.#stopped;
     const { timelines } = this.#options;
     while (!signal.aborted) {
@@ -401,7 +401,7 @@ export class WalReceiver {
       const moved = timelines.takeMoved();
       for (const told of this.#told) {
         if (told === undefined) continue;
-        tellOf(told, told.isNew ? timelines.all() : moved);
+        sendFeedback(told, told.isNew ? timelines.all() : moved);
         told.isNew = false;
       }
     }
@@ -531,7 +531,7 @@ export function feedbackOf(timeline: Timeline): PageserverFeedback {
   };
 }
 
-function tellOf({ tell }: Told, timelines: Iterable<Timeline>): void {
+function sendFeedback({ tell }: FeedbackChannel, timelines: Iterable<Timeline>): void {
   let batch: PageserverFeedback[] = [];
   for (const timeline of timelines) {
     batch.push(feedbackOf(timeline));

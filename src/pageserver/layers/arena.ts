@@ -39,7 +39,7 @@ export function takeArena(bytesMin: number, bytesWanted: number): Arena {
 }
 
 /** Releases an arena. The caller must hold no views of it. */
-export function letGo(arena: Arena): void {
+export function releaseArena(arena: Arena): void {
   if (arena.bytes.length === ARENA_BYTES_MAX && free.length < FREE_COUNT_MAX) {
     free.push(arena);
     timer ??= setTimeout(freeArenas, FREE_MS).unref();

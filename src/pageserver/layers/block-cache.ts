@@ -104,12 +104,12 @@ export class BlockCache {
     const free = this.#free.get(roundBytes)?.pop();
     if (free !== undefined) return Buffer.from(free, 0, sizeBytes);
     this.#bytes += roundBytes;
-    this.#giveUpFree();
+    this.#dropFree();
     return Buffer.allocUnsafeSlow(roundBytes).subarray(0, sizeBytes);
   }
 
   /** Releases pooled memory until the cache's total size is within its limit. */
-  #giveUpFree(): void {
+  #dropFree(): void {
     for (const [sizeBytes, alike] of this.#free) {
       for (; this.#bytes > this.#maxBytes && alike.length > 0; alike.pop()) this.#bytes -= sizeBytes;
       if (this.#bytes <= this.#maxBytes) return;

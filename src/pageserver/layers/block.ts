@@ -35,7 +35,7 @@ const CHECKSUM_CRC32 = 1;
 /** A block is stored uncompressed unless compression shrinks it below this fraction of its size. */
 const WORTHWHILE_FRACTION = 0.9;
 
-export class LayerDamagedError extends StrataError {
+export class LayerCorruptError extends StrataError {
   readonly file: string;
   readonly offset: number;
   readonly reason: string;
@@ -50,7 +50,7 @@ export class LayerDamagedError extends StrataError {
 }
 
 /** The layer file, or part of it, is not on the local disk. If it was evicted, the object store has it. */
-export class LayerAbsentError extends LayerDamagedError {
+export class LayerAbsentError extends LayerCorruptError {
   /** The missing byte range, or undefined if the whole file is missing. */
   readonly missing: ByteRange | undefined;
 
@@ -102,7 +102,7 @@ export type Memory = (sizeBytes: number) => Buffer;
 export function decodeBlock(block: Buffer, type: number, file: string, offset: number, memory?: Memory): Buffer {
   checkBlock(block, file, offset);
   const storedLength = storedBlockBytes(block) - BLOCK_HEADER_BYTES;
-  if (block[4] !== type) throw new LayerDamagedError(file, offset, `block has type ${block[4]}, expected ${type}`);
+  if (block[4] !== type) throw new LayerCorruptError(file, offset, `block has type ${block[4]}, expected ${type}`);
   const rawLength = block.readUInt32LE(8);
   let raw: Buffer;
   if (block[5] === COMPRESSION_NONE) {
@@ -110,14 +110,14 @@ export function decodeBlock(block: Buffer, type: number, file: string, offset: n
     raw = memory === undefined ? stored : copied(stored, memory(stored.length));
   } else if (block[5] === COMPRESSION_ZSTD && rawLength <= MAX_BLOCK_BYTES) {
     if (!mayHave(block, BLOCK_HEADER_BYTES, rawLength)) {
-      throw new LayerDamagedError(file, offset, `${storedLength} compressed bytes cannot expand to ${rawLength} bytes`);
+      throw new LayerCorruptError(file, offset, `${storedLength} compressed bytes cannot expand to ${rawLength} bytes`);
     }
     raw = decompressBlock(block, rawLength, file, offset, memory?.(rawLength + SPARE_BYTES));
   } else {
-    throw new LayerDamagedError(file, offset, `unknown compression method ${block[5]} for ${rawLength} bytes`);
+    throw new LayerCorruptError(file, offset, `unknown compression method ${block[5]} for ${rawLength} bytes`);
   }
   if (raw.length !== rawLength) {
-    throw new LayerDamagedError(
+    throw new LayerCorruptError(
       file,
       offset,
       `content has ${raw.length} bytes, but the block header specifies ${rawLength}`,
@@ -134,19 +134,19 @@ export function storedBlockBytes(header: Buffer): number {
 /** Verifies the length and checksum of a block read at `offset` of `file`. Throws LayerDamagedError on a mismatch. */
 export function checkBlock(block: Buffer, file: string, offset: number): void {
   if (block.length < BLOCK_HEADER_BYTES) {
-    throw new LayerDamagedError(file, offset, `${block.length} bytes are too few for a block`);
+    throw new LayerCorruptError(file, offset, `${block.length} bytes are too few for a block`);
   }
   const length = storedBlockBytes(block);
   if (length !== block.length) {
-    throw new LayerDamagedError(file, offset, `block has ${block.length} bytes, but its header specifies ${length}`);
+    throw new LayerCorruptError(file, offset, `block has ${block.length} bytes, but its header specifies ${length}`);
   }
   const checksumKind = block[6]!;
   if (checksumKind > CHECKSUM_CRC32) {
-    throw new LayerDamagedError(file, offset, `unknown checksum kind ${checksumKind}`);
+    throw new LayerCorruptError(file, offset, `unknown checksum kind ${checksumKind}`);
   }
   const checksum = checksumKind === CHECKSUM_CRC32C ? crc32c(block, 4) : crc32(block.subarray(4));
   if (checksum !== block.readUInt32LE(0)) {
-    throw new LayerDamagedError(
+    throw new LayerCorruptError(
       file,
       offset,
       `checksum is ${hex(checksum)}, but the block header specifies ${hex(block.readUInt32LE(0))}`,
@@ -169,7 +169,7 @@ function decompressBlock(
   try {
     return decompress(block, BLOCK_HEADER_BYTES, rawLength, memory);
   } catch (error) {
-    throw new LayerDamagedError(file, offset, `zstd: ${(error as Error).message}`);
+    throw new LayerCorruptError(file, offset, `zstd: ${(error as Error).message}`);
   }
 }
 

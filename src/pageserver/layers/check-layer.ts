@@ -3,7 +3,7 @@
 import { open } from 'node:fs/promises';
 import type { FileHandle } from 'node:fs/promises';
 import { crc32 } from 'node:zlib';
-import { BLOCK_HEADER_BYTES, checkBlock, LayerDamagedError, storedBlockBytes } from './block.ts';
+import { BLOCK_HEADER_BYTES, checkBlock, LayerCorruptError, storedBlockBytes } from './block.ts';
 import { decodeFooter, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES } from './layer-format.ts';
 
 /** Read in large pieces, because a thread pool round trip per block would take longer than checksumming it. */
@@ -22,7 +22,7 @@ export async function checkLayer(path: string): Promise<number> {
   let at = LAYER_HEADER_BYTES;
   while (at < footerOffset) {
     const length = storedBlockBytes(await read(at, BLOCK_HEADER_BYTES));
-    if (at + length > footerOffset) throw new LayerDamagedError(path, at, 'a block extends into the footer');
+    if (at + length > footerOffset) throw new LayerCorruptError(path, at, 'a block extends into the footer');
     const block = await read(at, length);
     checkBlock(block, path, at);
     checksum = crc32(block, checksum);
@@ -42,9 +42,9 @@ function readerOf(file: FileHandle, path: string): (offset: number, length: numb
       if (length > memory.length) memory = Buffer.allocUnsafeSlow(Math.max(length, READ_BYTES));
       const { bytesRead } = await file.read(memory, 0, memory.length, offset).catch((error: NodeJS.ErrnoException) => {
         if (error.code !== 'EIO') throw error;
-        throw new LayerDamagedError(path, offset, 'the disk reports an error (EIO)');
+        throw new LayerCorruptError(path, offset, 'the disk reports an error (EIO)');
       });
-      if (bytesRead < length) throw new LayerDamagedError(path, offset, 'the file is too short for a layer');
+      if (bytesRead < length) throw new LayerCorruptError(path, offset, 'the file is too short for a layer');
       [start, end] = [offset, offset + bytesRead];
     }
     return memory.subarray(offset - start, offset - start + length);

@@ -16,7 +16,7 @@ import { crc32c } from '../../base/crc32c.ts';
 import { ALL_KEYS, compareKeys, relationBlockKey } from '../key.ts';
 import { verifyLayer } from '../scrub/scrub-layer.ts';
 import { encodeDerived, encodeImage } from '../value.ts';
-import { BLOCK_HEADER_BYTES, BLOCK_TYPE, decodeBlock, LayerDamagedError } from './block.ts';
+import { BLOCK_HEADER_BYTES, BLOCK_TYPE, decodeBlock, LayerCorruptError } from './block.ts';
 import { Chain } from './chain.ts';
 import { LayerCache, LayerFile } from './layer-file.ts';
 import { decodeFooter, decodeIndex, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES, layerFileName } from './layer-format.ts';
@@ -119,7 +119,7 @@ describe('a corrupt layer file', () => {
       try {
         work();
       } catch (error) {
-        if (!(error instanceof LayerDamagedError)) throw error;
+        if (!(error instanceof LayerCorruptError)) throw error;
       }
     };
     attempt(() =>
@@ -136,7 +136,7 @@ describe('a corrupt layer file', () => {
     );
     file.close();
     const bytesRead = (offset: number, length: number): Promise<Buffer> => {
-      if (offset < 0 || offset + length > bytes.length) throw new LayerDamagedError(path, offset, 'past the end');
+      if (offset < 0 || offset + length > bytes.length) throw new LayerCorruptError(path, offset, 'past the end');
       return Promise.resolve(Buffer.from(bytes.subarray(offset, offset + length)));
     };
     const damages = await verifyLayer(description, TIMELINE, { sizeBytes: bytes.length, read: bytesRead }, path);

@@ -10,7 +10,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { BlockCache } from './block-cache.ts';
-import { BLOCK_TYPE, decodeBlock, LayerAbsentError, LayerDamagedError } from './block.ts';
+import { BLOCK_TYPE, decodeBlock, LayerAbsentError, LayerCorruptError } from './block.ts';
 import type { Memory } from './block.ts';
 import type { Collector, ValueSource } from './chain.ts';
 import { GenerationCache } from './generation-cache.ts';
@@ -167,7 +167,7 @@ export class LayerFile implements ValueSource {
   }
 
   /** Records that the complete file has been downloaded or replaced, and removes any partial download. */
-  becomeWhole(): void {
+  markComplete(): void {
     this.close();
     this.partial?.remove();
     this.partial = undefined;
@@ -193,7 +193,7 @@ export class LayerFile implements ValueSource {
       const { sizeBytes } = this.description;
       const length = fstatSync(file).size;
       if (length !== sizeBytes) {
-        throw new LayerDamagedError(
+        throw new LayerCorruptError(
           this.path,
           0,
           `file has ${length} bytes, but the timeline's index specifies ${sizeBytes}`,
@@ -202,7 +202,7 @@ export class LayerFile implements ValueSource {
       const footerOffset = length - LAYER_FOOTER_BYTES;
       const footer = decodeFooter(this.#read(file, footerOffset, LAYER_FOOTER_BYTES), this.path, footerOffset);
       if (footer.indexOffset + footer.indexLength !== footerOffset) {
-        throw new LayerDamagedError(this.path, footerOffset, `the index does not end where the footer begins`);
+        throw new LayerCorruptError(this.path, footerOffset, `the index does not end where the footer begins`);
       }
       const block = this.#read(file, footer.indexOffset, footer.indexLength);
       const content = decodeBlock(block, BLOCK_TYPE.index, this.path, footer.indexOffset);
@@ -242,10 +242,10 @@ export class LayerFile implements ValueSource {
   }
 
   #read(file: number, offset: number, length: number): Buffer {
-    if (offset < 0) throw new LayerDamagedError(this.path, 0, 'file is too short to be a layer');
+    if (offset < 0) throw new LayerCorruptError(this.path, 0, 'file is too short to be a layer');
     const { sizeBytes } = this.description;
     if (offset + length > sizeBytes) {
-      throw new LayerDamagedError(
+      throw new LayerCorruptError(
         this.path,
         offset,
         `cannot read ${length} bytes at this offset: the file has ${sizeBytes}`,
@@ -257,7 +257,7 @@ export class LayerFile implements ValueSource {
     let done = 0;
     while (done < length) {
       const count = this.#readSome(file, bytes, done, length - done, offset + done);
-      if (count === 0) throw new LayerDamagedError(this.path, offset, `file ends ${length - done} bytes too early`);
+      if (count === 0) throw new LayerCorruptError(this.path, offset, `file ends ${length - done} bytes too early`);
       done += count;
     }
     return bytes;
@@ -269,7 +269,7 @@ export class LayerFile implements ValueSource {
       return readSync(file, bytes, at, length, offset);
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'EIO') throw error;
-      throw new LayerDamagedError(this.path, offset, 'the disk reports an error (EIO)');
+      throw new LayerCorruptError(this.path, offset, 'the disk reports an error (EIO)');
     }
   }
 }

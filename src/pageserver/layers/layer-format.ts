@@ -75,7 +75,7 @@ import { lsnToHex, readLsn, writeLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { decodeKey, formatKey, KEY_SIZE_BYTES, writeKey } from '../key.ts';
 import type { Key } from '../key.ts';
-import { LayerDamagedError } from './block.ts';
+import { LayerCorruptError } from './block.ts';
 import { KeyBlock, KeyColumns } from './key-block.ts';
 
 export const LAYER_MAGIC = 'STRATALY';
@@ -180,7 +180,7 @@ export function encodeFooter(footer: LayerFooter): Buffer {
 
 /** Decodes and verifies a footer. `bytes` are the last 128 bytes of `file`, and start at `offset`. */
 export function decodeFooter(bytes: Buffer, file: string, offset: number): LayerFooter {
-  const damaged = (reason: string): LayerDamagedError => new LayerDamagedError(file, offset, reason);
+  const damaged = (reason: string): LayerCorruptError => new LayerCorruptError(file, offset, reason);
   if (bytes.length !== LAYER_FOOTER_BYTES) throw damaged(`footer has ${bytes.length} bytes, expected 128`);
   if (bytes.toString('latin1', 120) !== LAYER_MAGIC) throw damaged('file does not end with a layer footer');
   const checksum = crc32c(bytes, 4);
@@ -245,7 +245,7 @@ export function decodeIndex(bytes: Buffer, file: string, offset: number): LayerI
   const history = decodeSection(bytes, 0);
   const newest = history === undefined ? undefined : decodeSection(bytes, history.end);
   if (history === undefined || newest === undefined || newest.end !== bytes.length) {
-    throw new LayerDamagedError(file, offset, `index of ${bytes.length} bytes does not match its block count`);
+    throw new LayerCorruptError(file, offset, `index of ${bytes.length} bytes does not match its block count`);
   }
   return { history: history.index, newest: newest.index };
 }
@@ -289,6 +289,6 @@ export function decodeKeyBlock(bytes: Buffer, layerLsnStart: Lsn, file: string, 
   try {
     return new KeyBlock(bytes, layerLsnStart);
   } catch (error) {
-    throw new LayerDamagedError(file, offset, `key block: ${(error as Error).message}`);
+    throw new LayerCorruptError(file, offset, `key block: ${(error as Error).message}`);
   }
 }

@@ -5,7 +5,7 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
-import { BLOCK_TYPE, decodeBlock, LayerDamagedError } from './block.ts';
+import { BLOCK_TYPE, decodeBlock, LayerCorruptError } from './block.ts';
 import type { Memory } from './block.ts';
 import type { Collector, StoredValues } from './chain.ts';
 import type { BlockCache } from './block-cache.ts';
@@ -88,7 +88,7 @@ export class LayerSection implements StoredValues {
     const { valueBlockOffsets, valueBlockLengths } = this.#index;
     const offset = valueBlockOffsets[number];
     if (offset === undefined) {
-      throw new LayerDamagedError(path, 0, `an entry refers to value block ${number} of ${valueBlockOffsets.length}`);
+      throw new LayerCorruptError(path, 0, `an entry refers to value block ${number} of ${valueBlockOffsets.length}`);
     }
     return read(offset, valueBlockLengths[number]!);
   }
@@ -163,7 +163,7 @@ export class LayerSection implements StoredValues {
     if (end > values.length || block.kinds[entry] !== values[start]) {
       const offset = this.#index.valueBlockOffsets[block.valueBlocks[entry]!]!;
       const reason = `no value of kind ${block.kinds[entry]} at [${start}, ${end})`;
-      throw new LayerDamagedError(this.#source.path, offset, reason);
+      throw new LayerCorruptError(this.#source.path, offset, reason);
     }
     return values.subarray(start, end);
   }

@@ -26,7 +26,7 @@ import { compareKeys, KEY_KIND, makeKey } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { clearRecordLinks, needsNoPrior, RECORD_HEADER_BYTES, writeRecordHeader } from '../value.ts';
 import type { Collector, ValueSource } from './chain.ts';
-import { ARENA_BYTES_MAX, letGo, takeArena } from './arena.ts';
+import { ARENA_BYTES_MAX, releaseArena, takeArena } from './arena.ts';
 import type { Arena } from './arena.ts';
 import { copyBytes } from './copy-bytes.ts';
 import { KEY_ROW_BYTES, KeyRows, NO_ROW } from './key-rows.ts';
@@ -277,7 +277,7 @@ export class MemoryLayer implements ValueSource {
     const arenas = this.#arenas;
     this.#arenas = [];
     this.#arena = NO_ARENA;
-    if (this.#walkers === 0) for (const arena of arenas) letGo(arena);
+    if (this.#walkers === 0) for (const arena of arenas) releaseArena(arena);
   }
 
   #rowOf(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): number {

@@ -10,10 +10,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { rounds } from '../../../test/extent.ts';
-import { bringOn, newModel, sampledLsns } from '../../../test/pageserver/check-store.ts';
+import { advanceModel, newModel, sampledLsns } from '../../../test/pageserver/check-store.ts';
 import { RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
-import { farStore, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, TestNode } from '../../../test/pageserver/node.ts';
 import { runUntilKilled } from '../../../test/pageserver/run-until-killed.ts';
 import { Settings } from '../../control/state/settings.ts';
 import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
@@ -105,7 +105,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   async function check(disk: string, what: string): Promise<void> {
     if (disk !== disks.at(-1)) use(disk);
     const state = State.open(join(directory, STATE_FILE_NAME));
-    const store = farStore(await FileSystemStore.open(join(directory, 'store')));
+    const store = remoteStore(await FileSystemStore.open(join(directory, 'store')));
     const node = await TestNode.open({ directory: disk, store, generations: new Settings(state) });
     try {
       assert.equal(node.timelines.broken.size, 0);
@@ -115,7 +115,7 @@ describe(`crash safety of the object store, with and without the local disk (see
       if (root === undefined) return;
       const lsn = root.lastRecordLsn;
       assert(lsn >= flushedLsn, `${what}: ${lsn} is there, ${flushedLsn} was acknowledged`);
-      bringOn(model, seed, lsn);
+      advanceModel(model, seed, lsn);
       for (const at of sampledLsns(root)) {
         const found = readable(await node.scan(ROOT, ALL_KEYS, at));
         assert.deepEqual(found, readable(model.scan(ALL_KEYS, at)), `${what}: the state at ${at}`);

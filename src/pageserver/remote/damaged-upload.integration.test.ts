@@ -4,8 +4,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { farStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
-import { importCluster, takeWal, walFrom } from '../../../test/pageserver/repair-writer.ts';
+import { remoteStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { importCluster, ingestWal, walFrom } from '../../../test/pageserver/repair-writer.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { ALL_KEYS, KEY_KIND } from '../key.ts';
 import type { KeyImage } from '../timeline/read.ts';
@@ -27,7 +27,7 @@ for (const [when, isSeenThen] of [
     const start = async (name: string): Promise<TestNode> => {
       const node = await TestNode.open({
         directory: join(root, name),
-        store: farStore(plain),
+        store: remoteStore(plain),
         generations,
         limits: { pageCacheBytes: 0, blockCacheBytes: 0 },
         walOf: walFrom,
@@ -42,7 +42,7 @@ for (const [when, isSeenThen] of [
     };
     const node = await start('first');
     const timeline = await importCluster(node.timelines);
-    takeWal(timeline, 500);
+    ingestWal(timeline, 500);
     const { timelineId, lastRecordLsn } = timeline;
     /** Exclude the WAL index, because its chunks depend on where flushes happened. */
     const stateOf = async (of: TestNode): Promise<KeyImage[]> =>

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { checkpointStateAt } from '../../../test/ingest/checkpoint.ts';
 import { u32 } from '../../../test/ingest/make-record.ts';
-import { farStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { listAll } from '../../object-store/object-store.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -17,12 +17,12 @@ import { encodeRecordAt } from '../../postgres/wal/writer.ts';
 import { Ingest } from '../ingest/ingest.ts';
 import { CHECKPOINT_STATE_KEY, databaseKey, relationBlockKey, relationSizeKey } from '../key.ts';
 import type { Key } from '../key.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { KeyValue } from '../timeline/timeline-access.ts';
 import { encodeImage } from '../value.ts';
-import { readWhole } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 
 const TENANT = 'a'.repeat(32);
@@ -56,7 +56,7 @@ describe('a FILE_COPY database with an object store', () => {
     plain = await FileSystemStore.open(join(root, 'store'));
     node = await TestNode.open({
       directory: join(root, 'pageserver'),
-      store: farStore(plain),
+      store: remoteStore(plain),
       generations: new TestGenerations(),
       cacheBytes: 10_000,
       piecesFromBytes: 100_000,
@@ -98,7 +98,7 @@ describe('a FILE_COPY database with an object store', () => {
 
   async function assertCopied(): Promise<void> {
     const copied = (): Buffer => timeline.getPages({ ...FROM, db: 6 }, 0, BLOCKS, record.endLsn);
-    assert((await readWhole(copied, node.timelines.repair)).equals(Buffer.concat(pages)));
+    assert((await readWithRepair(copied, node.timelines.repair)).equals(Buffer.concat(pages)));
   }
 
   test('a template larger than the cache is copied only once, despite evictions', async () => {
@@ -115,7 +115,7 @@ describe('a FILE_COPY database with an object store', () => {
         copyCount++;
         ingest.ingest(record);
       } catch (error) {
-        if (!(error instanceof LayerDamagedError)) throw error;
+        if (!(error instanceof LayerCorruptError)) throw error;
         await repair(error);
       }
     }

@@ -33,12 +33,12 @@ import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
 import { decodeTimelineIndex, encodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import { readGeneration, writeGeneration } from './generation.ts';
 import { compareIndexes, type IndexName } from './object-names.ts';
-import { keepRemoteIndex, KEPT_INDEX_NAME, readKeptIndex } from './kept-index.ts';
+import { cacheRemoteIndex, CACHED_INDEX_NAME, readCachedIndex } from './kept-index.ts';
 import { encodeRemoteIndex, objectNameOf } from './remote-index.ts';
 import type { RemoteIndex } from './remote-index.ts';
 import { listIndexes, newestIndex, readIndex } from './timeline-objects.ts';
 
-export interface FirstLookOptions {
+export interface ReconcileOptions {
   readonly dataDir: string;
   readonly store: ObjectStore;
   readonly generations: Generations;
@@ -48,7 +48,7 @@ export interface FirstLookOptions {
   readonly onStep?: OnStep;
 }
 
-export interface FirstLook {
+export interface ReconcileResult {
   readonly generation: number;
   /** Every pageserver since this generation has used this disk (generation.ts). */
   readonly since: number;
@@ -60,7 +60,7 @@ const TIMELINE_CONCURRENCY = 32;
 const CHUNK_BYTES = 1024 * 1024;
 const ID = /^[0-9a-f]{32}$/;
 
-export async function takeGeneration(options: FirstLookOptions): Promise<FirstLook> {
+export async function takeGeneration(options: ReconcileOptions): Promise<ReconcileResult> {
   const { dataDir, generations, onStep } = options;
   const last = readGeneration(dataDir);
   let generation = await generations.next(last?.generation ?? 0);
@@ -77,7 +77,7 @@ export async function takeGeneration(options: FirstLookOptions): Promise<FirstLo
 /**
  * Reconciles the disk with the store. Returns the generation to use, which is above any generation found in the store.
  */
-async function followStore(options: FirstLookOptions, taken: number, broken: Map<string, string>): Promise<number> {
+async function followStore(options: ReconcileOptions, taken: number, broken: Map<string, string>): Promise<number> {
   const { dataDir, store, generations, log } = options;
   const startMs = performance.now();
   const timelinesDir = join(dataDir, 'timelines');
@@ -103,7 +103,7 @@ async function followStore(options: FirstLookOptions, taken: number, broken: Map
 
 /** Brings the local disk to the state of these indexes. Adds the timelines whose index is corrupt to `broken`. */
 export async function adoptIndexes(
-  options: Omit<FirstLookOptions, 'generations'>,
+  options: Omit<ReconcileOptions, 'generations'>,
   newest: readonly IndexName[],
   broken: Map<string, string>,
 ): Promise<void> {
@@ -117,7 +117,7 @@ export async function adoptIndexes(
       return;
     }
     const { timelineId } = name;
-    const kept = readKeptIndex(directory);
+    const kept = readCachedIndex(directory);
     if (kept !== undefined && compareIndexes(kept, name) > 0 && existsSync(join(directory, TIMELINE_INDEX_NAME))) {
       log.error({ timelineId }, 'the object store has reverted to an older state; using the state on the local disk');
       return;
@@ -143,8 +143,8 @@ export async function adoptIndexes(
  * Replaces the corrupt local indexes of these timelines with the uploaded ones. If that fails, it logs the error and
  * leaves the timeline unchanged.
  */
-export async function takeDamagedFromStore(
-  options: Omit<FirstLookOptions, 'generations'>,
+export async function replaceCorruptIndexes(
+  options: Omit<ReconcileOptions, 'generations'>,
   generation: number,
   timelineIds: readonly string[],
 ): Promise<void> {
@@ -155,7 +155,7 @@ export async function takeDamagedFromStore(
     try {
       remote ??= await listIndexes(store);
       const name = newestIndex(remote.get(timelineId) ?? [], generation);
-      const kept = readKeptIndex(directory);
+      const kept = readCachedIndex(directory);
       const isKeptNewest = kept !== undefined && (name === undefined || compareIndexes(kept, name) >= 0);
       const index = isKeptNewest ? kept : name === undefined ? undefined : await readIndex(store, name);
       if (index === undefined) continue;
@@ -173,7 +173,7 @@ export async function takeDamagedFromStore(
 async function adoptIndex(
   directory: string,
   index: RemoteIndex,
-  { trustsKnownLayers, log, onStep }: Pick<FirstLookOptions, 'trustsKnownLayers' | 'log' | 'onStep'>,
+  { trustsKnownLayers, log, onStep }: Pick<ReconcileOptions, 'trustsKnownLayers' | 'log' | 'onStep'>,
 ): Promise<void> {
   const { timeline } = index;
   const indexPath = join(directory, TIMELINE_INDEX_NAME);
@@ -186,7 +186,7 @@ async function adoptIndex(
       'the local disk was not used by the latest pageserver; using the state in the object store',
     );
   }
-  const kept = trustsKnownLayers === true ? readKeptIndex(directory) : undefined;
+  const kept = trustsKnownLayers === true ? readCachedIndex(directory) : undefined;
   const known = new Set(kept?.layers.map((layer) => objectNameOf(timeline, layer)));
   for (const layer of index.layers) {
     const path = join(directory, layerFileName(layer.description));
@@ -195,11 +195,11 @@ async function adoptIndex(
     if (size !== layer.description.sizeBytes || (await crc32OfFile(path)) !== layer.crc32) await rm(path);
   }
   onStep?.('other layers removed');
-  const keptPath = join(directory, KEPT_INDEX_NAME);
+  const keptPath = join(directory, CACHED_INDEX_NAME);
   // Replace an existing copy durably. An old copy must not reappear after a power cut, because its objects may have
   // been deleted since.
   if (existsSync(keptPath)) await replaceFile(keptPath, encodeRemoteIndex(index));
-  else await keepRemoteIndex(directory, encodeRemoteIndex(index));
+  else await cacheRemoteIndex(directory, encodeRemoteIndex(index));
   await replaceFile(indexPath, encodeTimelineIndex(timeline));
   onStep?.('index taken');
 }

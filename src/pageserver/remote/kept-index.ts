@@ -10,14 +10,14 @@ import { join } from 'node:path';
 import { decodeRemoteIndex } from './remote-index.ts';
 import type { RemoteIndex } from './remote-index.ts';
 
-export const KEPT_INDEX_NAME = 'remote';
+export const CACHED_INDEX_NAME = 'remote';
 
 /**
  * Saves the local copy of an uploaded index. If the write fails, such as on a full disk or for a deleted timeline, the
  * copy is removed and the next start asks the store.
  */
-export async function keepRemoteIndex(directory: string, bytes: Buffer): Promise<void> {
-  const path = join(directory, KEPT_INDEX_NAME);
+export async function cacheRemoteIndex(directory: string, bytes: Buffer): Promise<void> {
+  const path = join(directory, CACHED_INDEX_NAME);
   try {
     await writeFile(`${path}.partial`, bytes, { mode: 0o600 });
     await rename(`${path}.partial`, path);
@@ -27,8 +27,8 @@ export async function keepRemoteIndex(directory: string, bytes: Buffer): Promise
 }
 
 /** Returns the local copy of the last uploaded index, or undefined if it is missing or corrupt. */
-export function readKeptIndex(directory: string): RemoteIndex | undefined {
-  const path = join(directory, KEPT_INDEX_NAME);
+export function readCachedIndex(directory: string): RemoteIndex | undefined {
+  const path = join(directory, CACHED_INDEX_NAME);
   try {
     return decodeRemoteIndex(readFileSync(path), path);
   } catch {

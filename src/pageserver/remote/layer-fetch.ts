@@ -4,7 +4,7 @@
  */
 
 import { LayerAbsentError } from '../layers/block.ts';
-import type { LayerDamagedError } from '../layers/block.ts';
+import type { LayerCorruptError } from '../layers/block.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
 import { PartialLayer } from '../layers/partial-layer.ts';
 import type { Remote } from './remote.ts';
@@ -18,7 +18,7 @@ const FILLS_MAX = 8;
 /** Downloads the whole layer. Returns false if the store lacks it, and propagates the store's errors. */
 export async function fetchWhole(remote: Remote, timeline: UploadedTimeline, layer: LayerFile): Promise<boolean> {
   if (!(await remote.fetch(timeline, layer.description))) return false;
-  layer.becomeWhole();
+  layer.markComplete();
   return true;
 }
 
@@ -30,7 +30,7 @@ export async function fetchWanted(
   remote: Remote,
   timeline: UploadedTimeline,
   layer: LayerFile,
-  damage: LayerDamagedError,
+  damage: LayerCorruptError,
   piecesFromBytes = PIECES_FROM_BYTES,
 ): Promise<boolean> {
   const { sizeBytes } = layer.description;

@@ -20,7 +20,7 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { rounds } from '../../../test/extent.ts';
 import { encodePoke, ModelTimeline } from '../../../test/pageserver/history-model.ts';
-import { farStore, NodeDeath, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, NodeDeath, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import { FaultyStore, randomFaults } from '../../object-store/faulty-store.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
@@ -110,7 +110,7 @@ class World {
   }
 
   async #start(directory: string): Promise<void> {
-    const store = new FaultyStore(farStore(this.plain) as ObjectStore);
+    const store = new FaultyStore(remoteStore(this.plain) as ObjectStore);
     let now = Date.now();
     const node = await TestNode.open({
       directory,

@@ -15,7 +15,7 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { encodePoke, ModelTimeline } from '../../../test/pageserver/history-model.ts';
-import { farStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import type { NodeOptions } from '../../../test/pageserver/node.ts';
 import { FaultyStore } from '../../object-store/faulty-store.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
@@ -25,7 +25,7 @@ import { ALL_KEYS, relationBlockKey, relationSizeKey } from '../key.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import { LEASE_MS } from '../timeline/retention.ts';
 import { encodeCountImage, encodeImage } from '../value.ts';
-import { readWhole } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/whole-reads.ts';
 import { listIndexes, listTimelineObjects, newestIndex, orphansOf, readIndex } from './timeline-objects.ts';
 
 const TENANT = 'a'.repeat(32);
@@ -54,7 +54,7 @@ describe('a pageserver with an object store', () => {
   beforeEach(async () => {
     root = mkdtempSync(join(tmpdir(), 'strata-remote-'));
     plain = await FileSystemStore.open(join(root, 'store'));
-    store = new FaultyStore(farStore(plain));
+    store = new FaultyStore(remoteStore(plain));
     generations = new TestGenerations();
     model = new ModelTimeline(LSN);
     await start('a');
@@ -555,7 +555,7 @@ describe('a pageserver with an object store', () => {
         if (name.endsWith('-deleted')) await gate.promise;
       }
     }
-    await start('a', { store: new HeldStore(farStore(plain)) });
+    await start('a', { store: new HeldStore(remoteStore(plain)) });
     for (let steps = 0; steps < 24; steps++) {
       gate = Promise.withResolvers<void>();
       generations.isLatest = () => Promise.resolve(true);
@@ -628,7 +628,7 @@ describe('a pageserver with an object store', () => {
     await start('b', { piecesFromBytes: 1_000_000, cacheBytes: 500_000 });
     assert(await node.remote.settled());
     const page = (blk: number): Promise<Buffer> =>
-      readWhole(() => node.timelines.get(id(9)).getPages(fork, blk, 1, LSN), node.timelines.repair);
+      readWithRepair(() => node.timelines.get(id(9)).getPages(fork, blk, 1, LSN), node.timelines.repair);
     store.calls.length = 0;
     assert.deepEqual(await page(300), blocks[300]);
     assert(store.calls.every(({ operation }) => operation === 'getRange'));

@@ -23,7 +23,7 @@ import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { LayerAbsentError } from '../layers/block.ts';
-import type { LayerDamagedError } from '../layers/block.ts';
+import type { LayerCorruptError } from '../layers/block.ts';
 import { layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { OnStep } from '../step.ts';
@@ -122,7 +122,7 @@ export class Remote implements Remotes {
   #failureCount = 0;
   #isStale = false;
   /** Called to rebuild a layer that is corrupt on disk and has no intact copy in the store. */
-  onDamage: ((damage: LayerDamagedError) => void) | undefined;
+  onDamage: ((damage: LayerCorruptError) => void) | undefined;
 
   constructor(options: RemoteOptions) {
     this.#options = options;
@@ -178,7 +178,7 @@ export class Remote implements Remotes {
    * timeline.
    */
   created(timeline: UploadedTimeline): void {
-    this.#of(timeline).isNew();
+    this.#of(timeline).markNew();
   }
 
   /**

@@ -6,7 +6,7 @@ import { afterEach, beforeEach, describe, test } from 'node:test';
 import type { LostObject } from '../../api/pageserver.ts';
 import { newModel } from '../../../test/pageserver/check-store.ts';
 import { IMPORTED, putsOf, RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
-import { farStore, silent, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, silent, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import type { NodeOptions } from '../../../test/pageserver/node.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
@@ -55,7 +55,7 @@ describe('an object store that has lost objects', () => {
 
   beforeEach(async () => {
     root = mkdtempSync(join(tmpdir(), 'strata-restore-'));
-    store = farStore(await FileSystemStore.open(storePath()));
+    store = remoteStore(await FileSystemStore.open(storePath()));
     generations = new TestGenerations();
     model = newModel();
     await start('a');

@@ -59,7 +59,7 @@ export async function restoreTimeline(
 }
 
 /** Removes the leftovers of old, incomplete uploads. A failure is only logged, because they merely waste space. */
-export async function removeUnfinished({ store, log }: Pick<StartLook, 'store' | 'log'>): Promise<void> {
+export async function removeUnfinished({ store, log }: Pick<StartupCheckOptions, 'store' | 'log'>): Promise<void> {
   try {
     const count = await store.removeUnfinished(ORPHAN_AGE_MS);
     if (count > 0) log.info({ count }, 'removed incomplete uploads from the object store');
@@ -68,7 +68,7 @@ export async function removeUnfinished({ store, log }: Pick<StartLook, 'store' |
   }
 }
 
-export interface StartLook extends RestoreOptions {
+export interface StartupCheckOptions extends RestoreOptions {
   readonly store: ObjectStore;
   /** Limits the check for lost objects to this project, which has just been attached. */
   readonly tenantId?: string;
@@ -79,7 +79,7 @@ export interface StartLook extends RestoreOptions {
  * Runs at startup. Restores every timeline whose newest index is missing from the store, and removes old incomplete
  * uploads. Returns false if the remote was closed or became stale first.
  */
-export async function restoreAtStart(options: StartLook): Promise<boolean> {
+export async function restoreAtStart(options: StartupCheckOptions): Promise<boolean> {
   const { remote, store, tenantId, timelines, log } = options;
   let isFailing = false;
   while (!remote.isOver) {

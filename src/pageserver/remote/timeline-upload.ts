@@ -21,7 +21,7 @@ import { StrataError } from '../../base/errors.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import { checkLayer } from '../layers/check-layer.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
@@ -31,7 +31,7 @@ import type { TimelineIndex } from '../timeline/timeline-index.ts';
 import { crc32OfFile } from './first-look.ts';
 import { indexObjectName, layerObjectName } from './object-names.ts';
 import type { IndexName } from './object-names.ts';
-import { keepRemoteIndex, readKeptIndex } from './kept-index.ts';
+import { cacheRemoteIndex, readCachedIndex } from './kept-index.ts';
 import { encodeRemoteIndex, objectNameOf } from './remote-index.ts';
 import type { RemoteIndex, RemoteLayer } from './remote-index.ts';
 import { indexesInStore, listTimelineObjects, newestIndex, readIndex } from './timeline-objects.ts';
@@ -58,7 +58,7 @@ export interface UploadOptions {
   /** Runs a layer upload when a slot is free. */
   readonly inTurn: (upload: () => Promise<void>) => Promise<void>;
   /** Called for a local layer that is found corrupt before its upload. */
-  readonly onDamage: (damage: LayerDamagedError) => void;
+  readonly onDamage: (damage: LayerCorruptError) => void;
   readonly onStep?: OnStep;
 }
 
@@ -116,7 +116,7 @@ export class TimelineUpload {
   }
 
   /** Marks the timeline as newly created, so that the store is not searched for it. */
-  isNew(): void {
+  markNew(): void {
     this.#isLoaded = true;
   }
 
@@ -168,7 +168,7 @@ export class TimelineUpload {
   }
 
   async #load(): Promise<void> {
-    const index = readKeptIndex(this.timeline.directory) ?? (await this.#readStored());
+    const index = readCachedIndex(this.timeline.directory) ?? (await this.#readStored());
     this.#isLoaded = true;
     if (index === undefined) return;
     this.#stored = index;
@@ -237,7 +237,7 @@ export class TimelineUpload {
       for (const layer of stored.layers) {
         const name = objectNameOf(stored.timeline, layer);
         if (sizes.get(name) === layer.description.sizeBytes && !damaged.has(name)) continue;
-        ((await isWholeHere(directory, layer)) ? again : lost).push(layer);
+        ((await isIntactLocally(directory, layer)) ? again : lost).push(layer);
       }
       if (stored !== this.#stored) continue; // A concurrent pass has replaced the index, so check again.
       const indexName = this.storedIndexName!;
@@ -301,7 +301,7 @@ export class TimelineUpload {
     try {
       return await checkLayer(path);
     } catch (error) {
-      if (!(error instanceof LayerDamagedError)) throw error;
+      if (!(error instanceof LayerCorruptError)) throw error;
       this.#options.onDamage(error);
       return crc32OfFile(path);
     }
@@ -347,7 +347,7 @@ export class TimelineUpload {
     this.#storedOf = isComplete ? of : undefined;
     this.#unresolved = undefined;
     onStored();
-    await keepRemoteIndex(directory, bytes);
+    await cacheRemoteIndex(directory, bytes);
     onStep?.('remote index kept');
     return passOf(index, deleted);
   }
@@ -358,7 +358,7 @@ function passOf({ timeline }: RemoteIndex, deleted: readonly string[]): Pass {
 }
 
 /** Returns true if the layer's local file has the length and CRC32 of the uploaded object. */
-async function isWholeHere(directory: string, { description, crc32 }: RemoteLayer): Promise<boolean> {
+async function isIntactLocally(directory: string, { description, crc32 }: RemoteLayer): Promise<boolean> {
   const path = layerPath(directory, description);
   try {
     return (await stat(path)).size === description.sizeBytes && (await crc32OfFile(path)) === crc32;

@@ -8,7 +8,7 @@
 
 import { compareKeys, formatKey } from '../key.ts';
 import type { Key } from '../key.ts';
-import { BLOCK_TYPE, decodeBlock, LayerDamagedError } from '../layers/block.ts';
+import { BLOCK_TYPE, decodeBlock, LayerCorruptError } from '../layers/block.ts';
 import {
   decodeFooter,
   decodeIndex,
@@ -20,7 +20,7 @@ import {
 import type { LayerDescription, LayerFooter, LayerIndex, SectionIndex } from '../layers/layer-format.ts';
 import { VALUE_KIND } from '../value.ts';
 
-export interface Damage {
+export interface Corruption {
   /** The byte offset of the corruption in the file. */
   readonly offset: number;
   readonly reason: string;
@@ -33,7 +33,7 @@ export interface LayerBytes {
 }
 
 /** The number of findings after which the check of a layer stops. */
-const DAMAGES_MAX = 20;
+const CORRUPTIONS_MAX = 20;
 
 /** Returns the corruptions found in a layer. One corruption may hide others. `name` is used in messages. */
 export async function verifyLayer(
@@ -41,14 +41,14 @@ export async function verifyLayer(
   timelineId: string,
   bytes: LayerBytes,
   name: string,
-): Promise<Damage[]> {
+): Promise<Corruption[]> {
   const check = new LayerCheck(layer, timelineId, bytes, name);
   await check.run();
   return check.damages;
 }
 
 class LayerCheck {
-  readonly damages: Damage[] = [];
+  readonly damages: Corruption[] = [];
   readonly #layer: LayerDescription;
   readonly #timelineId: string;
   readonly #bytes: LayerBytes;
@@ -146,7 +146,7 @@ class LayerCheck {
     let lastKey: Key | undefined;
     let lastLsn = 0;
     let isComplete = true;
-    for (let number = 0; number < section.firstKeys.count && this.damages.length < DAMAGES_MAX; number++) {
+    for (let number = 0; number < section.firstKeys.count && this.damages.length < CORRUPTIONS_MAX; number++) {
       const offset = section.keyBlockOffsets[number]!;
       const content = await this.#block(offset, section.keyBlockLengths[number]!, BLOCK_TYPE.keys);
       const block = await this.#trying(offset, async () =>
@@ -189,7 +189,7 @@ class LayerCheck {
           if (wrong !== undefined) this.#add(offset, `${wrong} (key ${formatKey(key)})`);
           entryCount++;
           valueBytes += length;
-          if (this.damages.length >= DAMAGES_MAX) return undefined;
+          if (this.damages.length >= CORRUPTIONS_MAX) return undefined;
         }
       }
     }
@@ -211,19 +211,19 @@ class LayerCheck {
     try {
       return await work();
     } catch (error) {
-      if (error instanceof LayerDamagedError) this.#add(error.offset, error.reason);
+      if (error instanceof LayerCorruptError) this.#add(error.offset, error.reason);
       else if (error instanceof RangeError) this.#add(offset, error.message);
       else throw error;
       return undefined;
     }
   }
 
-  #damage(offset: number, reason: string): LayerDamagedError {
-    return new LayerDamagedError(this.#name, offset, reason);
+  #damage(offset: number, reason: string): LayerCorruptError {
+    return new LayerCorruptError(this.#name, offset, reason);
   }
 
   #add(offset: number, reason: string): void {
-    if (this.damages.length < DAMAGES_MAX) this.damages.push({ offset, reason });
+    if (this.damages.length < CORRUPTIONS_MAX) this.damages.push({ offset, reason });
   }
 }
 

@@ -20,7 +20,7 @@ import type { Finding } from '../../api/scrub.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { isObjectError, listAll } from '../../object-store/object-store.ts';
 import type { ListedObject, ObjectStore } from '../../object-store/object-store.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { layerFileName } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { KnownGeneration } from '../remote/generation.ts';
@@ -38,7 +38,7 @@ import type { RemoteIndex } from '../remote/remote-index.ts';
 import { listTimelineObjects, newestIndex, ORPHAN_AGE_MS, orphansOf, readIndex } from '../remote/timeline-objects.ts';
 import type { TimelineObjects } from '../remote/timeline-objects.ts';
 import { verifyLayer } from './scrub-layer.ts';
-import type { Damage, LayerBytes } from './scrub-layer.ts';
+import type { Corruption, LayerBytes } from './scrub-layer.ts';
 import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
@@ -206,7 +206,7 @@ class Scrub {
   }
 
   /** Verifies a local layer file. Returns undefined if the file does not exist. */
-  async #verifyFile(layer: LayerDescription, timelineId: string, path: string): Promise<Damage[] | undefined> {
+  async #verifyFile(layer: LayerDescription, timelineId: string, path: string): Promise<Corruption[] | undefined> {
     let file: FileHandle;
     try {
       file = await open(path, 'r');
@@ -335,7 +335,7 @@ class Scrub {
     return true;
   }
 
-  async #verifyObject(layer: LayerDescription, timelineId: string, path: string, name: string): Promise<Damage[]> {
+  async #verifyObject(layer: LayerDescription, timelineId: string, path: string, name: string): Promise<Corruption[]> {
     const file = await open(path, 'r');
     try {
       const { size } = await file.stat();
@@ -363,7 +363,7 @@ class Scrub {
       sizeBytes,
       read: async (offset, length) => {
         if (offset < 0 || offset + length > sizeBytes) {
-          throw new LayerDamagedError(
+          throw new LayerCorruptError(
             name,
             offset,
             `cannot read ${length} bytes at this offset: the file has ${sizeBytes}`,
@@ -372,7 +372,7 @@ class Scrub {
         const bytes = Buffer.allocUnsafe(length);
         for (let done = 0; done < length;) {
           const { bytesRead } = await file.read(bytes, done, length - done, offset + done);
-          if (bytesRead === 0) throw new LayerDamagedError(name, offset, `it ends ${length - done} bytes too early`);
+          if (bytesRead === 0) throw new LayerCorruptError(name, offset, `it ends ${length - done} bytes too early`);
           done += bytesRead;
         }
         await this.#pace(length);

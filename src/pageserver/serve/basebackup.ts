@@ -24,7 +24,7 @@ import { resolveLsn } from '../timeline/wal-search.ts';
 import type { IndexedTimeline } from '../timeline/wal-search.ts';
 import { CHECKPOINT_STATE_KEY, CONTROL_FILE_KEY, KEY_KIND, STATISTICS_KEY, prefixRange, slruPageKey } from '../key.ts';
 import type { TimelineReader } from '../timeline/timeline-access.ts';
-import { startedSegments, withStartedPages } from './started-pages.ts';
+import { startupSegments, withStartupPages } from './started-pages.ts';
 
 /** Transaction IDs wrap around from `LAST_XID` to this value. */
 const FIRST_NORMAL_XID = 3;
@@ -57,7 +57,7 @@ export function takeBasebackup(
   }
   const version = toPgVersion(reader.pgVersion);
   const state = decodeCheckpointState(stateBytes);
-  const started = isWhole ? undefined : startedSegments(state.checkPoint, version);
+  const started = isWhole ? undefined : startupSegments(state.checkPoint, version);
   const { files, ...rest } = filesAt(reader, lsn, started);
   return {
     ...state,
@@ -66,7 +66,7 @@ export function takeBasebackup(
     prevRecordLsn: position.startLsn,
     pgVersion: version,
     controlFile,
-    files: withStartedPages(files, state.checkPoint, version),
+    files: withStartupPages(files, state.checkPoint, version),
     decodingFiles: timelineId === undefined ? [] : decodingFilesAt(reader, timelineId, lsn),
     ...rest,
   };

@@ -19,7 +19,7 @@ import {
 } from '../../postgres/page.ts';
 import { decodeCheckpointState, encodeCheckpointState } from '../ingest/checkpoint-state.ts';
 import { KEY_KIND } from '../key.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { TRANSACTION_ABORTED, TRANSACTION_COMMITTED, TRANSACTION_SUB_COMMITTED } from '../redo/derived.ts';
 import { type HintSource, setHintBits } from './hint-bits.ts';
 
@@ -153,7 +153,7 @@ test('a page is unchanged if the client wants no hints, or if it is not a heap p
 test('a page is served without hints if clog is unreadable', () => {
   const page = pageOf([[COMMITTED, 0, 0x0800]]);
   const getImage = (): never => {
-    throw new LayerDamagedError('layer', 0, 'checksum mismatch');
+    throw new LayerCorruptError('layer', 0, 'checksum mismatch');
   };
   assert.deepEqual(served(page, { ...source(), getImage }), page);
 });

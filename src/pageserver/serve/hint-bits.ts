@@ -26,7 +26,7 @@ import { FORK_MAIN } from '../../postgres/relation.ts';
 import { decodeCheckpointState } from '../ingest/checkpoint-state.ts';
 import { PAGES_PER_SLRU_SEGMENT } from '../ingest/slru.ts';
 import { CHECKPOINT_STATE_KEY, SLRU, slruPageKey } from '../key.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { GenerationCache } from '../layers/generation-cache.ts';
 import { TRANSACTION_ABORTED, TRANSACTION_COMMITTED, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
 import { HOFF, INFOMASK, INFOMASK2, TUPLE_HEADER_SIZE, XMAX, XMIN } from '../redo/heap-tuple.ts';
@@ -90,7 +90,7 @@ export function setHintBits(timeline: HintSource, range: PageRange, response: Bu
     }
   } catch (error) {
     // Hint bits are optional, so the response does not wait for a layer with clog pages to be downloaded or repaired.
-    if (!(error instanceof LayerDamagedError)) throw error;
+    if (!(error instanceof LayerCorruptError)) throw error;
   }
 }
 

@@ -12,7 +12,7 @@ import { decodeHelloReply, encodePageHello, encodePageRequest, PageClient } from
 import { createLog } from '../../base/log.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { relationBlockKey, relationSizeKey } from '../key.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { PageService } from './page-service.ts';
 import { Timelines } from '../store/timelines.ts';
 import { noteRepairProgress } from '../timeline/repair-progress.ts';
@@ -34,7 +34,7 @@ describe('the page service', () => {
   let token: string;
   /** Resolved by the test once the corrupt layer has been repaired. */
   let repaired: PromiseWithResolvers<void>;
-  let damages: LayerDamagedError[] = [];
+  let damages: LayerCorruptError[] = [];
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'strata-page-service-'));
@@ -61,7 +61,7 @@ describe('the page service', () => {
     }
     repaired = Promise.withResolvers();
     token = await signToken(secret, { scope: 'control' });
-    const repair = (damage: LayerDamagedError): Promise<void> => {
+    const repair = (damage: LayerCorruptError): Promise<void> => {
       damages.push(damage);
       return repaired.promise;
     };

@@ -33,7 +33,7 @@ import type { Identity } from '../../base/trust/identity.ts';
 import { authorize, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import { isRepairProgressing } from '../timeline/repair-progress.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -295,7 +295,7 @@ class PageConnection {
         timeline.readPages(request, blk + done, pieceCount, lsn, response, offset);
         setHintBits(timeline, { ...request, count: pieceCount }, response, offset);
       } catch (error) {
-        if (error instanceof LayerDamagedError) return this.#repairNow(timeline, request, error);
+        if (error instanceof LayerCorruptError) return this.#repairNow(timeline, request, error);
         this.#fail(timeline, request, error);
         return;
       }
@@ -314,11 +314,11 @@ class PageConnection {
   }
 
   /** Answers the request after the layer has been restored, or sends an error if that fails. */
-  #repair(timeline: Timeline, request: PageRequest, damage: LayerDamagedError): void {
+  #repair(timeline: Timeline, request: PageRequest, damage: LayerCorruptError): void {
     this.#after(this.#repairNow(timeline, request, damage));
   }
 
-  async #repairNow(timeline: Timeline, request: PageRequest, damage: LayerDamagedError): Promise<void> {
+  async #repairNow(timeline: Timeline, request: PageRequest, damage: LayerCorruptError): Promise<void> {
     try {
       await this.#answerRepaired(timeline, request, damage);
     } catch (error) {
@@ -327,7 +327,7 @@ class PageConnection {
     }
   }
 
-  async #answerRepaired(timeline: Timeline, request: PageRequest, known?: LayerDamagedError): Promise<void> {
+  async #answerRepaired(timeline: Timeline, request: PageRequest, known?: LayerCorruptError): Promise<void> {
     const bound = new RepairBound(this.#options.repair ?? ((damage) => Promise.reject(damage)));
     let damage = known ?? this.#answer(timeline, request);
     while (damage !== undefined) {
@@ -339,7 +339,7 @@ class PageConnection {
   }
 
   /** Answers the request. If a layer is corrupt or absent, returns that error instead of answering. */
-  #answer(timeline: Timeline, request: PageRequest): LayerDamagedError | undefined {
+  #answer(timeline: Timeline, request: PageRequest): LayerCorruptError | undefined {
     const { lsn, blk, count } = request;
     try {
       const response = this.#memory.take(count);
@@ -347,7 +347,7 @@ class PageConnection {
       setHintBits(timeline, request, response, PAGE_RESPONSE_HEADER_BYTES);
       this.#writePages(request, response);
     } catch (error) {
-      if (error instanceof LayerDamagedError) return error;
+      if (error instanceof LayerCorruptError) return error;
       this.#fail(timeline, request, error);
     }
     return undefined;

@@ -21,7 +21,7 @@ import { WalReader } from '../../postgres/wal/reader.ts';
 import { deltaRuns } from '../upkeep/compaction-plan.ts';
 import type { LayerRun } from '../upkeep/compaction-plan.ts';
 import { Ingest } from '../ingest/ingest.ts';
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import { checkLayer } from '../layers/check-layer.ts';
 import { syncDirectory } from '../../base/disk/durable-file.ts';
 import { layerPath } from '../layers/layer-format.ts';
@@ -54,12 +54,12 @@ export interface WalPiece {
 
 const REPAIR_TIMEOUT_MS = 30 * 60_000;
 /** How long a failed repair is remembered before the layer is tried again. */
-const FAILURE_KEPT_MS = 60_000;
+const FAILURE_CACHE_MS = 60_000;
 /**
  * The shorter retry delay after a transient failure of the object store, a safekeeper or the disk. The timeline's
  * ingest may be waiting for the next attempt.
  */
-const TRANSIENT_FAILURE_KEPT_MS = 1_000;
+const TRANSIENT_FAILURE_CACHE_MS = 1_000;
 
 export class Repairs {
   readonly #options: RepairsOptions;
@@ -73,7 +73,7 @@ export class Repairs {
   }
 
   /** Resolves when the layer has been restored. Rejects with the reason if it cannot be. */
-  repair(damage: LayerDamagedError): Promise<void> {
+  repair(damage: LayerCorruptError): Promise<void> {
     const { file } = damage;
     let repair = this.#repairs.get(file);
     if (repair === undefined) {
@@ -82,7 +82,7 @@ export class Repairs {
       repair.then(
         () => this.#repairs.delete(file),
         (error: unknown) => {
-          const keptMs = isTransient(error) ? TRANSIENT_FAILURE_KEPT_MS : FAILURE_KEPT_MS;
+          const keptMs = isTransient(error) ? TRANSIENT_FAILURE_CACHE_MS : FAILURE_CACHE_MS;
           setTimeout(() => this.#repairs.delete(file), keptMs).unref();
         },
       );
@@ -96,7 +96,7 @@ export class Repairs {
   }
 
   /** Like `repair`, but uses only the object store and always downloads the whole layer. */
-  async fetch(damage: LayerDamagedError): Promise<void> {
+  async fetch(damage: LayerCorruptError): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(damage.file)));
     if (!(await this.#fetch(timeline, damage, fetchWhole))) throw damage;
   }
@@ -105,7 +105,7 @@ export class Repairs {
    * Returns true if the store supplied the layer. Rejects if an absent layer's download fails transiently, because the
    * store should have it and a rebuild is unnecessary.
    */
-  async #fetch(timeline: Timeline, damage: LayerDamagedError, how: typeof fetchWanted): Promise<boolean> {
+  async #fetch(timeline: Timeline, damage: LayerCorruptError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
     if (layer === undefined) return true; // A layer that has already been replaced needs no download.
     const { log } = this.#options;
@@ -126,7 +126,7 @@ export class Repairs {
     return true;
   }
 
-  async #repair(damage: LayerDamagedError): Promise<void> {
+  async #repair(damage: LayerCorruptError): Promise<void> {
     const { timelines, log } = this.#options;
     const { file } = damage;
     const timeline = timelines.get(basename(dirname(file)));
@@ -179,7 +179,7 @@ export class Repairs {
         await this.#rebuild(last, fetchOnce, signal);
         files.pop();
       } catch (error) {
-        if (!(error instanceof LayerDamagedError)) throw error;
+        if (!(error instanceof LayerCorruptError)) throw error;
         if (await fetchOnce(error)) continue;
         if (files.includes(error.file)) throw error;
         files.push(error.file);
@@ -227,7 +227,7 @@ export class Repairs {
     fetchOnce: FetchOnce,
     signal: AbortSignal,
   ): Promise<void> {
-    const repair = async (damage: LayerDamagedError): Promise<void> => {
+    const repair = async (damage: LayerCorruptError): Promise<void> => {
       if (!(await fetchOnce(damage))) throw damage;
     };
     const reader = new WalReader(shadow.lastRecordLsn, timeline.pgVersion);
@@ -253,7 +253,7 @@ export class Repairs {
 }
 
 /** Downloads a layer, at most once per file. Returns true if the object store had it. */
-type FetchOnce = (damage: LayerDamagedError) => Promise<boolean>;
+type FetchOnce = (damage: LayerCorruptError) => Promise<boolean>;
 
 /** Durably moves the shadow's layers into the timeline's directory, under a new revision. */
 async function takeOver(

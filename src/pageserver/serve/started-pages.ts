@@ -15,7 +15,7 @@ import { PAGES_PER_SLRU_SEGMENT, slruSegmentPath } from '../ingest/slru.ts';
 import { SLRU } from '../key.ts';
 import { MULTIXACT_MEMBERS_PER_PAGE, multixactOffsetsPerPage, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
 
-function startedPages(
+function startupPages(
   { nextXid, nextMulti, nextMultiOffset }: CheckPoint,
   version: PgVersion,
 ): readonly (readonly [slru: number, page: number])[] {
@@ -31,18 +31,18 @@ function segmentOf([slru, page]: readonly [slru: number, page: number], version:
 }
 
 /** Returns the paths of the SLRU segments that Postgres reads at startup. */
-export function startedSegments(checkPoint: CheckPoint, version: PgVersion): ReadonlySet<string> {
-  return new Set(startedPages(checkPoint, version).map((started) => segmentOf(started, version)));
+export function startupSegments(checkPoint: CheckPoint, version: PgVersion): ReadonlySet<string> {
+  return new Set(startupPages(checkPoint, version).map((started) => segmentOf(started, version)));
 }
 
 /** Returns `files`, extended with zero pages so that they include the pages of the checkpoint's next IDs. */
-export function withStartedPages(
+export function withStartupPages(
   files: readonly BasebackupFile[],
   checkPoint: CheckPoint,
   version: PgVersion,
 ): BasebackupFile[] {
   const byPath = new Map(files.map((file) => [file.path, file]));
-  for (const started of startedPages(checkPoint, version)) {
+  for (const started of startupPages(checkPoint, version)) {
     const [, page] = started;
     const path = segmentOf(started, version);
     const there = byPath.get(path)?.bytes ?? Buffer.alloc(0);

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { layerFileName } from '../layers/layer-format.ts';
-import { KEPT_INDEX_NAME } from '../remote/kept-index.ts';
+import { CACHED_INDEX_NAME } from '../remote/kept-index.ts';
 import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
@@ -20,7 +20,7 @@ export function isTimelineId(text: string): boolean {
   return ID.test(text);
 }
 
-export interface TimelineFolders {
+export interface TimelineDirectories {
   /** The intact timelines, by timeline ID. */
   readonly indexes: ReadonlyMap<string, FoundTimeline>;
   /** The directories of deleted timelines, which the caller must remove. */
@@ -38,7 +38,7 @@ export interface FoundTimeline {
 /**
  * Scans the directories under `parent`. `only` restricts the scan to some timelines, because the others may be in use.
  */
-export function findTimelineFolders(parent: string, only?: readonly string[]): TimelineFolders {
+export function findTimelineDirectories(parent: string, only?: readonly string[]): TimelineDirectories {
   const indexes = new Map<string, FoundTimeline>();
   const deleted: string[] = [];
   const broken = new Map<string, string>();
@@ -72,6 +72,6 @@ export function findTimelineFolders(parent: string, only?: readonly string[]): T
 }
 
 function removeUnnamed(directory: string, names: readonly string[], index: TimelineIndex): void {
-  const named = new Set([TIMELINE_INDEX_NAME, KEPT_INDEX_NAME, ...index.layers.map(layerFileName)]);
+  const named = new Set([TIMELINE_INDEX_NAME, CACHED_INDEX_NAME, ...index.layers.map(layerFileName)]);
   for (const name of names) if (!named.has(name)) rmSync(join(directory, name), { force: true });
 }

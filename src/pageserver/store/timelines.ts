@@ -26,20 +26,20 @@ import type { Compactor } from '../upkeep/compactor.ts';
 import { GarbageCollection } from '../upkeep/garbage-collection.ts';
 import { ImportTarget } from './import-target.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
-import type { LayerDamagedError } from '../layers/block.ts';
+import type { LayerCorruptError } from '../layers/block.ts';
 import { LayerCache } from '../layers/layer-file.ts';
 import { freeArenas } from '../layers/arena.ts';
 import { PageCache } from '../timeline/page-cache.ts';
 import { HistoryReader } from '../timeline/read.ts';
 import type { Replay } from '../timeline/read.ts';
 import { LEASE_MS, Leases } from '../timeline/retention.ts';
-import { RetentionWindows } from '../upkeep/retention-windows.ts';
+import { RetentionPeriods } from '../upkeep/retention-windows.ts';
 import type { OnStep } from '../step.ts';
 import { Timeline } from '../timeline/timeline.ts';
 import type { TimelineOptions } from '../timeline/timeline.ts';
 import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
-import { findTimelineFolders, isTimelineId, SHADOW_SUFFIX } from './timeline-folders.ts';
-import type { FoundTimeline, TimelineFolders } from './timeline-folders.ts';
+import { findTimelineDirectories, isTimelineId, SHADOW_SUFFIX } from './timeline-folders.ts';
+import type { FoundTimeline, TimelineDirectories } from './timeline-folders.ts';
 import { encodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 import type { Remote, Remotes } from '../remote/remote.ts';
@@ -105,7 +105,7 @@ export interface TimelinesOptions {
   /** Replaces corrupt local indexes of these timelines from the object store, where possible. */
   readonly takeDamaged?: (timelineIds: readonly string[]) => Promise<void>;
   /** Called when a compaction finds a corrupt layer. Must resolve once the layer is repaired. */
-  readonly repair?: (damage: LayerDamagedError) => Promise<void>;
+  readonly repair?: (damage: LayerCorruptError) => Promise<void>;
   readonly onStep?: OnStep;
 }
 
@@ -160,7 +160,7 @@ export class Timelines {
   readonly #compactor: Compactor;
   readonly compaction: Compaction;
   readonly garbage: GarbageCollection;
-  readonly retention: RetentionWindows;
+  readonly retention: RetentionPeriods;
   readonly #remote: Remotes | undefined;
   /** Restores a corrupt or missing layer. It always fails until the owner installs an implementation. */
   repair: Repair = (damage) => Promise.reject(damage);
@@ -221,7 +221,7 @@ export class Timelines {
       repair: (damage) => this.repair(damage),
       collectBytesMin: limits.collectBytesMin,
     });
-    this.retention = new RetentionWindows(join(dataDir, 'retention'), options.log);
+    this.retention = new RetentionPeriods(join(dataDir, 'retention'), options.log);
   }
 
   /**
@@ -230,11 +230,11 @@ export class Timelines {
    */
   static async open(dataDir: string, options: TimelinesOptions): Promise<Timelines> {
     const timelines = new Timelines(dataDir, options);
-    let folders = findTimelineFolders(timelines.#directory);
+    let folders = findTimelineDirectories(timelines.#directory);
     const wanted = new Set([...folders.broken.keys(), ...missingAncestors(folders)]);
     if (options.takeDamaged !== undefined && wanted.size > 0) {
       await options.takeDamaged([...wanted]);
-      folders = findTimelineFolders(timelines.#directory);
+      folders = findTimelineDirectories(timelines.#directory);
     }
     for (const directory of folders.deleted) await removeTimelineDirectory(directory);
     timelines.load(folders, options.brokenInStore);
@@ -242,14 +242,14 @@ export class Timelines {
   }
 
   /** Adds timelines whose ancestors are among them or are already loaded. Returns those that are intact. */
-  load({ indexes, broken }: TimelineFolders, brokenInStore: ReadonlyMap<string, string> = new Map()): Timeline[] {
+  load({ indexes, broken }: TimelineDirectories, brokenInStore: ReadonlyMap<string, string> = new Map()): Timeline[] {
     for (const timelineId of indexes.keys()) this.#broken.delete(timelineId);
-    for (const [timelineId, reason] of [...broken, ...brokenInStore]) this.#breaks(timelineId, reason);
+    for (const [timelineId, reason] of [...broken, ...brokenInStore]) this.#markBroken(timelineId, reason);
     // Mark a missing ancestor as broken. Otherwise a new timeline with that ID (templates have fixed IDs) would be
     // mistaken for the ancestor.
     for (const timelineId of missingAncestors({ indexes, broken })) {
       if (this.#timelines.has(timelineId)) continue;
-      this.#breaks(
+      this.#markBroken(
         timelineId,
         `timeline ${timelineId} is missing from both the local disk and the object store, ` +
           'but other timelines branch from it',
@@ -714,7 +714,7 @@ export class Timelines {
         const missing = id;
         for (const { index } of path) {
           const child = index.timelineId;
-          this.#breaks(child, `timeline ${child} cannot be read: its ancestor ${missing} is corrupt or missing`);
+          this.#markBroken(child, `timeline ${child} cannot be read: its ancestor ${missing} is corrupt or missing`);
         }
         return;
       }
@@ -729,14 +729,14 @@ export class Timelines {
     }
   }
 
-  #breaks(timelineId: string, reason: string): void {
+  #markBroken(timelineId: string, reason: string): void {
     if (this.#broken.has(timelineId)) return;
     this.#broken.set(timelineId, reason);
     this.#log.error({ timelineId, reason }, 'could not load timeline');
   }
 }
 
-export function missingAncestors({ indexes, broken }: Pick<TimelineFolders, 'indexes' | 'broken'>): Set<string> {
+export function missingAncestors({ indexes, broken }: Pick<TimelineDirectories, 'indexes' | 'broken'>): Set<string> {
   const ancestors = Array.from(indexes.values(), ({ index }) => index.ancestor?.timelineId);
   return new Set(ancestors.filter((id) => id !== undefined && !indexes.has(id) && !broken.has(id)) as string[]);
 }

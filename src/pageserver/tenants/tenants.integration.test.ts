@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { IMPORTED, putsOf, RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
-import { farStore, silent } from '../../../test/pageserver/node.ts';
+import { remoteStore, silent } from '../../../test/pageserver/node.ts';
 import type { Attachment } from '../../api/cluster/attachments.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
@@ -14,7 +14,7 @@ import { feedbackOf, WalReceiver } from '../ingest/wal-receiver.ts';
 import { INDEXES_PREFIX, LAYERS_PREFIX } from '../remote/object-names.ts';
 import { Repairs } from '../serve/repair.ts';
 import { Timelines } from '../store/timelines.ts';
-import { readWhole } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/whole-reads.ts';
 import { TenantRemotes } from './tenant-remotes.ts';
 import { Tenants } from './tenants.ts';
 
@@ -54,13 +54,13 @@ describe('a project that moves between pageservers', () => {
   async function assertWhole({ timelines }: typeof first): Promise<void> {
     for (const [key, image] of IMPORTED) {
       const read = () => timelines.get(TIMELINE).getImage(key, START_LSN);
-      assert.deepEqual(await readWhole(read, timelines.repair), image);
+      assert.deepEqual(await readWithRepair(read, timelines.repair), image);
     }
   }
 
   beforeEach(async () => {
     root = mkdtempSync(join(tmpdir(), 'strata-tenants-'));
-    store = farStore(await FileSystemStore.open(join(root, 'store')));
+    store = remoteStore(await FileSystemStore.open(join(root, 'store')));
     latest = 0;
     [first, second] = [start('first'), start('second')];
     attachment = await attach(first);

@@ -22,12 +22,12 @@ import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import { adoptIndexes } from '../remote/first-look.ts';
-import { readKeptIndex } from '../remote/kept-index.ts';
+import { readCachedIndex } from '../remote/kept-index.ts';
 import { compareIndexes, type IndexName } from '../remote/object-names.ts';
 import { restoreAtStart } from '../remote/restore.ts';
 import { indexesInStore, listIndexes, newestIndex } from '../remote/timeline-objects.ts';
 import type { Repairs } from '../serve/repair.ts';
-import { findTimelineFolders, isTimelineId } from '../store/timeline-folders.ts';
+import { findTimelineDirectories, isTimelineId } from '../store/timeline-folders.ts';
 import { missingAncestors, type Timelines } from '../store/timelines.ts';
 import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
 import { prepareHandover, warmUp } from './handover.ts';
@@ -76,7 +76,7 @@ export class Tenants implements TenantService {
   constructor(options: TenantsOptions) {
     this.#options = options;
     this.#directory = join(options.dataDir, 'timelines');
-    const found = Array.from(findTimelineFolders(this.#directory).indexes.values(), ({ index }) => index);
+    const found = Array.from(findTimelineDirectories(this.#directory).indexes.values(), ({ index }) => index);
     for (const [tenantId, indexes] of Map.groupBy(found, (index) => index.tenantId)) {
       if (tenantId !== TEMPLATE_TENANT_ID)
         this.#onDisk.set(
@@ -188,7 +188,7 @@ export class Tenants implements TenantService {
   async #lostByStore(tenantId: string): Promise<string[]> {
     const stored = await listIndexes(this.#options.store, tenantId);
     return (this.#onDisk.get(tenantId) ?? []).filter((timelineId) => {
-      const kept = readKeptIndex(join(this.#directory, timelineId));
+      const kept = readCachedIndex(join(this.#directory, timelineId));
       const newest = stored.get(timelineId)?.at(-1);
       return kept !== undefined && (newest === undefined || compareIndexes(kept, newest) > 0);
     });
@@ -226,7 +226,7 @@ export class Tenants implements TenantService {
   async #adopt(newest: readonly IndexName[], timelineIds: readonly string[]) {
     const broken = new Map<string, string>();
     await adoptIndexes({ ...this.#options, trustsKnownLayers: true }, newest, broken);
-    return { folders: findTimelineFolders(this.#directory, timelineIds), broken };
+    return { folders: findTimelineDirectories(this.#directory, timelineIds), broken };
   }
 
   /** Loads any of the given timelines that are templates. Templates are never unloaded. */

@@ -24,7 +24,7 @@ const GROUP_SIZES = [256, 64, 16, 4];
 /** An ancestor or group with more keys than this gets no filter, and is always searched. */
 const KEYS_MAX = 200_000;
 const ENTRY_BYTES_MIN = 32;
-const FILTERS_KEPT_MAX = 64;
+const CACHED_FILTERS_MAX = 64;
 const NO_GROUPS: LineageStep['groups'] = [];
 
 export interface Ancestor {
@@ -99,7 +99,7 @@ function filterOf(members: readonly Ancestor[], size: number): KeyFilter | undef
   if (known !== undefined) return known;
   const filter = makeFilter(members);
   if (filter === undefined) return undefined;
-  if (filters === undefined || filters.size >= FILTERS_KEPT_MAX) made.set(history, (filters = new Map()));
+  if (filters === undefined || filters.size >= CACHED_FILTERS_MAX) made.set(history, (filters = new Map()));
   filters.set(id, filter);
   return filter;
 }

@@ -83,7 +83,7 @@ interface KnownSize extends RelationFork {
 }
 
 /** A page is cached if at least this many values were needed to build it. */
-const KEPT_CHANGES_MIN = 8;
+const CACHED_CHANGES_MIN = 8;
 /** The fewest pages in one request that can count as a scan. */
 const SCAN_COUNT_MIN = 16;
 
@@ -224,7 +224,7 @@ export class HistoryReader {
       this.#blocks.recycle(isScan);
       this.#find(lineage, key, lsn, chain);
       buildPage(page, chain, this.#base, this.#replay, versions);
-      if (chain.length >= KEPT_CHANGES_MIN) this.#keep(key, Buffer.from(page));
+      if (chain.length >= CACHED_CHANGES_MIN) this.#keep(key, Buffer.from(page));
     }
     out.fill(0, at, offset + count * BLOCK_SIZE);
   }

@@ -3,10 +3,10 @@
  * retries the read until it succeeds.
  */
 
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 
 /** Restores a layer. Rejects with the reason if that is impossible. */
-export type Repair = (damage: LayerDamagedError) => Promise<void>;
+export type Repair = (damage: LayerCorruptError) => Promise<void>;
 
 /** The most corrupt layers that one read may repair. */
 const REPAIRS_MAX = 16;
@@ -20,13 +20,13 @@ const FETCHES_MAX = 100_000;
  * Runs `read`, restoring layers as needed. Throws the errors of `read`, the corruption error if a repair fails, or the
  * store's error if a download fails.
  */
-export async function readWhole<T>(read: () => T | Promise<T>, repair: Repair): Promise<T> {
+export async function readWithRepair<T>(read: () => T | Promise<T>, repair: Repair): Promise<T> {
   const bound = new RepairBound(repair);
   for (;;) {
     try {
       return await read();
     } catch (error) {
-      if (!(error instanceof LayerDamagedError)) throw error;
+      if (!(error instanceof LayerCorruptError)) throw error;
       await bound.repair(error);
     }
   }
@@ -42,7 +42,7 @@ export class RepairBound {
     this.#repair = repair;
   }
 
-  async repair(damage: LayerDamagedError): Promise<void> {
+  async repair(damage: LayerCorruptError): Promise<void> {
     const isAbsent = damage instanceof LayerAbsentError;
     if (isAbsent ? ++this.#fetchCount > FETCHES_MAX : ++this.#repairCount > REPAIRS_MAX) throw damage;
     await this.#repair(damage).catch((error: unknown) => {

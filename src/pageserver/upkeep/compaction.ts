@@ -23,7 +23,7 @@ import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import { MergeCancelled } from './merge.ts';
 import type { MergeJob, Retention } from './merge.ts';
 import type { OnStep } from '../step.ts';
@@ -41,7 +41,7 @@ export interface CompactionOptions {
   /** Downloads a layer that is not on disk. */
   readonly fetch: Repair;
   /** Repairs a corrupt layer that a merge has found. */
-  readonly repair?: (damage: LayerDamagedError) => Promise<void>;
+  readonly repair?: (damage: LayerCorruptError) => Promise<void>;
   readonly onStep?: OnStep;
   /** The input size above which a merge counts as large. */
   readonly largeBytes: number;
@@ -196,7 +196,7 @@ export class Compaction {
     try {
       await timeline.inBackground(work, () => Atomics.store(cancel, 0, 1));
     } catch (error) {
-      if (error instanceof LayerDamagedError) this.#repair(timeline, error);
+      if (error instanceof LayerCorruptError) this.#repair(timeline, error);
       throw error;
     }
   }
@@ -207,7 +207,7 @@ export class Compaction {
   }
 
   /** Starts a repair without awaiting it, because it is queued behind this merge. The merge is retried afterwards. */
-  #repair(timeline: Timeline, damage: LayerDamagedError): void {
+  #repair(timeline: Timeline, damage: LayerCorruptError): void {
     this.#options.repair?.(damage).then(
       () => this.request(timeline),
       () => {}, // The repair has already logged its error.

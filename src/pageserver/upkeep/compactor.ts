@@ -7,7 +7,7 @@
  */
 
 import { Worker } from 'node:worker_threads';
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import { MergeCancelled, mergeLayers } from './merge.ts';
 import type { MergeJob } from './merge.ts';
@@ -102,6 +102,6 @@ export class ThreadCompactor implements Compactor {
 function errorOf(reply: Exclude<MergeReply, { kind: 'merged' }>): Error {
   if (reply.kind === 'cancelled') return new MergeCancelled('compaction was cancelled');
   if (reply.kind === 'absent') return new LayerAbsentError(reply.file);
-  if (reply.kind === 'damaged') return new LayerDamagedError(reply.file, reply.offset, reply.reason);
+  if (reply.kind === 'damaged') return new LayerCorruptError(reply.file, reply.offset, reply.reason);
   return new Error(reply.message);
 }

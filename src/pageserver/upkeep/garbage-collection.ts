@@ -26,7 +26,7 @@ import { compareKeys } from '../key.ts';
 import type { Retention } from './merge.ts';
 import type { Horizon } from '../timeline/retention.ts';
 import type { Timeline } from '../timeline/timeline.ts';
-import { readWhole } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 
 export interface GarbageCollectionOptions {
@@ -127,7 +127,7 @@ export class GarbageCollection {
     // Cap the time, because a clock that is set forward by mistake would destroy history.
     const nowMs = Math.min(now(), this.#startedAtMs + this.#elapsedMs + CLOCK_AHEAD_MAX_MS);
     const timeMs = nowMs - retentionMsOf(timeline);
-    const found = await readWhole(() => lsnAt(timeline, timeMs), repair);
+    const found = await readWithRepair(() => lsnAt(timeline, timeMs), repair);
     const lsn = Math.min(found ?? 0, timeline.diskConsistentLsn);
     await this.#moveHorizon(timeline, { lsn, timeMs });
     const { horizon } = timeline.index;
@@ -147,7 +147,7 @@ export class GarbageCollection {
     const { slotLsnsOf, repair } = this.#options;
     const isMoving = (): boolean => wanted.lsn > (timeline.horizon?.lsn ?? timeline.index.startLsn);
     if (isMoving() || timeline.horizon?.slotLsn !== undefined) {
-      const slotLsns = await readWhole(() => slotLsnsOf(timeline), repair);
+      const slotLsns = await readWithRepair(() => slotLsnsOf(timeline), repair);
       const before = timeline.horizon;
       const { lsn, timeMs } = isMoving() ? wanted : before!;
       // WAL is removed in whole segments. A replication slot that needs WAL before the oldest retained segment is

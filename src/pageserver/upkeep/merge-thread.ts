@@ -2,7 +2,7 @@
 
 import { parentPort } from 'node:worker_threads';
 import type { MergeAnswer, MergeReply, MergeRequest } from './compactor.ts';
-import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
+import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import { MergeCancelled, mergeLayers } from './merge.ts';
 import { replayValue } from '../timeline/replay.ts';
 
@@ -12,7 +12,7 @@ parentPort?.on('message', ({ id, job }: MergeRequest) => {
     .catch((error: unknown): MergeReply => {
       if (error instanceof MergeCancelled) return { kind: 'cancelled' };
       if (error instanceof LayerAbsentError) return { kind: 'absent', file: error.file };
-      if (error instanceof LayerDamagedError) {
+      if (error instanceof LayerCorruptError) {
         return { kind: 'damaged', file: error.file, offset: error.offset, reason: error.reason };
       }
       return { kind: 'failed', message: error instanceof Error ? error.message : String(error) };

@@ -27,7 +27,7 @@ import { bucketOfChunkKey, walIndexBucket, walIndexChunkKey } from '../timeline/
 import { compareKeys, KEY_KIND, relationSizeKey } from '../key.ts';
 import type { Key } from '../key.ts';
 import { LayerAbsentError } from '../layers/block.ts';
-import { LayerDamagedError } from '../layers/block.ts';
+import { LayerCorruptError } from '../layers/block.ts';
 import type { Memory } from '../layers/block.ts';
 import { LayerCache, LayerFile } from '../layers/layer-file.ts';
 import type { KeyEntries, LayerEntry } from '../layers/layer-section.ts';
@@ -249,7 +249,7 @@ class Merge {
     try {
       image = this.read(key, last.lsn);
     } catch (error) {
-      if (error instanceof LayerDamagedError) throw error;
+      if (error instanceof LayerCorruptError) throw error;
       return kept; // If the page cannot be built, keep its records. A read of it then reports the error.
     }
     if (image === undefined) return kept;

@@ -17,7 +17,7 @@ import { checkRetentionMs } from '../timeline/retention.ts';
 
 const HEAD = /^strata-retention 1 ([0-9a-f]{8})\n/;
 
-export class RetentionWindows {
+export class RetentionPeriods {
   readonly #file: string;
   readonly #windows: Map<string, number>;
 

@@ -2,7 +2,7 @@
  * Tracks the boundaries of a server's messages, to know whether the data read so far ends with a whole message. A
  * message is a type byte, a four-byte length that includes itself, and the body.
  */
-export class MessageBorder {
+export class MessageBoundary {
   readonly #header = Buffer.alloc(5);
   #headerLength = 0;
   #left = 0;

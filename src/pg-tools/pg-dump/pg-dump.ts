@@ -11,7 +11,7 @@ import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 import { lendSession } from './lent-session.ts';
 import type { PgDumpProgram } from './programs.ts';
 
-const COMPLAINTS_MAX = 4_000;
+const STDERR_MAX = 4_000;
 
 export interface DumpRequest {
   readonly program: PgDumpProgram;
@@ -40,7 +40,7 @@ export async function* runPgDump(request: DumpRequest): AsyncGenerator<Buffer> {
   let complaints = '';
   child.stderr?.setEncoding('utf8').on('data', (text: string) => {
     if (request.onMessage !== undefined) request.onMessage(text);
-    else complaints = (complaints + text).slice(-COMPLAINTS_MAX);
+    else complaints = (complaints + text).slice(-STDERR_MAX);
   });
   const exited = new Promise<string>((resolve) => {
     child.once('error', (error) => resolve(error.message));
@@ -86,11 +86,11 @@ async function start(
       });
   };
   return program.path === undefined
-    ? startOwn(options, session, serve)
+    ? startBundled(options, session, serve)
     : startInstalled(program.path, options, session, serve);
 }
 
-function startOwn(
+function startBundled(
   options: readonly string[],
   { database, environment }: LentSession,
   serve: (socket: Duplex) => void,

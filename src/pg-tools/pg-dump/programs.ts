@@ -15,9 +15,9 @@ export interface PgDumpProgram {
 }
 
 /** The bundled pg_dump. */
-export const OWN: PgDumpProgram = { major: 19 };
+export const BUNDLED: PgDumpProgram = { major: 19 };
 /** The directories in which distributions and installers put each Postgres version. */
-const VERSION_FOLDERS = [
+const VERSION_DIRECTORIES = [
   { parent: '/usr/lib/postgresql', name: /^\d+$/ }, // Debian
   { parent: '/usr', name: /^pgsql-\d+$/ }, // Red Hat
   { parent: '/usr/libexec', name: /^postgresql\d+$/ }, // Alpine
@@ -35,7 +35,7 @@ export async function findPgDump(
   path: string | undefined,
   serverMajor: number,
 ): Promise<PgDumpProgram> {
-  return choosePgDump(await installedPgDumps(named, path), serverMajor, named === undefined ? OWN : undefined);
+  return choosePgDump(await installedPgDumps(named, path), serverMajor, named === undefined ? BUNDLED : undefined);
 }
 
 /**
@@ -71,7 +71,7 @@ export async function installedPgDumps(
     if (program !== undefined) return [program];
     throw new CliError(`invalid --pg-dump ${named}: expected the path of pg_dump or of its directory`, 2);
   }
-  const folders = VERSION_FOLDERS.flatMap(({ parent, name }) =>
+  const folders = VERSION_DIRECTORIES.flatMap(({ parent, name }) =>
     existsSync(parent)
       ? readdirSync(parent)
           .filter((each) => name.test(each))

@@ -10,7 +10,7 @@
 import { randomFillSync } from 'node:crypto';
 import { readFileSync, readSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
-import { MessageBorder } from './message-border.ts';
+import { MessageBoundary } from './message-border.ts';
 
 const SESSION = 3;
 const RANDOM = 4;
@@ -59,7 +59,7 @@ const LONG_JUMP = Symbol('longjmp');
 const memory = new WebAssembly.Memory({ initial: 1024, maximum: 32_768 });
 const output = Buffer.alloc(OUTPUT_SIZE);
 let outputLength = 0;
-const border = new MessageBorder();
+const border = new MessageBoundary();
 let hasPaused = false;
 const module = new WebAssembly.Module(readFileSync(join(import.meta.dirname, 'pg_dump.wasm')));
 const program = new WebAssembly.Instance(module, importsOf(module)).exports as unknown as Program;

@@ -9,7 +9,7 @@ import { type ConnectionParameters, parameterOfVariable, readParameters } from '
 import { CliError } from '../../base/cli-error.ts';
 
 /** The default socket directories of distribution packages and of Postgres' own builds. */
-const SOCKET_FOLDERS = ['/var/run/postgresql', '/tmp'];
+const SOCKET_DIRECTORIES = ['/var/run/postgresql', '/tmp'];
 
 /**
  * Returns `given` with the defaults applied. The result has a host, a port and a user, but a database only if one was
@@ -30,7 +30,7 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
   if (given['host'] !== undefined && given['hostaddr'] === undefined) delete all['hostaddr'];
   all['port'] ??= '5432';
   const { port } = all;
-  const folder = SOCKET_FOLDERS.find((each) => existsSync(join(each, `.s.PGSQL.${port}`)));
+  const folder = SOCKET_DIRECTORIES.find((each) => existsSync(join(each, `.s.PGSQL.${port}`)));
   all['host'] ??= all['hostaddr'] ?? folder ?? 'localhost';
   all['user'] ??= userInfo().username;
   return all;

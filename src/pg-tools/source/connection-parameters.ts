@@ -36,7 +36,7 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
  * Parameters that are ignored. They configure an application's connection handling or search path, or something that
  * the import sets itself.
  */
-const WITHOUT_MEANING = new Set(
+const IGNORED_PARAMETERS = new Set(
   words(
     // Parameters of libpq.
     'fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout ' +
@@ -125,7 +125,7 @@ function meaningOf(name: string): string | undefined {
   if (own !== undefined) return own;
   if (Object.hasOwn(OTHER_NAMES, wanted)) return OTHER_NAMES[wanted];
   if (/^(?:sslmode|ssl|sslaccept|sslidentity|targetservertype)$/.test(wanted)) return wanted;
-  return WITHOUT_MEANING.has(wanted) ? 'nothing' : undefined;
+  return IGNORED_PARAMETERS.has(wanted) ? 'nothing' : undefined;
 }
 
 /** Rejects Prisma's `sslidentity`, a file with both the certificate and the key. libpq needs them as two files. */

@@ -18,7 +18,7 @@ import type { ConnectionParameters } from './connection-parameters.ts';
 import { NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
 
 /** The parameters that only libpq supports, each with the values that need no such support. */
-const ONLY_HERE: Readonly<Record<string, RegExp>> = {
+const LIBPQ_ONLY_PARAMETERS: Readonly<Record<string, RegExp>> = {
   ...{ require_auth: /^$/, requirepeer: /^$/, sslcrldir: /^$/, scram_client_key: /^$/, scram_server_key: /^$/ },
   ...{ gssencmode: /^(?:|disable|allow|prefer)$/, sslcertmode: /^(?:|disable|allow)$/ },
   ...{ sslsni: /^(?:|1)$/, min_protocol_version: /^(?:|3\.0)$/ },
@@ -29,7 +29,7 @@ const SERVICE = 'source';
 
 /** Returns the first parameter whose value only libpq supports, if any. */
 export function parameterForLibpq(parameters: ConnectionParameters): string | undefined {
-  return Object.keys(ONLY_HERE).find((name) => !ONLY_HERE[name]!.test(parameters[name] ?? ''));
+  return Object.keys(LIBPQ_ONLY_PARAMETERS).find((name) => !LIBPQ_ONLY_PARAMETERS[name]!.test(parameters[name] ?? ''));
 }
 
 /**

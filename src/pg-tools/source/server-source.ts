@@ -7,7 +7,13 @@ import { withDefaults } from './connection-defaults.ts';
 import type { ConnectionParameters } from './connection-parameters.ts';
 import { readConnectionString } from './connection-string.ts';
 import { openLibpq, parameterForLibpq } from './libpq.ts';
-import { INSTALL_LIBPQ, LibpqWanted, NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
+import {
+  INSTALL_LIBPQ,
+  LibpqRequired,
+  NoSuchDatabase,
+  type SourceAccess,
+  type SourceOptions,
+} from './source-access.ts';
 import { openSessions } from './source-session.ts';
 
 interface SourceAnswer {
@@ -48,12 +54,12 @@ const DATABASES_QUERY = `
 export async function openServerSource(from: string, options: SourceOptions): Promise<ImportSource> {
   const parameters = withDefaults(readConnectionString(from), options.environment);
   const parameter = parameterForLibpq(parameters);
-  let failure: unknown = new LibpqWanted(`${parameter} in the connection string ${INSTALL_LIBPQ}`);
+  let failure: unknown = new LibpqRequired(`${parameter} in the connection string ${INSTALL_LIBPQ}`);
   if (parameter === undefined) {
     try {
       return await readServer(parameters, openSessions(parameters, options));
     } catch (error) {
-      if (!(error instanceof LibpqWanted)) throw error;
+      if (!(error instanceof LibpqRequired)) throw error;
       failure = error;
     }
   }

@@ -23,7 +23,7 @@ export interface SourceOptions {
 export class NoSuchDatabase extends CliError {}
 
 /** Thrown when the `pg` package cannot connect but libpq might. */
-export class LibpqWanted extends CliError {}
+export class LibpqRequired extends CliError {}
 
 export const INSTALL_LIBPQ =
   'requires psql and pg_dump, which were not found: install them (Debian: "apt install postgresql-client"), ' +

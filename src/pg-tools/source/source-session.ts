@@ -15,7 +15,13 @@ import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { runPgDump } from '../pg-dump/pg-dump.ts';
 import { findPgDump } from '../pg-dump/programs.ts';
 import { type ClientConnection, connectionOf } from '../raw-query.ts';
-import { INSTALL_LIBPQ, LibpqWanted, NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
+import {
+  INSTALL_LIBPQ,
+  LibpqRequired,
+  NoSuchDatabase,
+  type SourceAccess,
+  type SourceOptions,
+} from './source-access.ts';
 
 /**
  * The dump can take long and must write nothing. `lc_monetary` is fixed because a money value such as `1.234,50` means
@@ -24,7 +30,7 @@ import { INSTALL_LIBPQ, LibpqWanted, NoSuchDatabase, type SourceAccess, type Sou
 const SETTINGS = `SET statement_timeout = 0; SET default_transaction_read_only = on; SET lc_monetary = 'C'`;
 const CONNECT_TIMEOUT_MS = 30_000;
 /** The SQLSTATE for a connection that the server does not authorize. It may accept one with, or without, TLS. */
-const NOT_LET_IN = '28000';
+const NOT_AUTHORIZED = '28000';
 const NO_DATABASE = '3D000';
 const NETWORK_ERROR = /^(?:ECONNREFUSED|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|EHOSTUNREACH|ENETUNREACH|ENOENT|EACCES)$/;
 const TLS_VERSIONS: readonly SecureVersion[] = ['TLSv1', 'TLSv1.1', 'TLSv1.2', 'TLSv1.3'];
@@ -87,13 +93,13 @@ export async function openSession(
 }
 
 function readError(error: unknown): CliError {
-  if (error instanceof LibpqWanted) return error;
+  if (error instanceof LibpqRequired) return error;
   const message = `could not read from the source server: ${connectionErrorMessage(error)}`;
   const { code } = error as { code?: string };
   if (error instanceof DatabaseError && code === NO_DATABASE) return new NoSuchDatabase(message, 1, { cause: error });
   // If the server did not authorize the connection, try libpq: the server may accept Kerberos, which only libpq
   // supports.
-  if (error instanceof DatabaseError && code === NOT_LET_IN) return new LibpqWanted(message, 1, { cause: error });
+  if (error instanceof DatabaseError && code === NOT_AUTHORIZED) return new LibpqRequired(message, 1, { cause: error });
   return new CliError(message, 1, { cause: error });
 }
 
@@ -128,7 +134,7 @@ async function connect(parameters: ConnectionParameters, server: Server, databas
     return await connectOnce(parameters, server, database, ways[0]);
   } catch (error) {
     const { code = '' } = error as { code?: string };
-    const isFinal = error instanceof DatabaseError ? code !== NOT_LET_IN : NETWORK_ERROR.test(code);
+    const isFinal = error instanceof DatabaseError ? code !== NOT_AUTHORIZED : NETWORK_ERROR.test(code);
     if (ways.length === 1 || isFinal || error instanceof CliError || error instanceof AggregateError) throw error;
     return connectOnce(parameters, server, database, ways[1]);
   }
@@ -181,7 +187,7 @@ async function connectOnce(
   } catch (error) {
     await client.end().catch(() => {});
     if (error instanceof Error && OTHER_AUTHENTICATION.test(error.message)) {
-      throw new LibpqWanted(`the server ${INSTALL_LIBPQ}`, 1, { cause: error });
+      throw new LibpqRequired(`the server ${INSTALL_LIBPQ}`, 1, { cause: error });
     }
     throw error;
   }

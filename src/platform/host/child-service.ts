@@ -50,7 +50,7 @@ const PING_INTERVAL_MS = 5_000;
 const METRICS_TIMEOUT_MS = 2_000;
 const MAX_UNANSWERED_PINGS = 6;
 /** Delay after a service reports SIGTERM. By then, the platform has seen its own signal if it got one. */
-const ASKED_GRACE_MS = 1_000;
+const SIGTERM_GRACE_MS = 1_000;
 const RESTART_DELAY_MIN_MS = 50;
 const RESTART_DELAY_MAX_MS = 5_000;
 /** The restart backoff is reset for a service that ran for this long. */
@@ -237,7 +237,7 @@ export class ChildService {
   #asked(child: ChildProcess): void {
     const timer = setTimeout(() => {
       if (this.#options.isPlatformStopping?.() !== true) child.stdin?.end();
-    }, ASKED_GRACE_MS);
+    }, SIGTERM_GRACE_MS);
     timer.unref();
   }
 

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { freePort } from '../../base/net/free-port.ts';
 import { listen } from '../../base/net/rpc.ts';
-import { keepSafekeeperPort, servicePorts } from './ports.ts';
+import { storeSafekeeperPort, servicePorts } from './ports.ts';
 
 test('service ports are stable, and are replaced only if in use or the file is unreadable', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-ports-'));
@@ -35,7 +35,7 @@ test('a safekeeper added at runtime keeps its port after a restart', async (cont
   context.after(() => rmSync(directory, { recursive: true }));
   const first = await servicePorts(directory, '127.0.0.1', 1);
   const port = await freePort('127.0.0.1');
-  keepSafekeeperPort(directory, 4, port);
+  storeSafekeeperPort(directory, 4, port);
   const { ports } = JSON.parse(readFileSync(join(directory, 'ports.json'), 'utf8')) as { ports: unknown };
   assert.deepEqual(ports, [first.rpcPort, first.pagePort, ...first.safekeeperPorts, null, null, port]);
   const second = await servicePorts(directory, '127.0.0.1', 4);

@@ -28,19 +28,19 @@ export async function servicePorts(
   safekeeperCount: number,
   reserved: readonly number[] = [],
 ): Promise<ServicePorts> {
-  const [rpcPort, pagePort, ...safekeeperPorts] = await keptPorts(dataDir, host, 2 + safekeeperCount, reserved);
+  const [rpcPort, pagePort, ...safekeeperPorts] = await stablePorts(dataDir, host, 2 + safekeeperCount, reserved);
   return { rpcPort: rpcPort!, pagePort: pagePort!, safekeeperPorts };
 }
 
 /** Returns `count` free ports, reusing those of the last call for this directory where possible. */
-export async function keptPorts(
+export async function stablePorts(
   directory: string,
   host: string,
   count: number,
   reserved: readonly number[] = [],
 ): Promise<number[]> {
   const path = join(directory, FILE_NAME);
-  const kept = readKept(path);
+  const kept = readStoredPorts(path);
   const servers: Server[] = [];
   const ports: number[] = [];
   try {
@@ -57,9 +57,9 @@ export async function keptPorts(
 }
 
 /** Stores the port of a safekeeper that is added at runtime, so that later starts reuse it. */
-export function keepSafekeeperPort(dataDir: string, nodeId: number, port: number): void {
+export function storeSafekeeperPort(dataDir: string, nodeId: number, port: number): void {
   const path = join(dataDir, FILE_NAME);
-  const ports = [...readKept(path)];
+  const ports = [...readStoredPorts(path)];
   ports[1 + nodeId] = port;
   writePorts(path, ports);
 }
@@ -84,7 +84,7 @@ async function listenAgain(
 }
 
 /** Reads the stored ports: the pageserver's RPC port, its page port, then one per safekeeper. */
-function readKept(path: string): readonly (number | undefined)[] {
+function readStoredPorts(path: string): readonly (number | undefined)[] {
   try {
     const { ports } = JSON.parse(readFileSync(path, 'utf8')) as { ports?: unknown };
     if (!Array.isArray(ports)) return [];

@@ -22,13 +22,13 @@ import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/proces
 import { type Certificates, openCertificates, withLocalNames } from '../../orchestration/host/certificates.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
-import { type ListenOptions, loopbackRefusal } from '../../proxy/listener.ts';
+import { type ListenOptions, loopbackListenError } from '../../proxy/listener.ts';
 import { assertOwnHost } from '../../orchestration/host/api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
   assertKind,
   assertNoClusterRole,
-  loadOrMakeSecrets,
+  loadOrCreateSecrets,
   openPlatformDirectory,
   type PlatformDirectory,
   type Secrets,
@@ -107,7 +107,7 @@ export async function prepareHost(
     () => {}, // Ignore a failure here, because the caller awaits `shim`.
   );
   cleanup.add(() => shimSettled); // Finish compiling before the directory's lock is released.
-  const secrets = loadOrMakeSecrets(directory, undefined, options.kind);
+  const secrets = loadOrCreateSecrets(directory, undefined, options.kind);
   const sharedMemoryDir = makeSharedMemoryDir(directory.path, secrets.platformSecret);
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
   const log = createLog({ name: 'platform', file: join(directory.logsDir, 'platform.log') });
@@ -147,7 +147,7 @@ async function chooseProxyPlace(
   log: Logger,
 ): Promise<Host['proxyPlace']> {
   const libraryDirs = [directory.path, directory.runDir];
-  const refusal = await loopbackRefusal(libraryDirs, pgPort);
+  const refusal = await loopbackListenError(libraryDirs, pgPort);
   if (refusal === undefined) return { host, libraryDirs };
   if (isInUse(refusal)) throw portRefused(pgPort, '--pg-port', refusal);
   log.warn(

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
 import { StrataError } from '../../base/errors.ts';
-import { connectAdmin, NO_PASSWORD, OWNER_RIGHTS } from '../../compute/admin/admin.ts';
+import { connectAdmin, NO_PASSWORD, OWNER_ROLE_OPTIONS } from '../../compute/admin/admin.ts';
 import type { BrokerHost, Database } from '../../library/broker/session.ts';
 import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { readSecrets, runDirectoryOf } from '../../orchestration/host/platform-directory.ts';
@@ -36,7 +36,7 @@ export function privateHost(dataDir: string, pgBinDir: string | undefined): Brok
       const admin = await connect(database);
       const statements = [
         `ALTER ROLE ${escapeIdentifier(new URL(database.url).username)} SUPERUSER`,
-        `CREATE ROLE ${DIFF_ROLE} ${OWNER_RIGHTS} PASSWORD ${escapeLiteral(NO_PASSWORD)}`,
+        `CREATE ROLE ${DIFF_ROLE} ${OWNER_ROLE_OPTIONS} PASSWORD ${escapeLiteral(NO_PASSWORD)}`,
       ];
       await admin.query(statements.join('; ')).finally(() => admin.end());
     },

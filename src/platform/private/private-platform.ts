@@ -6,14 +6,14 @@ import { API_KEY_FILE_NAME, DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/co
 import { StrataError } from '../../base/errors.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { packageVersion } from '../../base/process/package-version.ts';
-import { restWhenIdle } from '../../base/process/resting.ts';
+import { freeMemoryWhenIdle } from '../../base/process/resting.ts';
 import { FIRST_PROJECT_NAME } from '../../control/main.ts';
 import { type Api, HttpClient } from '../../library/broker/api.ts';
 import { Broker } from '../../library/broker/broker.ts';
 import { provideProject } from '../../library/broker/project.ts';
 import type { Session } from '../../library/broker/session.ts';
 import { type JoinRequest, PROTOCOL_VERSION, SESSIONS_DIRECTORY } from '../../library/session-socket.ts';
-import { keptPorts } from '../host/ports.ts';
+import { stablePorts } from '../host/ports.ts';
 import { startPlatform } from '../platform.ts';
 import { privateHost } from './private-host.ts';
 import { removeTombstones } from './tombstones.ts';
@@ -25,7 +25,7 @@ export interface PrivatePlatform {
 
 export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): Promise<PrivatePlatform> {
   // Reuse the ports, so that the connection string of a failed test's database works after a restart.
-  const [pgPort, pooledPort, httpPort] = await keptPorts(join(dataDir, SESSIONS_DIRECTORY), LOOPBACK, 3);
+  const [pgPort, pooledPort, httpPort] = await stablePorts(join(dataDir, SESSIONS_DIRECTORY), LOOPBACK, 3);
   const platform = await startPlatform(
     {
       kind: 'test',
@@ -37,7 +37,7 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
     packageVersion(),
     () => {},
   );
-  restWhenIdle();
+  freeMemoryWhenIdle();
   const api = new HttpClient(
     new URL(platform.apiUrl).origin,
     readFileSync(join(dataDir, API_KEY_FILE_NAME), 'utf8').trim(),

@@ -5,7 +5,7 @@ import { RM_LOGICALMSG, RM_XLOG } from '../rmgr.ts';
 import type { PgVersion } from '../version.ts';
 import { encodeRecordAt } from './writer.ts';
 
-export interface MadeWal {
+export interface SyntheticWal {
   readonly startLsn: Lsn;
   readonly prevLsn: Lsn;
   readonly bytes: Buffer;
@@ -17,7 +17,7 @@ export const TEST_VERSION: PgVersion = 17;
 const XLOG_NOOP = 0x20;
 
 /** Builds one record per main data length. Each record's data is filled with its index. */
-export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVersion = TEST_VERSION): MadeWal {
+export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVersion = TEST_VERSION): SyntheticWal {
   const prevLsn = startLsn - 32;
   const parts: Buffer[] = [];
   const records: { startLsn: Lsn; endLsn: Lsn; mainLength: number }[] = [];

@@ -41,7 +41,7 @@ export async function runSql(
   signal: AbortSignal,
 ): Promise<Buffer> {
   const { stream } = session;
-  const answer = new Answer(request, maxBytes, signal);
+  const answer = new ResponseBuilder(request, maxBytes, signal);
   const giveUp = (): void => {
     if (answer.key !== undefined && !answer.isComplete) session.cancel(answer.key);
     stream.destroy();
@@ -62,7 +62,7 @@ export async function runSql(
 }
 
 /** Sends the request's statements. Stops early, without the COMMIT, if a statement fails or the session ends. */
-async function send(stream: Duplex, { statements, begin }: SqlRequest, answer: Answer): Promise<void> {
+async function send(stream: Duplex, { statements, begin }: SqlRequest, answer: ResponseBuilder): Promise<void> {
   const all = begin === undefined ? statements : [plain(begin), ...statements, plain('COMMIT')];
   let messages: Buffer[] = [];
   let bytes = 0;
@@ -102,7 +102,7 @@ function encodeStatement({ text, parameters }: Statement): Buffer[] {
 }
 
 /** Builds the HTTP response from the messages that a session receives. */
-class Answer {
+class ResponseBuilder {
   readonly #request: SqlRequest;
   readonly #maxBytes: number;
   readonly #signal: AbortSignal;

@@ -7,7 +7,7 @@ import { EventEmitter } from 'node:events';
 import { closeSync } from 'node:fs';
 import type { Duplex } from 'node:stream';
 import type { NativeSockets } from './native.ts';
-import { canBeHandedOver, handleOf, readWhatCame } from '../../base/net/socket-handle.ts';
+import { canBeHandedOff, handleOf, takeBufferedBytes } from '../../base/net/socket-handle.ts';
 
 /** The subset of a stream's interface that the pool needs. */
 export interface Connection {
@@ -65,8 +65,8 @@ export class Connections {
    * listeners.
    */
   take(stream: Duplex): Connection {
-    if (!canBeHandedOver(stream) || stream.destroyed || stream.writableLength > 0 || !stream.writable) return stream;
-    const said = readWhatCame(stream);
+    if (!canBeHandedOff(stream) || stream.destroyed || stream.writableLength > 0 || !stream.writable) return stream;
+    const said = takeBufferedBytes(stream);
     const fd = this.#sockets.copyDescriptor(handleOf(stream)!.fd);
     if (fd < 0) {
       if (said.length > 0) stream.unshift(said);
@@ -103,7 +103,7 @@ export class Connections {
       if (connection === undefined) continue; // An earlier event's handler in this batch has closed the connection.
       if (length > 0) connection.received(bytes.subarray(from, end));
       else if (length === HAS_ENDED) connection.otherHasEnded();
-      if (length === IS_WRITABLE || connection.isWriting) connection.goOn();
+      if (length === IS_WRITABLE || connection.isWriting) connection.flushUnsent();
     }
   }
 }
@@ -151,7 +151,7 @@ class PolledConnection extends EventEmitter implements Connection {
   }
 
   /** Retries unsent data. Call when the socket may have become writable. */
-  goOn(): void {
+  flushUnsent(): void {
     if (this.destroyed || !this.isWriting) return;
     const unsent = this.#unsent;
     this.#unsent = [];

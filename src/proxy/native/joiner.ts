@@ -1,7 +1,7 @@
 /** Joins two sockets, so that a native thread copies the bytes between them (joiner.c). */
 import { closeSync } from 'node:fs';
 import { Socket } from 'node:net';
-import { handleOf, readWhatCame } from '../../base/net/socket-handle.ts';
+import { handleOf, takeBufferedBytes } from '../../base/net/socket-handle.ts';
 import type { NativeSockets } from './native.ts';
 
 export class Joiner {
@@ -27,7 +27,7 @@ export class Joiner {
 
   /** Takes both sockets from Node. Returns a function that cuts the connection. `ended` is called once, later. */
   join(client: Socket, server: Socket, ended: () => void): () => void {
-    const said = [readWhatCame(client), readWhatCame(server)];
+    const said = [takeBufferedBytes(client), takeBufferedBytes(server)];
     const fds = [client, server].map((socket) => this.#sockets.copyDescriptor(handleOf(socket)?.fd ?? -1));
     client.destroy();
     server.destroy();

@@ -109,7 +109,7 @@ export class Attempt {
    * Returns the messages to retry, or undefined if a retry is unsafe. `isUntouched` means that Postgres has provably
    * executed none of them.
    */
-  takeBack(isUntouched: boolean): Buffer | undefined {
+  takeForRetry(isUntouched: boolean): Buffer | undefined {
     if (this.isAnswered || !this.#isWhole || this.#repeats >= REPEATS_MAX) return undefined;
     if (!isUntouched && this.#kept.length > 0) return undefined;
     const messages = this.#kept.length === 0 ? NO_BYTES : Buffer.concat(this.#kept);

@@ -81,7 +81,7 @@ function startBehindCleanup() {
   const { stream, postgres, server } = started;
   stream.receive(encodeQuery(`SET app.tenant = 'own'`));
   postgres.receive(encodeForShim(REPORT.settings, Buffer.from('\0\0\0\0own')), READY);
-  server.clearAhead();
+  server.resetEagerly();
   stream.receive(encodeQuery('SELECT pg_sleep(600)'));
   const answerCleanup = (...reports: Buffer[]): void =>
     postgres.receive(encodeForShim(REPORT.restored), encodeMessage('I'), ...reports, READY);

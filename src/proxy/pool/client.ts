@@ -8,7 +8,7 @@ import type { Connection } from '../native/connections.ts';
 import { Attempt } from './attempt.ts';
 import { ClientStatements } from './client-statements.ts';
 import { Forwarding, NOT_REPLAYED, REPLAY_POLL_MS, withHint } from './forwarding.ts';
-import { MessageCutter } from './message-cutter.ts';
+import { MessageSplitter } from './message-cutter.ts';
 import {
   COPY_MESSAGES,
   decodeParameterStatus,
@@ -24,7 +24,7 @@ import { asksForPool } from './own-commands.ts';
 import { Sending } from './sending.ts';
 import type { Served, ServerConnection } from './server-connection.ts';
 import type { Borrower, ServerSource } from './server-source.ts';
-import { LeftBehind, type Pin } from './session/left-behind.ts';
+import { CarriedState, type Pin } from './session/left-behind.ts';
 import type { SessionState } from './session/session-state.ts';
 import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 
@@ -71,7 +71,7 @@ export class PooledClient implements Borrower, Served {
   #lender: ServerSource;
   /** Undefined unless the client's writes are forwarded from a read replica. */
   readonly #forwarding: Forwarding | undefined;
-  readonly #incoming = new MessageCutter([FROM_CLIENT.copyData]);
+  readonly #incoming = new MessageSplitter([FROM_CLIENT.copyData]);
   readonly #out = new Outgoing();
   readonly #statements: ClientStatements;
   readonly #attempt: Attempt;
@@ -86,7 +86,7 @@ export class PooledClient implements Borrower, Served {
   /** The parameter values that the client has actually received. */
   #knownParameters: ReadonlyMap<string, string>;
 
-  readonly #left = new LeftBehind();
+  readonly #left = new CarriedState();
   #hasGivenUp = false;
   /** True while the client's socket is full. */
   #isUnread = false;
@@ -219,7 +219,7 @@ export class PooledClient implements Borrower, Served {
     this.#incoming.putBack(Buffer.concat(waiting));
   }
 
-  receive(message: MessageCutter): void {
+  receive(message: MessageSplitter): void {
     const { type } = message;
     if (this.#forwarding !== undefined && this.#isTakenBack(this.#forwarding, message)) return;
     if (type === FROM_SERVER.ready) this.#tellSettings();
@@ -354,7 +354,7 @@ export class PooledClient implements Borrower, Served {
     // Retry only outside a transaction, because a transaction's earlier work is lost with the connection.
     const canMove = isKept && (cause === undefined || this.#left.noteFailedRestore(cause.code));
     const isUnread = isUntouched || server.hasEndedUnread;
-    const messages = canMove && !server.isInTransaction ? this.#attempt.takeBack(isUnread) : undefined;
+    const messages = canMove && !server.isInTransaction ? this.#attempt.takeForRetry(isUnread) : undefined;
     if (messages !== undefined) {
       this.#incoming.putBack(messages);
       if (isUnread && isCancelled) this.#refuseWaiting(CANCELLED);
@@ -539,7 +539,7 @@ export class PooledClient implements Borrower, Served {
    * Returns true if a read replica's message must not be forwarded as is: it rejects a write, or belongs to a response
    * that ends in such a rejection.
    */
-  #isTakenBack(forwarding: Forwarding, message: MessageCutter): boolean {
+  #isTakenBack(forwarding: Forwarding, message: MessageSplitter): boolean {
     if (forwarding.refused !== undefined) return true;
     if (message.type !== FROM_SERVER.error || !forwarding.noteError()) return false;
     const server = this.#server!;
@@ -565,7 +565,7 @@ export class PooledClient implements Borrower, Served {
       server.flush();
       return;
     }
-    if (server.session !== this.#left.state) server.clearAhead();
+    if (server.session !== this.#left.state) server.resetEagerly();
     this.#release(server);
     this.#sendToWriter(forwarding, refused);
   }
@@ -623,7 +623,7 @@ export class PooledClient implements Borrower, Served {
   #release(server: ServerConnection): void {
     this.#server = undefined;
     server.served = undefined;
-    if (this.#hasEnded) server.clearAhead();
+    if (this.#hasEnded) server.resetEagerly();
     const lender = this.#lender;
     this.#lender = this.#source;
     lender.release(server);
@@ -632,7 +632,7 @@ export class PooledClient implements Borrower, Served {
   /** Retries the failed messages on the same connection, after forgetting the prepared statements that they used. */
   #repeat(): void {
     const { bound } = this.#attempt;
-    const messages = this.#attempt.takeBack(true);
+    const messages = this.#attempt.takeForRetry(true);
     if (messages === undefined) return;
     for (const statement of bound) this.#server?.statements.forget(statement);
     this.#endWait('results'); // Put the retried messages before those that were waiting.

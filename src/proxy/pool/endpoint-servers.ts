@@ -139,7 +139,7 @@ export class EndpointServers implements GroupOwner {
    * Runs once a second. Closes unneeded connections, so that the endpoint can suspend, and notifies or times out
    * clients that have waited long.
    */
-  tend(): void {
+  runMaintenance(): void {
     const nowMs = Date.now();
     for (const [key, group] of this.#groups) {
       while (group.idle[0] !== undefined && (this.#hasSurplus || nowMs - group.idle[0].idleSinceMs > IDLE_MS)) {

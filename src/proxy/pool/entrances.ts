@@ -5,24 +5,24 @@
 import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
 import { enterCompute } from '../session/upstream.ts';
-import { KEPT_MS, type Logins } from '../../api/door/logins.ts';
+import { CACHE_TTL_MS, type Logins } from '../../api/door/logins.ts';
 
-export interface Entrance {
+export interface ResolvedLogin {
   readonly endpointId: string;
   readonly isStandIn: boolean;
   readonly defaultEndpointId: string | undefined;
   readonly login: RoleLogin;
 }
 
-interface Kept {
-  readonly entrance: Entrance;
+interface CacheEntry {
+  readonly entrance: ResolvedLogin;
   readonly compute: ComputeHandle;
   readonly untilMs: number;
 }
 
-export class Entrances {
+export class LoginCache {
   readonly #access: ComputeAccess;
-  readonly #entrances = new Map<string, Kept>();
+  readonly #entrances = new Map<string, CacheEntry>();
   readonly #logins: Logins;
 
   constructor(access: ComputeAccess, logins: Logins) {
@@ -34,7 +34,7 @@ export class Entrances {
    * Returns the cached result, if it is still valid. The endpoint may have been suspended since, in which case opening
    * a server connection wakes it.
    */
-  known(request: ClientRequest): Entrance | undefined {
+  known(request: ClientRequest): ResolvedLogin | undefined {
     const kept = this.#entrances.get(keyOf(request));
     if (kept === undefined || kept.untilMs <= Date.now()) return undefined;
     const login = this.#logins.known(kept.compute, request);
@@ -45,7 +45,7 @@ export class Entrances {
    * Looks up the endpoint and the login. Wakes the endpoint if necessary, and retries if its Postgres dies before
    * responding. Throws the errors of ComputeAccess.
    */
-  ask(request: ClientRequest, signal: AbortSignal): Promise<Entrance> {
+  ask(request: ClientRequest, signal: AbortSignal): Promise<ResolvedLogin> {
     return enterCompute(this.#access, request, signal, async (passage) => {
       const { compute, isStandIn, defaultEndpointId } = passage;
       const { endpointId } = compute;
@@ -54,7 +54,7 @@ export class Entrances {
       // Do not cache the endpoint of a client that named none, because the default branch can change before the next
       // client.
       if (defaultEndpointId !== undefined) return entrance;
-      this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + KEPT_MS });
+      this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + CACHE_TTL_MS });
       return entrance;
     });
   }

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { encodeMessage } from '../../postgres/wire.ts';
-import { MessageCutter } from './message-cutter.ts';
+import { MessageSplitter } from './message-cutter.ts';
 
 test('messages are reassembled unchanged from any chunking; only bulk ones come in pieces', () => {
   const messages = fc.array(fc.tuple(fc.constantFrom('C', 'D', 'Z', 'd'), fc.uint8Array({ maxLength: 40 })));
@@ -12,7 +12,7 @@ test('messages are reassembled unchanged from any chunking; only bulk ones come 
       const whole = contents.map(([type, payload]) => encodeMessage(type, Buffer.from(payload)));
       const bytes = Buffer.concat(whole);
       const borders = [0, ...places.filter((at) => at < bytes.length).toSorted((a, b) => a - b), bytes.length];
-      const cutter = new MessageCutter([0x44, 0x64]);
+      const cutter = new MessageSplitter([0x44, 0x64]);
       const pieces: { type: number; bytes: Buffer }[] = [];
       for (let index = 1; index < borders.length; index++) {
         cutter.push(bytes.subarray(borders[index - 1], borders[index]));

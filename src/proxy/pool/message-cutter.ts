@@ -17,7 +17,7 @@ const HELD_BYTES_MAX = 256 * 1024 * 1024;
 const COPIED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
 
-export class MessageCutter {
+export class MessageSplitter {
   readonly #bulkTypes: readonly [number, number?];
   #chunk: Buffer = NO_BYTES;
   #at = 0;

@@ -18,7 +18,7 @@ import { AUTHENTICATION_OK, Authenticator, type Proof } from './authentication.t
 import { Logins } from '../../api/door/logins.ts';
 import { PooledClient } from './client.ts';
 import { EndpointServers } from './endpoint-servers.ts';
-import { type Entrance, Entrances } from './entrances.ts';
+import { type ResolvedLogin, LoginCache } from './entrances.ts';
 import { encodeParameterStatus, READY } from './messages.ts';
 import { FORWARDING_PARAMETER } from './forwarding.ts';
 import { poolMetrics } from './pool-metrics.ts';
@@ -77,7 +77,7 @@ export class Pool {
   /** Clients by their cancel key (process ID and secret), in hex. */
   readonly #clients = new Map<string, Pick<PooledClient, 'cancel'>>();
   readonly #logins = new Logins();
-  readonly #entrances: Entrances;
+  readonly #entrances: LoginCache;
   readonly #takeOver: TakeOver = (stream) => this.#options.connections?.take(stream) ?? stream;
   readonly #closing = new AbortController();
   readonly #tending: NodeJS.Timeout;
@@ -91,7 +91,7 @@ export class Pool {
     this.#openRouted = openRouted;
     this.#options = options;
     this.#passwords = passwords;
-    this.#entrances = new Entrances(options.access, this.#logins);
+    this.#entrances = new LoginCache(options.access, this.#logins);
     this.#tending = setInterval(() => this.#tend(), TEND_INTERVAL_MS).unref();
   }
 
@@ -256,7 +256,7 @@ export class Pool {
     client: Duplex,
     { request, proof }: PoolSession,
     signal: AbortSignal,
-  ): Promise<(Entrance & { readonly keys: ScramKeys }) | undefined> {
+  ): Promise<(ResolvedLogin & { readonly keys: ScramKeys }) | undefined> {
     const entrance = this.#entrances.known(request) ?? (await this.#entrances.ask(request, signal));
     const keys = await this.#authenticator.authenticate(client, request.user, entrance.login.verifier, proof);
     return keys && { ...entrance, keys };
@@ -266,7 +266,7 @@ export class Pool {
     this.#logins.tend();
     this.#entrances.tend();
     for (const [id, endpoint] of this.#endpoints) {
-      endpoint.tend();
+      endpoint.runMaintenance();
       if (endpoint.isUnused) this.#endpoints.delete(id);
     }
   }

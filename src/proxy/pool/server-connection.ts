@@ -8,7 +8,7 @@
  */
 import { decodeErrorResponse, encodeCancelRequest, type WireError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import { MessageCutter } from './message-cutter.ts';
+import { MessageSplitter } from './message-cutter.ts';
 import {
   COPY_MESSAGES,
   decodeParameterStatus,
@@ -52,7 +52,7 @@ export interface Served {
   readonly address: string;
   readonly pins: readonly Pin[];
   /** Receives the cutter's current piece: one or more messages of one type, or part of a message. */
-  receive(message: MessageCutter): void;
+  receive(message: MessageSplitter): void;
   /** Called after all messages of a chunk have been received. */
   flush(): void;
   /** Responses have arrived, so a message that was waiting for them may be ready. */
@@ -78,7 +78,7 @@ export interface Served {
 /** Translates between a shard's OIDs and those that clients know. */
 export interface OidTranslation {
   /** Changes a RowDescription or ParameterDescription in place. */
-  incoming(message: MessageCutter): void;
+  incoming(message: MessageSplitter): void;
   outgoing(parse: Buffer): Buffer;
 }
 
@@ -111,7 +111,7 @@ export class ServerConnection implements Sender {
   readonly login: LoggedIn;
   readonly out = new Outgoing();
   readonly #socket: Connection;
-  readonly #incoming = new MessageCutter([FROM_SERVER.dataRow, FROM_SERVER.copyData]);
+  readonly #incoming = new MessageSplitter([FROM_SERVER.dataRow, FROM_SERVER.copyData]);
   readonly statements = new ServerStatements(this);
   /** The batches whose responses are incomplete, oldest first. */
   readonly #expected: Batch[] = [];
@@ -377,7 +377,7 @@ export class ServerConnection implements Sender {
    * Resets the session as soon as its last client has left. The next client then does not wait for the reset, and the
    * old client's locks are released.
    */
-  clearAhead(): void {
+  resetEagerly(): void {
     this.lastServedId = 0;
     if (this.isRetired) return this.end();
     this.restore(NEW_SESSION);
@@ -475,7 +475,7 @@ export class ServerConnection implements Sender {
     served.flush();
   }
 
-  #take(message: MessageCutter): void {
+  #take(message: MessageSplitter): void {
     const { type } = message;
     const batch = this.#expected[0] ?? this.#open;
     // An idle backend's fatal error concerns no client.
@@ -582,7 +582,7 @@ export class ServerConnection implements Sender {
   /**
    * Runs the acknowledgement of the current message. Returns true if the response is to one of the pool's own messages.
    */
-  #acknowledge(batch: Batch, message: MessageCutter): boolean {
+  #acknowledge(batch: Batch, message: MessageSplitter): boolean {
     const acknowledgement = currentOf(batch);
     batch.done++;
     if (acknowledgement === undefined) return false;
@@ -596,7 +596,7 @@ export class ServerConnection implements Sender {
   /**
    * Handles an error in the batch. Returns true if the client has received replacement messages instead of the error.
    */
-  #fail(batch: Batch, error: MessageCutter): boolean {
+  #fail(batch: Batch, error: MessageSplitter): boolean {
     const instead = currentOf(batch)?.mapError?.(error.bytes);
     batch.hasFailed = true;
     undoAll(batch);
@@ -628,7 +628,7 @@ export class ServerConnection implements Sender {
     });
   }
 
-  #takeCopy(copy: CopyIn, message: MessageCutter): boolean {
+  #takeCopy(copy: CopyIn, message: MessageSplitter): boolean {
     const isTaken = copy.receive(message.type, message.bytes);
     if (copy.isOver) this.#copy = undefined;
     this.flush();
@@ -655,12 +655,12 @@ function currentOf({ acknowledgements, done }: Batch): Acknowledgement | undefin
   return first?.index === done ? first.acknowledgement : undefined;
 }
 
-function payloadOf({ chunk, from, to }: MessageCutter): string {
+function payloadOf({ chunk, from, to }: MessageSplitter): string {
   return chunk.toString('latin1', from + HEADER_BYTES, to);
 }
 
-function* cut(bytes: Buffer): Generator<MessageCutter> {
-  const cutter = new MessageCutter([FROM_SERVER.dataRow]);
+function* cut(bytes: Buffer): Generator<MessageSplitter> {
+  const cutter = new MessageSplitter([FROM_SERVER.dataRow]);
   cutter.push(bytes);
   while (cutter.find()) yield cutter;
 }

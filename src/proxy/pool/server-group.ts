@@ -93,7 +93,7 @@ export class ServerGroup implements ServerSource {
   }
 
   forget(client: Borrower): void {
-    this.idle.find(({ lastServedId }) => lastServedId === client.processId)?.clearAhead();
+    this.idle.find(({ lastServedId }) => lastServedId === client.processId)?.resetEagerly();
   }
 
   dropIdle(): void {

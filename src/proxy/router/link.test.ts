@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { encodeQuery, FROM_SERVER } from '../pool/messages.ts';
 import type { ServerSource } from '../pool/server-source.ts';
 import { REPORT } from '../pool/session/channel.ts';
@@ -23,7 +23,7 @@ test('a shard that stops right after rejecting a transaction counts as a lost co
   const entering = assert.rejects(link.enter({ first: 1, end: 2, schemaId: 1 }, 0n), isRepeatable);
   const bytes = encodeErrorResponse({ severity: 'FATAL', code: '57P01', message: 'terminating connection' });
   link.reported(REPORT.entered, Buffer.alloc(9));
-  link.receive({ type: FROM_SERVER.error, bytes } as MessageCutter);
+  link.receive({ type: FROM_SERVER.error, bytes } as MessageSplitter);
   link.responded();
   await nextTurn();
   link.serverLost();

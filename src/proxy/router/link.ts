@@ -5,18 +5,18 @@
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { WireError } from '../../postgres/wire.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { FROM_CLIENT, FROM_SERVER } from '../pool/messages.ts';
 import type { Served, ServerConnection } from '../pool/server-connection.ts';
 import type { Borrower, ServerSource } from '../pool/server-source.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
-import { LeftBehind, type Pin } from '../pool/session/left-behind.ts';
+import { CarriedState, type Pin } from '../pool/session/left-behind.ts';
 import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
 import { CANCELED, LinkLost, ShardError } from './errors.ts';
 
 /** Receives the responses of an exchange, except for errors, ParameterStatus and ReadyForQuery. */
 export interface Sink {
-  receive(message: MessageCutter): void;
+  receive(message: MessageSplitter): void;
   /** Called after a chunk, if more responses are to come. */
   flush?(link: Link): void;
 }
@@ -55,7 +55,7 @@ const NO_SINK: Sink = { receive: () => {} };
 export class Link implements Borrower, Served {
   readonly name: string;
   readonly isHome: boolean;
-  readonly left = new LeftBehind();
+  readonly left = new CarriedState();
   server: ServerConnection | undefined;
   /** The entry that the shard has admitted for the current transaction. */
   entry: Entry | undefined;
@@ -136,7 +136,7 @@ export class Link implements Borrower, Served {
     if (server === undefined) return this.#source?.forget(this);
     if (!server.isQuiet || server.isInTransaction || server.cancelling !== undefined) return server.abandon();
     server.served = undefined;
-    server.clearAhead();
+    server.resetEagerly();
     this.#source!.release(server);
   }
 
@@ -263,7 +263,7 @@ export class Link implements Borrower, Served {
     return this.#owner.cancel();
   }
 
-  receive(message: MessageCutter): void {
+  receive(message: MessageSplitter): void {
     const { type } = message;
     if (type === FROM_SERVER.ready || type === FROM_SERVER.parameterStatus) return;
     if (type === FROM_SERVER.error) this.#error = Buffer.from(message.bytes);

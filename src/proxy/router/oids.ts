@@ -2,7 +2,7 @@
  * A type or table that was created after a split has another OID on each shard. Clients read the catalogs of the home
  * shard, so its OIDs are the ones in the protocol.
  */
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
 import type { OidTranslation } from '../pool/server-connection.ts';
 
@@ -16,7 +16,7 @@ export function oidTranslation(pairs: readonly (readonly [own: number, home: num
   const toHome = new Map(pairs);
   const toOwn = new Map(pairs.map(([own, home]) => [home, own]));
   return {
-    incoming: ({ type, chunk, from, to }: MessageCutter) => {
+    incoming: ({ type, chunk, from, to }: MessageSplitter) => {
       if (type === FROM_SERVER.parameterDescription) return replaceAll(toHome, chunk, from + COUNT_AT + 2, to);
       for (let at = from + COUNT_AT + 2; at < to; at += COLUMN_BYTES) {
         at = chunk.indexOf(0, at) + 1;

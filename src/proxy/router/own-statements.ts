@@ -1,7 +1,7 @@
 /** The router's own statements in a client's session. They leave the client's unnamed statement and portal alone. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { Rejection } from '../../sharding/rejection.ts';
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { encodeClose, encodeDescribe, FROM_SERVER } from '../pool/messages.ts';
 import type { Description } from '../pool/protocol/description.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
@@ -99,7 +99,7 @@ export class HeldRows implements Sink {
     this.#budget = budget;
   }
 
-  receive({ type, bytes }: MessageCutter): void {
+  receive({ type, bytes }: MessageSplitter): void {
     if (type === FROM_SERVER.dataRow && (this.#budget.bytes += bytes.length) <= HELD_BYTES_MAX)
       this.#pieces.push(new Uint8Array(bytes));
   }

@@ -1,7 +1,7 @@
 /** The responses that the router sends to its client. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
 import { Outgoing } from '../pool/outgoing.ts';
 import type { Link, Sink } from './link.ts';
@@ -34,7 +34,7 @@ export class Responses implements Sink {
     return this.#stream.destroyed ? undefined : this.#drained?.promise;
   }
 
-  receive(message: MessageCutter): void {
+  receive(message: MessageSplitter): void {
     if (message.type === FROM_SERVER.commandComplete) this.completion = message.bytes;
     else this.#out.add(message.chunk, message.from, message.to);
   }

@@ -3,7 +3,7 @@ import { literal } from '../../postgres/sql-text.ts';
 import { encodeMessage } from '../../postgres/wire.ts';
 import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
 import { notScatterable } from '../../sharding/scatter/sql.ts';
-import type { MessageCutter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-cutter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
 import { JOBS } from './background-jobs.ts';
 import { FOREGROUND_BYTES_MAX, inBackground } from './background.ts';
@@ -119,7 +119,7 @@ class Result implements Sink {
     this.#hasHeader = hasHeader;
   }
 
-  receive(message: MessageCutter): void {
+  receive(message: MessageSplitter): void {
     const { type, bytes } = message;
     if (type === FROM_SERVER.commandComplete) {
       this.rowCount += rowCountOf(bytes);

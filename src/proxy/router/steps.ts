@@ -4,7 +4,7 @@
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import { MessageCutter } from '../pool/message-cutter.ts';
+import { MessageSplitter } from '../pool/message-cutter.ts';
 import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 
 export interface Step {
@@ -39,7 +39,7 @@ export class ClientInput {
   /** True if the client has disconnected or sent Terminate. Its earlier messages may still be buffered. */
   hasEnded = false;
   readonly #stream: Connection;
-  readonly #incoming = new MessageCutter([FROM_CLIENT.copyData]);
+  readonly #incoming = new MessageSplitter([FROM_CLIENT.copyData]);
   #step = newStep();
   #stepBytes = 0;
   #wake: (() => void) | undefined;

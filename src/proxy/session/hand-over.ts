@@ -29,7 +29,7 @@ const returnedClients = new WeakMap<Duplex, X509Certificate>();
  * Resolves to true when Postgres has the client, and to undefined if no Postgres accepts it. The client must be paused,
  * and stays paused.
  */
-export async function handOver(
+export async function handOff(
   sockets: NativeSockets,
   client: Socket,
   compute: Admission,

@@ -6,7 +6,7 @@ import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { EndpointRequest, RunningCompute, WakeService } from '../../api/wake.ts';
 import type { NativeSockets } from '../native/native.ts';
 import type { ComputeAccess, ComputeHandle, Passage } from './compute-access.ts';
-import { handOver } from './hand-over.ts';
+import { handOff } from './hand-over.ts';
 
 export class LocalAccess implements ComputeAccess {
   readonly handsOver: ComputeAccess['handsOver'];
@@ -28,7 +28,7 @@ export class LocalAccess implements ComputeAccess {
       isStandIn,
       defaultEndpointId,
       connect: () => connectUnix(admission.socketPath),
-      handOver: (client, handoff) => handOver(this.#sockets!, client, admission, handoff),
+      handOver: (client, handoff) => handOff(this.#sockets!, client, admission, handoff),
       settled: () => admission.settled(),
     };
   }

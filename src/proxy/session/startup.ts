@@ -2,7 +2,7 @@
  * Finds a client's target endpoint, role and database in its startup message. See StartupMessage in
  * https://www.postgresql.org/docs/17/protocol-message-formats.html, and libpq's `options` parameter.
  */
-import { PAST_OPTIONS } from '../../api/settings/read-only-settings.ts';
+import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { type HistoryPoint, POOLER_SUFFIX } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 
@@ -81,7 +81,7 @@ function splitOptions(options: string): {
     }
     if (endpointId?.endsWith(POOLER_SUFFIX) !== true) endpointId = id;
   }
-  if (at !== undefined) rest.push(PAST_OPTIONS);
+  if (at !== undefined) rest.push(POINT_IN_TIME_OPTIONS);
   return { endpointId, at, rest: rest.join(' ') };
 }
 

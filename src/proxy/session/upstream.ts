@@ -29,7 +29,7 @@ export function connectUpstream(
   signal: AbortSignal,
 ): Promise<{ socket: Socket; passage: Passage }> {
   return enterCompute(access, request, signal, async (passage) => {
-    const socket = await greet(passage, startup, signal);
+    const socket = await sendStartup(passage, startup, signal);
     return socket && { socket, passage };
   });
 }
@@ -71,7 +71,7 @@ export async function enterCompute<T>(
  * Connects to the compute's Postgres and sends the startup message, leaving the response unread. Returns undefined if
  * Postgres is not accepting clients.
  */
-export async function greet(passage: Passage, startup: Buffer, signal: AbortSignal): Promise<Socket | undefined> {
+export async function sendStartup(passage: Passage, startup: Buffer, signal: AbortSignal): Promise<Socket | undefined> {
   const socket = await passage.connect();
   return (await isAnswered(socket, startup, signal)) ? socket : undefined;
 }

@@ -8,7 +8,7 @@ import type { Client } from 'pg';
 import { hasPostgresTools, providePostgresTools } from '../../../src/compute/packages/postgres-tools.ts';
 import { unprivilegedUser } from '../../../src/compute/process/installation.ts';
 import { runPgDump } from '../../../src/pg-tools/pg-dump/pg-dump.ts';
-import { OWN } from '../../../src/pg-tools/pg-dump/programs.ts';
+import { BUNDLED } from '../../../src/pg-tools/pg-dump/programs.ts';
 import { amcheck, VanillaPostgres } from '../../harness/vanilla.ts';
 
 /** Opens a superuser's session. */
@@ -113,5 +113,5 @@ async function restoreStock(old: VanillaPostgres, major: number): Promise<Vanill
 async function dump(open: Connect, major: number): Promise<string> {
   const path = hasPostgresTools(major) ? join(await providePostgresTools(major, () => {}), 'pg_dump') : undefined;
   const session = { database: DATABASE, open, environment: {} };
-  return text(runPgDump({ program: path === undefined ? OWN : { major, path }, options: [], session }));
+  return text(runPgDump({ program: path === undefined ? BUNDLED : { major, path }, options: [], session }));
 }

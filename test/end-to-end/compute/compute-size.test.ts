@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import { unlessAll } from '../../extent.ts';
-import { groupOf } from '../../harness/control-group.ts';
+import { cgroupOf } from '../../harness/control-group.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Sized {
@@ -42,11 +42,11 @@ describe('compute sizes', () => {
       await client.end();
       return context.skip(refusal);
     }
-    const group = groupOf(rows[0]!.pid);
+    const group = cgroupOf(rows[0]!.pid);
     assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
     const postmaster = /^PPid:\s+(\d+)/m.exec(readFileSync(`/proc/${rows[0]!.pid}/status`, 'utf8'))![1]!;
-    assert.deepEqual(groupOf(Number(postmaster)).directories, group.directories);
-    for (const directory of groupOf(platform.pid).directories) assert(!group.directories.includes(directory));
+    assert.deepEqual(cgroupOf(Number(postmaster)).directories, group.directories);
+    for (const directory of cgroupOf(platform.pid).directories) assert(!group.directories.includes(directory));
     assert.equal((await client.query(BUSY)).rows[0].count, 2_000_000);
     assert(group.throttledCount() > 0);
 

@@ -13,7 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
-import { folderForExports, VanillaPostgres } from '../../harness/vanilla.ts';
+import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
 /** Row counts of successive transactions. Large transactions are streamed to parallel apply workers. */
@@ -209,7 +209,7 @@ describe('a subscription', () => {
     await platform.cli(['branches', 'delete', 'copy']);
 
     await delivered();
-    const target = join(folderForExports(), 'data');
+    const target = join(directoryForExports(), 'data');
     const { stdout } = await platform.cli(['export', 'main', '--pgdata', target]);
     assert.match(stdout, /^subscriptions +disabled here, because main still uses them: news$/m);
     await using exported = new VanillaPostgres(version, target);
@@ -220,7 +220,7 @@ describe('a subscription', () => {
   });
 
   test('an import disables subscriptions only once', async () => {
-    const target = join(folderForExports(), 'data');
+    const target = join(directoryForExports(), 'data');
     await platform.cli(['export', 'main', '--pgdata', target]);
     const elsewhere = new VanillaPostgres(version, target);
     await elsewhere.start();

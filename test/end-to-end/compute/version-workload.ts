@@ -12,7 +12,7 @@ export interface Place {
 }
 
 /** Kills the project's Postgres and removes its directory, so that the next connection causes a cold start. */
-export async function restartFromNothing({ platform, endpointId }: Place): Promise<void> {
+export async function restartCold({ platform, endpointId }: Place): Promise<void> {
   const postmaster = platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId));
   assert(postmaster !== undefined, 'no Postgres is running');
   kill(postmaster.pid);
@@ -88,7 +88,7 @@ export async function checkVersion(place: Place, version: number): Promise<void>
   assert.equal((await platform.psql('SHOW server_version', at)).split('.')[0], String(version));
   await runWorkload(place);
   const expected = await answers(place);
-  await restartFromNothing(place);
+  await restartCold(place);
   assert.deepEqual(await answers(place), expected);
   assert.equal(await platform.psql('SELECT count(*) FROM t', inDatabase(at, 'by_copy')), '500');
   assert.equal(await platform.psql('SELECT count(*) FROM t', inDatabase(at, 'by_log')), '500');

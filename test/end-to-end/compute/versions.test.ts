@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 import { testsVersion } from '../../harness/vanilla.ts';
-import { checkVersion, placeOf, restartFromNothing } from './version-workload.ts';
+import { checkVersion, placeOf, restartCold } from './version-workload.ts';
 
 describe('projects on non-default major versions', () => {
   let platform: TestPlatform;
@@ -42,7 +42,7 @@ describe('projects on non-default major versions', () => {
     const sql = (text: string): Promise<string> => platform.psql(text, place.connectionString);
     await sql(`CREATE TABLE t (id serial PRIMARY KEY, n int); CREATE TABLE hidden (n int);
       INSERT INTO t (n) SELECT 1 FROM generate_series(1, 5000); DELETE FROM t WHERE id % 2 = 0`);
-    await restartFromNothing(place);
+    await restartCold(place);
 
     await assert.rejects(sql('SET statement_timeout = 50; SELECT pg_sleep(60)'), /statement timeout/);
     const writer = await platform.connect(place.connectionString);
@@ -76,7 +76,7 @@ describe('projects on non-default major versions', () => {
     await admin.end();
     assert.equal(await sql(`SELECT count(*) FROM pg_replication_slots WHERE slot_name = 's'`), '0');
 
-    await restartFromNothing(place);
+    await restartCold(place);
     assert.equal(await sql('SELECT count(*), sum(n) FROM t'), `2500|${2500 + progress.updateCount}`);
     assert.equal(await sql('SHOW effective_wal_level'), 'replica');
     const { stdout } = await platform.cli(['dump', '--project', place.projectId, '--', '--schema-only']);

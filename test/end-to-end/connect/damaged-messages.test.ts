@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import fc from 'fast-check';
 import { Client } from 'pg';
 import { cstring, encodeMessage, encodeSslRequest, encodeStartupPacket } from '../../../src/postgres/wire.ts';
-import { damaged } from '../../clients/damaged.ts';
+import { corrupted } from '../../clients/damaged.ts';
 import { RawSession } from '../../clients/raw-session.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { PooledPostgres } from '../pool/pooled-postgres.ts';
@@ -60,7 +60,7 @@ test('corrupt startup packets from a client do not affect other clients', async 
     Buffer.from('GET / HTTP/1.1\r\n\r\n'),
   ];
   await fc.assert(
-    fc.asyncProperty(fc.oneof(...beginnings.map(damaged)), (bytes) =>
+    fc.asyncProperty(fc.oneof(...beginnings.map(corrupted)), (bytes) =>
       sayAndLeave(connect(pooled.port, '127.0.0.1'), bytes),
     ),
     RUNS,
@@ -84,7 +84,7 @@ const SESSION = Buffer.concat([
 
 test('corrupt messages within a session do not affect other clients', async () => {
   await fc.assert(
-    fc.asyncProperty(damaged(SESSION), async (bytes) => sayAndLeave((await RawSession.connect(PLACE)).socket, bytes)),
+    fc.asyncProperty(corrupted(SESSION), async (bytes) => sayAndLeave((await RawSession.connect(PLACE)).socket, bytes)),
     RUNS,
   );
   await othersAreServed();

@@ -18,7 +18,7 @@ import pg from 'pg';
 import { createWebSocketStream, WebSocket } from 'ws';
 import { ExplicitClient } from '../../../src/postgres/explicit-client.ts';
 import { encodeCancelRequest, encodeMessage, encodeStartupPacket } from '../../../src/postgres/wire.ts';
-import { damaged } from '../../clients/damaged.ts';
+import { corrupted } from '../../clients/damaged.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -427,7 +427,7 @@ describe('the serverless driver', () => {
     await fc.assert(
       fc.asyncProperty(
         fc.oneof(
-          damaged(good),
+          corrupted(good),
           fc.json().map((text) => Buffer.from(text)),
         ),
         headers,
@@ -446,7 +446,7 @@ describe('the serverless driver', () => {
     ]);
     const upgrade = `GET /v2 HTTP/1.1\r\nhost: ${origin.slice(7)}\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n`;
     await fc.assert(
-      fc.asyncProperty(damaged(session), fc.boolean(), async (bytes, isFramed) => {
+      fc.asyncProperty(corrupted(session), fc.boolean(), async (bytes, isFramed) => {
         const socket = connect(platform.pgPort, new URL(url).hostname);
         socket.on('error', () => {});
         socket.write(upgrade);

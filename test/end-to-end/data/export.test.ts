@@ -12,7 +12,7 @@ import {
   amcheck,
   assertSameContents,
   contentsOf,
-  folderForExports,
+  directoryForExports,
   testsVersion,
   VanillaPostgres,
 } from '../../harness/vanilla.ts';
@@ -102,7 +102,7 @@ describe('strata export', () => {
 
   before(async () => {
     platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
-    folder = folderForExports();
+    folder = directoryForExports();
   });
   after(async () => {
     await platform.destroy();

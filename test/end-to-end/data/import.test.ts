@@ -14,7 +14,7 @@ import {
   amcheck,
   assertSameContents,
   contentsOf,
-  folderForExports,
+  directoryForExports,
   testsVersion,
   VanillaPostgres,
 } from '../../harness/vanilla.ts';
@@ -112,7 +112,7 @@ describe('strata import --pgdata', () => {
 
   before(async () => {
     platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
-    folder = folderForExports();
+    folder = directoryForExports();
   });
   after(async () => {
     await platform.destroy();

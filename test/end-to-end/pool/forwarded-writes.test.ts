@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import postgres from 'postgres';
-import { KEPT_MS } from '../../../src/api/door/logins.ts';
+import { CACHE_TTL_MS } from '../../../src/api/door/logins.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -197,7 +197,7 @@ describe('a read-only endpoint that forwards writes', () => {
       hint: /strata connection-string/,
     });
     await set('off');
-    await sleep(KEPT_MS); // Wait until the pool's cache of the endpoint's settings has expired.
+    await sleep(CACHE_TTL_MS); // Wait until the pool's cache of the endpoint's settings has expired.
     await assert.rejects(platform.psql('INSERT INTO notes VALUES (700)', uri), READ_FIRST);
     await assert.rejects(set('perhaps'), /strata.forward_writes must be on or off/);
   });

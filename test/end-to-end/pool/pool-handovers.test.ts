@@ -9,7 +9,7 @@ import { after, test } from 'node:test';
 import { Client } from 'pg';
 import { PooledPostgres } from './pooled-postgres.ts';
 
-const HANDOVERS = Number(process.env['STRATA_TEST_RUNS'] ?? 1_000);
+const SWITCHES = Number(process.env['STRATA_TEST_RUNS'] ?? 1_000);
 const WITNESSES = 5;
 const OTHERS = 4;
 /** Number of server connections. Must be less than the number of clients. */
@@ -65,7 +65,7 @@ async function look(client: Client, isPrepared: boolean): Promise<unknown[]> {
   return (await client.query<unknown[]>({ ...name, text: LOOK, rowMode: 'array' })).rows[0]!;
 }
 
-test(`no session state leaks between clients in ${HANDOVERS} backend switches`, async () => {
+test(`no session state leaks between clients in ${SWITCHES} backend switches`, async () => {
   await pooled.admin.query(
     `ALTER ROLE alice CONNECTION LIMIT ${WITNESSES + SERVERS}; CREATE ROLE guest; GRANT guest TO alice`,
   );
@@ -116,7 +116,7 @@ test(`no session state leaks between clients in ${HANDOVERS} backend switches`, 
       // A pinned client releases its server connection only when it discards its state or disconnects.
       if (randomInt(3) === 0) await client.query('DISCARD ALL');
       else if (randomInt(20) === 0) client = await client.end().then(() => connect());
-      isOver ||= handovers >= HANDOVERS;
+      isOver ||= handovers >= SWITCHES;
     }
     await client.end();
   };

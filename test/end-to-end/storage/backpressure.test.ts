@@ -13,7 +13,7 @@ import { type PageserverFeedback, watchCommits } from '../../../src/api/safekeep
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
 import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
-import { boundWal } from '../../../src/compute/wal/wal-room.ts';
+import { limitWal } from '../../../src/compute/wal/wal-room.ts';
 import { inspectDataDirectory } from '../../../src/pageserver/import/import-check.ts';
 import { readLsn, segmentStart } from '../../../src/postgres/lsn.ts';
 import { Cluster } from '../../ingest/cluster.ts';
@@ -60,7 +60,7 @@ test(
       proposer,
     };
     const push = await startWalPush(options);
-    boundWal(root, proposer);
+    limitWal(root, proposer);
     const roomBytes = (): number => readLsn(readFileSync(join(root, 'wal-room')), 0) - segmentStart(proposer.commitLsn);
     assert.equal(roomBytes(), 256 * MB);
 

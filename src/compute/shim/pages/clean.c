@@ -75,7 +75,7 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until no hold remains (`evict_hold`), and returns false on timeout. A page that `pages_keep` pinned before a
+ * Waits until no hold remains (`evict_hold`), and returns false on timeout. A page that `pages_pin` pinned before a
  * hold began may be settling. A page pinned during a hold starts settling later, and does not become clean before the
  * hold ends.
  */

@@ -82,7 +82,7 @@ bool files_path(const struct map_entry *entry, const char *folder, char *path, s
 int files_make_all(const char *folder)
 {
 	uint32_t spc, db;
-	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster || !map_find_folder(folder, &spc, &db))
+	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster || !map_find_directory(folder, &spc, &db))
 		return 0;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {

@@ -205,7 +205,7 @@ static const char *take_data_dir(const char *path, char *buffer, bool *relative)
 }
 
 /* Parses the database directory at the start of the path. Returns the rest of the path, stored in `buffer`, or NULL. */
-static const char *take_folder(const char *path, char *buffer, bool *relative, uint32_t *spc, uint32_t *db)
+static const char *take_directory(const char *path, char *buffer, bool *relative, uint32_t *spc, uint32_t *db)
 {
 	const char *at = take_data_dir(path, buffer, relative);
 	if (at == NULL)
@@ -247,7 +247,7 @@ static bool take_key(const char *path, bool *relative, struct file_key *key)
 
 	char buffer[PATH_MAX];
 	*key = (struct file_key){0};
-	const char *at = take_folder(path, buffer, relative, &key->spc, &key->db);
+	const char *at = take_directory(path, buffer, relative, &key->spc, &key->db);
 	if (at == NULL || *at++ != '/' || !take_number(&at, &key->rel))
 		return false;
 	if (take(&at, "_fsm"))
@@ -273,13 +273,13 @@ const struct map_entry *map_find_path(const char *path)
 	return map_key_of(path, &key) ? map_find(&key) : NULL;
 }
 
-bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db)
+bool map_find_directory(const char *path, uint32_t *spc, uint32_t *db)
 {
 	char buffer[PATH_MAX];
 	bool relative;
 	if (path == NULL || strnlen(path, PATH_MAX) >= PATH_MAX)
 		return false;
-	const char *end = take_folder(path, buffer, &relative, spc, db);
+	const char *end = take_directory(path, buffer, &relative, spc, db);
 	if (end == NULL || (end[0] != '\0' && (end[0] != '/' || end[1] != '\0')))
 		return false;
 	return !relative || is_in_data_dir();
@@ -592,7 +592,7 @@ static void die_with_parent(void)
  * Sets the CPU affinity from STRATA_PROCESSORS. CPUs that do not exist and errors are ignored, because affinity does
  * not affect correctness.
  */
-static void take_processors(void)
+static void set_cpu_affinity(void)
 {
 	const char *at = getenv("STRATA_PROCESSORS");
 	cpu_set_t processors;
@@ -641,7 +641,7 @@ __attribute__((constructor)) static void load(void)
 	config.own_wal = getenv("STRATA_OWN_WAL") != NULL;
 	if (getenv("STRATA_WAL_SOCKET") != NULL && copy_variable("STRATA_WAL_SOCKET", config.wal_socket, sizeof config.wal_socket) != NULL)
 		shim_log("STRATA_WAL_SOCKET is too long: logical replication slots will not be persisted");
-	take_processors();
+	set_cpu_affinity();
 	leave_preload();
 	handover_load();
 	owner_load();

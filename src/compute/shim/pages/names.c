@@ -107,7 +107,7 @@ static int ensure_whole(const char *path)
 	int fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0)
 		return errno == ENOENT ? 0 : -1;
-	int result = tracked(fd) == NULL ? 0 : pages_keep(fd, 0, UINT32_MAX);
+	int result = tracked(fd) == NULL ? 0 : pages_pin(fd, 0, UINT32_MAX);
 	uint8_t page[PAGE_SIZE_BYTES];
 	for (ssize_t got; result == 0 && (got = read(fd, page, sizeof page)) != 0;)
 		result = got < 0 ? -1 : 0;

@@ -221,7 +221,7 @@ static bool keep(_Atomic uint8_t *state)
 	return false;
 }
 
-bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end)
+bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	_Atomic uint8_t *states = map_states(entry);
 	end = map_within(entry, end);
@@ -735,13 +735,13 @@ void pages_await_prefetched(void)
 	restore_signals(&signals);
 }
 
-int pages_keep(int fd, uint32_t first, uint32_t end)
+int pages_pin(int fd, uint32_t first, uint32_t end)
 {
 	do {
 		pages_unshare(open_files[fd].entry, first, end);
 		if (pages_ensure(fd, first, end) != 0)
 			return -1;
-	} while (!pages_all_kept(open_files[fd].entry, first, end));
+	} while (!pages_all_pinned(open_files[fd].entry, first, end));
 	return 0;
 }
 

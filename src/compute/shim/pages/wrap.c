@@ -399,8 +399,8 @@ static int claim_for_write(struct claim *claim, int fd, off_t offset, size_t len
 {
 	uint32_t first = first_block(offset), end = end_block(offset, length);
 	evict_hold();
-	bool claimed = (offset % PAGE_SIZE_BYTES == 0 || pages_keep(fd, first, first + 1) == 0) &&
-	               (((uint64_t)offset + length) % PAGE_SIZE_BYTES == 0 || pages_keep(fd, end - 1, end) == 0) &&
+	bool claimed = (offset % PAGE_SIZE_BYTES == 0 || pages_pin(fd, first, first + 1) == 0) &&
+	               (((uint64_t)offset + length) % PAGE_SIZE_BYTES == 0 || pages_pin(fd, end - 1, end) == 0) &&
 	               pages_claim(claim, open_files[fd].entry, first, end) == 0;
 	evict_resume();
 	return claimed ? 0 : -1;
@@ -420,7 +420,7 @@ static ssize_t write_relation(int fd, const struct iovec *parts, int count, off_
 	}
 	uint32_t first = first_block(offset), end = end_block(offset, length);
 	grow_count_write(fd, first, end);
-	if (pages_all_kept(file->entry, first, end))
+	if (pages_all_pinned(file->entry, first, end))
 		return checksums_write(fd, parts, count, offset);
 	struct claim claim;
 	if (claim_for_write(&claim, fd, offset, length) != 0)
@@ -480,7 +480,7 @@ static int cut(int fd, off_t length)
 	struct open_file *file = tracked(fd);
 	struct claim claim;
 	evict_hold();
-	bool claimed = (length % PAGE_SIZE_BYTES == 0 || pages_keep(fd, first_block(length), first_block(length) + 1) == 0) &&
+	bool claimed = (length % PAGE_SIZE_BYTES == 0 || pages_pin(fd, first_block(length), first_block(length) + 1) == 0) &&
 	               pages_claim(&claim, file->entry, first_cut_block(length), file->entry->blocks) == 0;
 	evict_resume();
 	if (!claimed)
@@ -519,7 +519,7 @@ EXPORT int posix_fallocate(int fd, off_t offset, off_t length)
 	 * first.
 	 */
 	if (tracked(fd) != NULL && offset >= 0 && length > 0 &&
-	    (pages_keep(fd, first_block(offset), end_block(offset, (size_t)length)) != 0 ||
+	    (pages_pin(fd, first_block(offset), end_block(offset, (size_t)length)) != 0 ||
 	     checksums_extend(fd, offset + length) != 0))
 		return errno;
 	return real.posix_fallocate(fd, offset, length);

@@ -12,7 +12,7 @@ import { TestPageServer } from '../../../../test/harness/shim-page-server.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
 import { BASE_HEADER_BYTES, createBaseFiles, isBaseOpen, shareForks } from '../../pgdata/base-files.ts';
 import { checksumFileOf, pageChecksum } from '../../pgdata/page-checksums.ts';
-import { createPageMap, createRelationFolders, reusePageMap } from '../../pgdata/page-map.ts';
+import { createPageMap, createRelationDirectories, reusePageMap } from '../../pgdata/page-map.ts';
 import { buildShim } from '../build.ts';
 
 const PATH = 'base/5/16384';
@@ -190,7 +190,7 @@ function createCompute(base?: TestBase) {
   const relations = base?.relations ?? [{ ...FILE, blocks: BLOCKS }];
   const baseId = base && basename(base.directory);
   createPageMap(pageMap, { startLsn: START_LSN, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse: true });
-  createRelationFolders(dataDir, 17, relations);
+  createRelationDirectories(dataDir, 17, relations);
   const extra = { PATH: '/usr/bin:/bin', ...(base && { STRATA_BASE: base.directory }) };
   const options = { cwd: dataDir, env: shimEnvironment({ shim, dataDir, pageMap, port: server.port, extra }) };
   const copy = `${dataDir}.copy`;

@@ -30,7 +30,7 @@ import {
 import { writeChecksums } from '../../pgdata/page-checksums.ts';
 import {
   createPageMap,
-  createRelationFolders,
+  createRelationDirectories,
   createSparseRelationFiles,
   readCacheUse,
   type RelationFork,
@@ -130,7 +130,7 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
   const pageMap = `${dataDir}.map`;
   const baseId = basename(baseDir);
   createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse: true });
-  createRelationFolders(dataDir, 17, relations);
+  createRelationDirectories(dataDir, 17, relations);
   const env = shimEnvironment({ shim, dataDir, pageMap, port, extra: { STRATA_BASE: baseDir, ...extra } });
   return { dataDir, pageMap, env: { PATH: '/usr/bin:/bin', ...env } };
 }
@@ -226,7 +226,7 @@ async function stress(options: StressOptions): Promise<string> {
       const pageMap = `${dataDir}.map`;
       const filesOnFirstUse = round % 2 === 1;
       createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse, grows });
-      (filesOnFirstUse ? createRelationFolders : createSparseRelationFiles)(dataDir, 17, relations);
+      (filesOnFirstUse ? createRelationDirectories : createSparseRelationFiles)(dataDir, 17, relations);
       if (isNew) {
         writeFileSync(join(dataDir, PATH), pages());
         await writeChecksums(pageMap, { ...RELATION, segment: 0 }, join(dataDir, PATH));

@@ -99,7 +99,7 @@ static void read_answer(const unsigned char *rest, size_t length)
 EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 {
 	ready();
-	if (subscriber_settle() != 0)
+	if (subscriber_await_quorum() != 0)
 		return -1;
 	forward_note_socket_use(fd);
 	if (handover_is_sent(fd, length))

@@ -59,9 +59,9 @@ export class Conversions {
     const change = NO_CAST.test(error.code ?? '') ? parseTypeChange(statement) : undefined;
     if (change === undefined) return false;
     const key = `${change.table}.${change.column}`;
-    await target.role?.actForAll();
+    await target.role?.actAsMergeRole();
     const state = (await target.client.query<ColumnState>(STATE, [change.table, change.column])).rows[0]!;
-    await target.role?.actForAllAlone();
+    await target.role?.actAsMergeRoleWithoutFunctions();
     const unwritten = state.hasChildren ? undefined : target.retyped.unwritten.get(key);
     const conversions: Conversion[] = ['text'];
     if (unwritten === 'column') conversions.push('null');

@@ -34,7 +34,7 @@ export async function readNewNumbers(
     await role?.actAsOwnerOf(column.table);
     const text = `SELECT xmin, ${quoteName(column.name)} FROM ${ownRows(column.table)} LIMIT 1`;
     const [xmin, number = null] = (await readCells(ours, text))[0] ?? [];
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     if (number !== null) found.push({ key, column, xmin: xmin! });
   }
   return found;
@@ -58,7 +58,7 @@ export async function separateNewNumbers(
     await ours.query('SET LOCAL enable_hashjoin TO DEFAULT');
     if ((await ours.query(`SELECT FROM ${table} WHERE ${isTaken} LIMIT 1`)).rowCount === 0) continue;
     const [state] = (await readStates(theirs, [sequence])).values();
-    await role?.actForAll();
+    await role?.actAsMergeRole();
     await ours.query(toFurther(quoteName(column.sequence.schema, column.sequence.name), state!));
     await role?.actAsOwnerOf(column.table);
     await withOwnersPath(

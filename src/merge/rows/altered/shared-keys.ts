@@ -50,7 +50,7 @@ export class SharedKeys {
 
   async dropIndexes(): Promise<void> {
     if (this.#indexes.length === 0) return;
-    await this.#role?.actForAllAlone();
+    await this.#role?.actAsMergeRoleWithoutFunctions();
     await this.#sides.ours.query(`DROP INDEX ${this.#indexes.join(', ')}`);
   }
 
@@ -59,7 +59,7 @@ export class SharedKeys {
     const index = `strata_merge_key_${target.oid}`;
     const columns = key.map((name) => quoteName(name)).join(', ');
     const create = `CREATE UNIQUE INDEX ${index} ON ${quoteName(target.schema, target.name)} (${columns})`;
-    await this.#role?.actForAllAlone();
+    await this.#role?.actAsMergeRoleWithoutFunctions();
     try {
       await ours.query(`SAVEPOINT indexing; ${create}; RELEASE indexing`);
       this.#indexes.push(quoteName(target.schema, index));
@@ -67,7 +67,7 @@ export class SharedKeys {
       if (!(error instanceof DatabaseError) || !NO_UNIQUE_INDEX.has(error.code ?? '')) throw error;
       await ours.query('ROLLBACK TO indexing; RELEASE indexing');
     }
-    await this.#role?.actForAll();
+    await this.#role?.actAsMergeRole();
     return withKey((await readNamed(ours, [target]))[0]!, key);
   }
 }

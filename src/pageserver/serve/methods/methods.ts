@@ -1,6 +1,6 @@
 /** Implements the RPC methods of api/pageserver.ts. */
 import type { RpcMethod } from '../../../base/net/rpc.ts';
-import { readWhole } from '../../timeline/whole-reads.ts';
+import { readWithRepair } from '../../timeline/whole-reads.ts';
 import { withScopes } from '../method-scopes.ts';
 import type { MethodContext, MethodsOptions } from './context.ts';
 import { changeMethods } from './change-methods.ts';
@@ -11,7 +11,7 @@ import { timelineMethods } from './timeline-methods.ts';
 import { upkeepMethods } from './upkeep-methods.ts';
 
 export function pageserverMethods(options: MethodsOptions): Record<string, RpcMethod> {
-  const context: MethodContext = { ...options, repairing: (read) => readWhole(read, options.timelines.repair) };
+  const context: MethodContext = { ...options, repairing: (read) => readWithRepair(read, options.timelines.repair) };
   return withScopes({
     ...timelineMethods(context),
     ...importMethods(context),

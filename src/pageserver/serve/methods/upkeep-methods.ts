@@ -4,7 +4,7 @@ import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { LsnLease, LostObject, ObjectStoreStatus, TimelineSizes } from '../../../api/pageserver.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
-import { LayerDamagedError } from '../../layers/block.ts';
+import { LayerCorruptError } from '../../layers/block.ts';
 import { StorageSizes } from '../storage-sizes.ts';
 import { restoreTimeline } from '../../remote/restore.ts';
 
@@ -84,7 +84,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
       const layers = [...timelines.get(timelineId).layerMap.all()];
       const layer = layers.find(({ path }) => basename(path) === basename(file));
       if (layer === undefined) return { result: {} }; // A layer that has already been replaced needs no repair.
-      await timelines.repair(new LayerDamagedError(layer.path, offset, 'detected by scrub'));
+      await timelines.repair(new LayerCorruptError(layer.path, offset, 'detected by scrub'));
       return { result: {} };
     },
 

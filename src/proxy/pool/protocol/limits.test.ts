@@ -9,7 +9,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { cstring, encodeMessage } from '../../../postgres/wire.ts';
 import type { Connection } from '../../native/connections.ts';
 import { PooledClient } from '../client.ts';
-import { MessageCutter } from '../message-cutter.ts';
+import { MessageSplitter } from '../message-cutter.ts';
 import { encodeParse, encodeQuery, FROM_CLIENT, SYNC } from '../messages.ts';
 import { ServerConnection } from '../server-connection.ts';
 import type { LoggedIn } from '../server-login.ts';
@@ -88,8 +88,8 @@ test('a client that does not read gets no more responses until it does', async (
 });
 
 test('a message that is too long to buffer is rejected as soon as its header arrives', () => {
-  const header = (type: string): MessageCutter => {
-    const cutter = new MessageCutter([FROM_CLIENT.copyData]);
+  const header = (type: string): MessageSplitter => {
+    const cutter = new MessageSplitter([FROM_CLIENT.copyData]);
     cutter.push(Buffer.from([type.charCodeAt(0), 0x20, 0, 0, 0]));
     return cutter;
   };
@@ -98,7 +98,7 @@ test('a message that is too long to buffer is rejected as soon as its header arr
 });
 
 test('messages that are put back precede a large amount of buffered input', () => {
-  const cutter = new MessageCutter([FROM_CLIENT.copyData]);
+  const cutter = new MessageSplitter([FROM_CLIENT.copyData]);
   const [first, long] = [encodeParse('', 'SELECT 1'), encodeMessage('Q', cstring('x'.repeat(MIB)))];
   cutter.push(Buffer.concat([first, long]));
   cutter.push(SYNC);

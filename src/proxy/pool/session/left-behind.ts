@@ -14,7 +14,7 @@ const FAILED_RESTORES_MAX = 3;
 /** The SQLSTATE class of a backend that was terminated, which says nothing about the client's state. */
 const OPERATOR_INTERVENTION = '57';
 
-export class LeftBehind {
+export class CarriedState {
   #state = NEW_SESSION;
   #pins: readonly Pin[] = [];
   #failedRestores = 0;
