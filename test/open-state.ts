@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { Client } from 'pg';
 import { withDefaults } from '../src/pg-tools/source/connection-defaults.ts';
 import { readConnectionString } from '../src/pg-tools/source/connection-string.ts';
-import { State } from '../src/control/state/state.ts';
+import { Metadata } from '../src/control/state/state.ts';
 import { PostgresDatabase } from '../src/control/state/postgres-database.ts';
 
 const url = process.env['STRATA_TEST_STATE'];
@@ -21,12 +21,12 @@ export async function prepareSchemas(connectionString: string): Promise<void> {
   freeSchemas.push(...(await makeSchemas(connectionString, 1000)));
 }
 
-export function openState(path: string): State {
-  if (url === undefined) return State.open(path);
+export function openMetadata(path: string): Metadata {
+  if (url === undefined) return Metadata.open(path);
   const schema = schemas.get(path) ?? freeSchemas.pop();
   assert(schema !== undefined, 'no schema is left: run the tests with test/run, which creates them');
   schemas.set(path, schema);
-  return new State(openPostgres(url, schema), path);
+  return new Metadata(openPostgres(url, schema), path);
 }
 
 export function openPostgres(connectionString: string, schema: string, onLost?: (reason: string) => void) {

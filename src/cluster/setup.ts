@@ -17,7 +17,7 @@ import { BackupLoad } from './backups/backup-load.ts';
 import { encodeJoinToken } from './link/join-token.ts';
 import { type ControlFile, readNodeFile, writeNodeFile } from './link/node-file.ts';
 import { SAFEKEEPER_COUNT } from './link/protocol.ts';
-import { openClusterKeys, openMetadata } from './roles/control-directory.ts';
+import { openClusterKeys, openClusterMetadata } from './roles/control-directory.ts';
 import { claimRoleDirectory, type RoleDirectory } from './roles/role.ts';
 
 const JOIN_TOKEN_LIFETIME_MS = 24 * 3600 * 1000;
@@ -48,14 +48,14 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     const claimed = await claimRoleDirectory(dataDir, 'control', { cleanup, progress });
     const { directory } = claimed;
     const { file, secrets } = await createKeys(claimed, domain, backup);
-    const { state } = openMetadata(directory.path, options.state, secrets, { cleanup, progress });
-    const settings = new Settings(state);
+    const { metadata } = openClusterMetadata(directory.path, options.state, secrets, { cleanup, progress });
+    const settings = new Settings(metadata);
     await backup?.upload(objectStore, settings);
     const url = await chooseObjectStore(objectStore, directory.path, settings);
     const members = Array.from({ length: SAFEKEEPER_COUNT }, (_, index) => index + 1);
     settings.replaceSafekeepers(0, { version: 1, members });
     const apiKeyFile = join(directory.path, API_KEY_FILE_NAME);
-    new ApiKeys(state, apiKeyFile, Date.now).ensureFileKey();
+    new ApiKeys(metadata, apiKeyFile, Date.now).ensureFileKey();
     writeNodeFile(directory.path, { ...file, objectStore: { url, id: settings.get('object-store-id')! } });
     return { apiKeyFile, certificateFile: join(directory.path, 'tls', 'cert.pem') };
   } finally {

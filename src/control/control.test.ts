@@ -60,7 +60,7 @@ test('recovery sends retention periods in the background, and the newest period 
   await world.restart();
   assert.deepEqual([...retentions], [[other.tenant_id, 86_400]]);
 
-  world.state.update('projects', stuck.id, { history_retention_seconds: 172_800 });
+  world.metadata.update('projects', stuck.id, { history_retention_seconds: 172_800 });
   attached.resolve();
   await world.control.operations.idle();
   assert.equal(retentions.get(stuck.tenant_id), 172_800);
@@ -275,7 +275,7 @@ test('deleting a branch stops its compute and removes its files and metadata row
   for (const table of ['branches', 'endpoints', 'roles', 'databases']) {
     const column = table === 'branches' ? 'id' : 'branch_id';
     assert.deepEqual(
-      world.control.context.state.all(rawSql(`SELECT * FROM ${table} WHERE ${column} = ?`, branch.id)),
+      world.control.context.metadata.all(rawSql(`SELECT * FROM ${table} WHERE ${column} = ?`, branch.id)),
       [],
       table,
     );
@@ -292,7 +292,7 @@ test('deleting a project removes its branches, children first, and all its metad
   await world.control.operations.idle();
   assert.equal(world.storage.timelines.size, 1, 'only the template is left');
   for (const table of ['projects', 'branches', 'endpoints', 'roles', 'databases', 'operations']) {
-    assert.deepEqual(world.control.context.state.all(rawSql(`SELECT * FROM ${table}`)), [], table);
+    assert.deepEqual(world.control.context.metadata.all(rawSql(`SELECT * FROM ${table}`)), [], table);
   }
 });
 
@@ -312,7 +312,7 @@ test('a project whose timeline cannot be created leaves no metadata behind', asy
   world.storage.failures.push(new StrataError('unavailable', 'pageserver away'));
   await assert.rejects(world.control.projects.create({}), fails('unavailable', 'pageserver away'));
   await world.control.operations.idle();
-  assert.deepEqual(world.control.context.state.all(rawSql('SELECT * FROM projects')), []);
+  assert.deepEqual(world.control.context.metadata.all(rawSql('SELECT * FROM projects')), []);
 });
 
 test('a branch deletion is retried while storage is unavailable', async () => {
@@ -599,7 +599,7 @@ test("a release with a new privileges revision reapplies each branch's catalog o
   const branch = () => world.control.branches.ready(created.project.id, created.branch.id);
   const isSettled = () => world.control.catalog.isInSync(branch());
   assert(isSettled());
-  world.control.context.state.run(rawSql("UPDATE settings SET value = '2' WHERE name = 'rights-revision'"));
+  world.control.context.metadata.run(rawSql("UPDATE settings SET value = '2' WHERE name = 'rights-revision'"));
   await world.restart();
   assert(!isSettled());
   await world.control.endpoints.catalogSync.refreshOrWake(branch());
@@ -716,12 +716,12 @@ test('creating a branch stays fast in a project with 1,000 branches', async () =
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
-  const { state } = world.control.context;
+  const { metadata } = world.control.context;
   const { branch } = await newBranch(world, created);
-  state.transaction(() => {
+  metadata.transaction(() => {
     for (let index = 0; index < 1000; index++) {
-      const row = state.get(rawSql<BranchRow>('SELECT * FROM branches WHERE id = ?', branch.id))!;
-      state.insert('branches', { ...row, id: `br-x-y-${index}`, name: `b${index}`, timeline_id: `${index}` });
+      const row = metadata.get(rawSql<BranchRow>('SELECT * FROM branches WHERE id = ?', branch.id))!;
+      metadata.insert('branches', { ...row, id: `br-x-y-${index}`, name: `b${index}`, timeline_id: `${index}` });
     }
   });
   const times: number[] = [];

@@ -55,7 +55,7 @@ import { fillBranchVersions } from './state/branch-versions.ts';
 import { IS_SHARD } from './state/conditions.ts';
 import { db, lit } from './state/query.ts';
 import { currentLayout } from './state/shard-layouts.ts';
-import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts';
+import type { EndpointRow, OperationRow, RoleRow, Metadata } from './state/state.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { auditAutomaticChange, projectRemoval } from './usage/own-changes.ts';
 
@@ -67,7 +67,7 @@ const IMPORT_ABANDONED = new StrataError(
 
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
-  readonly state: State;
+  readonly metadata: Metadata;
   /** Closing the control plane does not close the audit log. */
   readonly audit: AuditLog;
   readonly dataDirectory: string;
@@ -131,7 +131,7 @@ export class Control implements WakeService {
     this.projects = new Projects(context, this.catalog, this.branches, this.endpoints);
     this.deletedProjects = new DeletedProjects(context, this.branches, this.endpoints);
     this.imports = new Imports(context, this.projects, this.deletedProjects, this.branches, this.endpoints);
-    this.apiKeys = new ApiKeys(context.state, apiKeyFile, context.now);
+    this.apiKeys = new ApiKeys(context.metadata, apiKeyFile, context.now);
     this.shards = new Shards(this);
     this.upgrades = new Upgrades(this);
     this.pastBranches = new PastBranches(this);
@@ -156,15 +156,15 @@ export class Control implements WakeService {
 
   /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
   static open(options: ControlOptions): Control {
-    const { state, audit, dataDirectory, storage, agent, disk, config, log } = options;
+    const { metadata, audit, dataDirectory, storage, agent, disk, config, log } = options;
     const now = options.now ?? Date.now;
-    const operations = new Operations(state, now, log);
+    const operations = new Operations(metadata, now, log);
     const secrets = SecretBox.fromFile(join(dataDirectory, PASSWORD_KEY_FILE_NAME));
-    const context = { ...agent, state, audit, storage, operations, secrets, disk, config, now, log };
+    const context = { ...agent, metadata, audit, storage, operations, secrets, disk, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey(config.hasStandbys);
     control.catalog.invalidateOldRevision();
-    fillBranchVersions(state);
+    fillBranchVersions(metadata);
     return control;
   }
 
@@ -174,7 +174,7 @@ export class Control implements WakeService {
    * it.
    */
   async recover(): Promise<void> {
-    const { state, operations, log } = this.context;
+    const { metadata, operations, log } = this.context;
     const unfinished = operations.unfinished();
     if (unfinished.length > 0) log.info({ count: unfinished.length }, 'resuming unfinished operations');
     this.endpoints.lifecycle.reconcile();
@@ -188,7 +188,7 @@ export class Control implements WakeService {
     }
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
-    const projectIds = state.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
+    const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
     const sent = forEachLimited(projectIds, RETENTION_CONCURRENCY, (projectId) =>
       this.sendRetention(projectId).catch((error: unknown) =>
         log.error({ err: error, projectId }, 'could not send the retention period to storage'),
@@ -202,8 +202,8 @@ export class Control implements WakeService {
     this.#pastEndpoints.removeAll();
     this.shards.sweep();
     operations.inBackground('recovery of shards', this.shards.monitor.poll());
-    for (const row of state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
-      purgeProject(state, row.id);
+    for (const row of metadata.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
+      purgeProject(metadata, row.id);
   }
 
   /**
@@ -211,9 +211,9 @@ export class Control implements WakeService {
    * older call may have arrived last.
    */
   async sendRetention(projectId: string): Promise<void> {
-    const { state, storage } = this.context;
+    const { metadata, storage } = this.context;
     for (let sentSeconds: number | undefined; !this.#isClosed;) {
-      const row = state.byId('projects', projectId);
+      const row = metadata.byId('projects', projectId);
       if (row === undefined || (row.deleted_at !== null && row.recoverable_until === null)) return;
       if (row.history_retention_seconds === sentSeconds) return;
       sentSeconds = row.history_retention_seconds;
@@ -285,11 +285,11 @@ export class Control implements WakeService {
     branchId: string,
     roleName: string,
   ): Promise<{ role: RoleRow; password: string; operationId: string }> {
-    const { state, operations } = this.context;
+    const { metadata, operations } = this.context;
     await this.endpoints.catalogSync.refreshOrWake(this.catalogChanges.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
     const renewed = await prepareRole(roleName);
-    const { branch, operationId } = state.transaction(() => {
+    const { branch, operationId } = metadata.transaction(() => {
       const row = this.catalogChanges.changeable(projectId, branchId);
       this.catalog.role(branchId, roleName);
       this.catalog.setPassword(row, renewed);
@@ -314,10 +314,10 @@ export class Control implements WakeService {
   ): string {
     const role = this.catalog.loginRole(endpoint.branch_id, roleName);
     const database = this.catalog.database(endpoint.branch_id, databaseName);
-    const { state } = this.context;
+    const { metadata } = this.context;
     // Only the connection pool routes by shard key, so a sharded database needs a pooled connection string.
     const isSharded =
-      currentLayout(state, state.byId('branches', endpoint.branch_id)!)?.database.name === database.name;
+      currentLayout(metadata, metadata.byId('branches', endpoint.branch_id)!)?.database.name === database.name;
     return connectionUri({
       ...this.#placeOf(endpoint, host, isPooled || isSharded),
       role: role.name,
@@ -364,7 +364,7 @@ export class Control implements WakeService {
     const password = this.catalog.password(role);
     if (password !== undefined) return password;
     const name = JSON.stringify(roleName);
-    const { project_id: projectId } = this.context.state.byId('branches', branchId)!;
+    const { project_id: projectId } = this.context.metadata.byId('branches', branchId)!;
     const why = this.catalog.storesPasswords(projectId)
       ? 'was set with SQL, and the platform does not know it'
       : 'is not stored, because the project has store_passwords: false';
@@ -380,8 +380,8 @@ export class Control implements WakeService {
    * owner.
    */
   async defaultConnectionUri(): Promise<string> {
-    const { state } = this.context;
-    const project = state.get(
+    const { metadata } = this.context;
+    const project = metadata.get(
       db
         .selectFrom('projects')
         .selectAll()
@@ -447,13 +447,13 @@ export class Control implements WakeService {
    * Removes projects whose import was unfinished. The importing client lost its connection when the platform stopped.
    */
   #removeIncomplete(): void {
-    const { state, log } = this.context;
+    const { metadata, log } = this.context;
     const incomplete = db
       .selectFrom('projects')
       .selectAll()
       .where('deleted_at', 'is', null)
       .where('is_incomplete', '=', lit(1));
-    for (const { id, name } of state.all(incomplete)) {
+    for (const { id, name } of metadata.all(incomplete)) {
       log.info({ projectId: id, name }, 'removing a project whose import did not finish');
       try {
         auditAutomaticChange(this.context, 'unfinished import', projectRemoval(this.deletedProjects.remove(id)));
@@ -464,9 +464,9 @@ export class Control implements WakeService {
   }
 
   #resumeDeletions(): void {
-    const { state, operations } = this.context;
+    const { metadata, operations } = this.context;
     this.branches.resumeDeletions();
-    const endpoints = state.all(
+    const endpoints = metadata.all(
       db
         .selectFrom('endpoints')
         .innerJoin('branches', 'branches.id', 'endpoints.branch_id')

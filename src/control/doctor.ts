@@ -36,20 +36,20 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
 const GRACE_PERIOD_MS = 5 * 60_000;
 
 export async function examine(parts: DoctorParts, mend: boolean): Promise<readonly Finding[]> {
-  const { state, storage } = parts.context;
+  const { metadata, storage } = parts.context;
   const live = db
     .selectFrom('branches')
     .select('timeline_id')
     .where('state', '=', lit('ready'))
     .where('deleted_at', 'is', null);
-  const liveBefore = new Set(state.all(live).map((row) => row.timeline_id));
+  const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
   const { timelines, silent, safekeeperCount } = found;
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
-  const projects = new Map(state.all(db.selectFrom('projects').selectAll()).map((row) => [row.id, row]));
-  const branches = state.all(db.selectFrom('branches').selectAll());
+  const projects = new Map(metadata.all(db.selectFrom('projects').selectAll()).map((row) => [row.id, row]));
+  const branches = metadata.all(db.selectFrom('branches').selectAll());
   const nameOf = (row: BranchRow): string =>
-    `${row.kept_for === null ? 'branch ' : ''}${labelOf(state, row)} of project ${projects.get(row.project_id)!.name}`;
+    `${row.kept_for === null ? 'branch ' : ''}${labelOf(metadata, row)} of project ${projects.get(row.project_id)!.name}`;
   return [
     ...examineDisk(parts.context),
     ...examineMemory(parts),
@@ -74,9 +74,9 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
 
 /** What `examine` cannot check at the moment. */
 export function unexamined(parts: DoctorParts): string[] {
-  const { state } = parts.context;
-  const projectOf = (row: BranchRow): string => state.byId('projects', row.project_id)!.name;
-  return uncomparedCopies(parts, (row) => `branch ${labelOf(state, row)} of project ${projectOf(row)}`);
+  const { metadata } = parts.context;
+  const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;
+  return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} of project ${projectOf(row)}`);
 }
 
 function examineDisk({ disk }: ControlContext): readonly Finding[] {
@@ -168,8 +168,8 @@ function examineDeletions(parts: DoctorParts, nameOf: (row: BranchRow) => string
 }
 
 function examineEndpoints(parts: DoctorParts, mend: boolean): readonly Finding[] {
-  const { state, computes, now } = parts.context;
-  const rows = state.all(
+  const { metadata, computes, now } = parts.context;
+  const rows = metadata.all(
     db.selectFrom('endpoints').selectAll().where('deleted_at', 'is', null).where('pending_state', 'is', null),
   );
   return rows

@@ -26,13 +26,13 @@ import { sizeMetric } from './endpoints/compute-size.ts';
 import { ConsoleLinks } from './http/console-files.ts';
 import { createApiServer } from './http/server.ts';
 import { Autoscaler } from './scaling/autoscaler.ts';
-import type { State } from './state/state.ts';
+import type { Metadata } from './state/state.ts';
 import { Consumption } from './usage/consumption.ts';
 import { MetricHistory } from './usage/metric-history.ts';
 
 export interface ControlRoleConfig {
   /** The metadata database. Stopping the role does not close it. */
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly dataDirectory: string;
   readonly storage: Storage;
   readonly agent: Agent;

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
-import { openState } from '../../test/open-state.ts';
+import { openMetadata } from '../../test/open-state.ts';
 import { rawSql } from '../../test/raw-sql.ts';
 import { connectionUri } from './endpoints/connection-uri.ts';
 import { quietSample, World } from '../../test/harness/fake-world.ts';
@@ -14,7 +14,7 @@ import { decodeCursor, encodeCursor } from './core/pagination.ts';
 import { scramVerifier, SecretBox } from './core/secrets.ts';
 import { MIGRATIONS } from './state/migrations.ts';
 import { Settings } from './state/settings.ts';
-import { State, type StateChange } from './state/state.ts';
+import { Metadata, type MetadataChange } from './state/state.ts';
 import { decideSuspend } from './endpoints/suspend.ts';
 import { formatTimestampUs } from './core/timestamps.ts';
 
@@ -62,11 +62,11 @@ test('a sealed secret can be decrypted only with its key and context', () => {
 test('a metadata file from a newer version is rejected, and the error names both versions', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'state');
-  State.open(path).close();
+  Metadata.open(path).close();
   const database = new DatabaseSync(path);
   database.exec('PRAGMA user_version = 99');
   database.close();
-  assert.throws(() => State.open(path), /schema version 99.*up to \d+:/);
+  assert.throws(() => Metadata.open(path), /schema version 99.*up to \d+:/);
 });
 
 test('a metadata file is copied before a migration, once per version', () => {
@@ -77,7 +77,7 @@ test('a metadata file is copied before a migration, once per version', () => {
   for (const migration of MIGRATIONS.slice(0, version)) earlier.exec(migration);
   earlier.exec(`PRAGMA user_version = ${version}; INSERT INTO settings VALUES ('kept', 'yes')`);
   earlier.close();
-  for (let start = 0; start < 2; start++) State.open(path).close();
+  for (let start = 0; start < 2; start++) Metadata.open(path).close();
   assert.deepEqual(readdirSync(directory.path).toSorted(), ['state', `state.version-${version}`]);
   const copy = new DatabaseSync(`${path}.version-${version}`);
   assert.deepEqual({ ...copy.prepare("SELECT value FROM settings WHERE name = 'kept'").get() }, { value: 'yes' });
@@ -89,42 +89,42 @@ test('a metadata file is copied before a migration, once per version', () => {
 test('the metadata file has mode 0600, uses WAL mode and is fsynced at each commit', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'state');
-  const state = State.open(path);
+  const metadata = Metadata.open(path);
   assert.equal(statSync(path).mode & 0o777, 0o600);
-  assert.deepEqual({ ...state.get(rawSql<object>('PRAGMA journal_mode')) }, { journal_mode: 'wal' });
-  assert.deepEqual({ ...state.get(rawSql<object>('PRAGMA synchronous')) }, { synchronous: 2 });
-  state.close();
+  assert.deepEqual({ ...metadata.get(rawSql<object>('PRAGMA journal_mode')) }, { journal_mode: 'wal' });
+  assert.deepEqual({ ...metadata.get(rawSql<object>('PRAGMA synchronous')) }, { synchronous: 2 });
+  metadata.close();
 });
 
 test('a transaction that throws is rolled back, including its nested transactions', () => {
   using directory = temporaryDirectory();
-  const state = openState(join(directory.path, 'state'));
+  const metadata = openMetadata(join(directory.path, 'state'));
   const unused = { last_used_at: null, last_used_from_addr: '' };
   const key = { name: 'k', hash: 'h', created_at: 1, ...unused, scope: 'all', project_id: null } as const;
   assert.throws(() =>
-    state.transaction(() => {
-      state.transaction(() => state.insert('api_keys', key));
+    metadata.transaction(() => {
+      metadata.transaction(() => metadata.insert('api_keys', key));
       throw new Error('after');
     }),
   );
-  assert.deepEqual(state.all(rawSql('SELECT * FROM api_keys')), []);
-  state.transaction(() => state.insert('api_keys', key));
-  assert.equal(state.all(rawSql('SELECT * FROM api_keys')).length, 1);
-  state.close();
+  assert.deepEqual(metadata.all(rawSql('SELECT * FROM api_keys')), []);
+  metadata.transaction(() => metadata.insert('api_keys', key));
+  assert.equal(metadata.all(rawSql('SELECT * FROM api_keys')).length, 1);
+  metadata.close();
 });
 
 test('metadata watchers are notified after a commit, and only if rows changed', () => {
   using directory = temporaryDirectory();
-  const state = openState(join(directory.path, 'state'));
+  const metadata = openMetadata(join(directory.path, 'state'));
   let toldCount = 0;
-  let changes: readonly StateChange[] = [];
-  const stop = state.watch((told) => {
+  let changes: readonly MetadataChange[] = [];
+  const stop = metadata.watch((told) => {
     toldCount++;
     changes = told;
   });
-  const settings = new Settings(state);
+  const settings = new Settings(metadata);
   const change = (value: string) => settings.set('object-store-url', value);
-  state.transaction(() => {
+  metadata.transaction(() => {
     change('a');
     change('b');
     assert.equal(toldCount, 0);
@@ -133,13 +133,13 @@ test('metadata watchers are notified after a commit, and only if rows changed', 
   change('c');
   assert.equal(toldCount, 2);
   assert.deepEqual(changes, [{ table: 'settings', id: undefined }]);
-  state.transaction(() => {
+  metadata.transaction(() => {
     const project = { id: 'a', tenant_id: 'b', name: 'c', pg_version: 17, settings: '{}', store_passwords: 1 };
     const times = { created_at: 1, updated_at: 1, deleted_at: null, recoverable_until: null };
     const numbers = { history_retention_seconds: 1, is_incomplete: 0, ids_taken: 0 };
-    state.insert('projects', { ...project, ...times, ...numbers, default_endpoint_settings: '{}' });
-    state.update('projects', 'a', { name: 'd' });
-    state.run(rawSql('DELETE FROM projects'));
+    metadata.insert('projects', { ...project, ...times, ...numbers, default_endpoint_settings: '{}' });
+    metadata.update('projects', 'a', { name: 'd' });
+    metadata.run(rawSql('DELETE FROM projects'));
   });
   const [table, id] = ['projects', 'a'];
   assert.deepEqual(changes, [
@@ -148,9 +148,9 @@ test('metadata watchers are notified after a commit, and only if rows changed', 
     { table, id: undefined },
   ]);
   assert.equal(toldCount, 3);
-  state.transaction(() => state.run(rawSql("DELETE FROM settings WHERE name = 'nobody'")));
+  metadata.transaction(() => metadata.run(rawSql("DELETE FROM settings WHERE name = 'nobody'")));
   assert.throws(() =>
-    state.transaction(() => {
+    metadata.transaction(() => {
       change('d');
       throw new Error('no');
     }),
@@ -158,27 +158,27 @@ test('metadata watchers are notified after a commit, and only if rows changed', 
   stop();
   change('e');
   assert.equal(toldCount, 3);
-  state.close();
+  metadata.close();
 });
 
 test('a transaction on a full disk fails and rolls back, and the next one succeeds', () => {
   using directory = temporaryDirectory();
-  const state = State.open(join(directory.path, 'state'));
-  const { page_count: pages } = state.get(rawSql<{ page_count: number }>('PRAGMA page_count'))!;
-  state.get(rawSql(`PRAGMA max_page_count = ${pages}`));
+  const metadata = Metadata.open(join(directory.path, 'state'));
+  const { page_count: pages } = metadata.get(rawSql<{ page_count: number }>('PRAGMA page_count'))!;
+  metadata.get(rawSql(`PRAGMA max_page_count = ${pages}`));
   const insert = (name: string, length: number): void =>
-    void state.run(rawSql('INSERT INTO settings (name, value) VALUES (?, ?)', name, 'x'.repeat(length)));
+    void metadata.run(rawSql('INSERT INTO settings (name, value) VALUES (?, ?)', name, 'x'.repeat(length)));
   const fill = (): void => {
     insert('small', 1);
     insert('large', 1_000_000);
   };
-  assert.throws(() => state.transaction(fill), /full/);
-  state.transaction(() => insert('other', 1));
+  assert.throws(() => metadata.transaction(fill), /full/);
+  metadata.transaction(() => insert('other', 1));
   assert.deepEqual(
-    state.all(rawSql<{ name: string }>('SELECT name FROM settings')).map(({ name }) => name),
+    metadata.all(rawSql<{ name: string }>('SELECT name FROM settings')).map(({ name }) => name),
     ['other'],
   );
-  state.close();
+  metadata.close();
 });
 
 test('timestamps are formatted with microsecond precision', () => {

@@ -34,8 +34,8 @@ export class SpaceReclaimer {
   }
 
   start(): void {
-    const { state, computes } = this.#context;
-    this.#stopWatching = state.watch((changes) => {
+    const { metadata, computes } = this.#context;
+    this.#stopWatching = metadata.watch((changes) => {
       this.#isWanted ||= changes.some(({ table }) => table === 'branches' || table === 'projects');
     });
     computes.onExit(() => (this.#isWanted = true));
@@ -53,7 +53,7 @@ export class SpaceReclaimer {
   }
 
   async #reclaim(): Promise<void> {
-    const { disk, computeFiles, state } = this.#context;
+    const { disk, computeFiles, metadata } = this.#context;
     const isFull = disk !== undefined && disk.level !== 'ok';
     const hasRecovered = this.#wasFull && !isFull;
     this.#wasFull = isFull;
@@ -70,16 +70,16 @@ export class SpaceReclaimer {
     });
     this.#pausedUntilMs = performance.now() + seenIds.size * PAUSE_MS_PER_ENDPOINT;
     this.#isWanted ||= !isComplete;
-    const projects = state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is', null));
+    const projects = metadata.all(db.selectFrom('projects').select('id').where('deleted_at', 'is', null));
     await computeFiles.retainBases(projects.map(({ id }) => id));
   }
 
   #ownerOf(endpointId: string): FileOwner {
-    const { state } = this.#context;
-    const endpoint = state.byId('endpoints', endpointId);
+    const { metadata } = this.#context;
+    const endpoint = metadata.byId('endpoints', endpointId);
     if (endpoint?.deleted_at !== null) return { kind: 'none' };
-    const branch = state.byId('branches', endpoint.branch_id)!;
-    const isDeleted = branch.deleted_at !== null || state.byId('projects', endpoint.project_id)!.deleted_at !== null;
+    const branch = metadata.byId('branches', endpoint.branch_id)!;
+    const isDeleted = branch.deleted_at !== null || metadata.byId('projects', endpoint.project_id)!.deleted_at !== null;
     return isDeleted ? { kind: 'deleted' } : { kind: 'live', timelineId: branch.timeline_id };
   }
 }

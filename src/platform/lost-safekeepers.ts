@@ -21,7 +21,7 @@ import type { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import type { Safekeepers } from './safekeepers.ts';
 
 export interface LostSafekeepersWorld {
-  readonly safekeepers: Pick<Safekeepers, 'list' | 'giveUp'>;
+  readonly safekeepers: Pick<Safekeepers, 'list' | 'abandon'>;
   readonly rebuild: Pick<LogRebuild, 'exclusively' | 'written' | 'preview' | 'rebuild'>;
   readonly pageserver: Pick<PageserverClient, 'listTimelines'>;
   readonly onRebuilt: (rebuilt: RebuiltLog) => void;

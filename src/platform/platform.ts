@@ -14,10 +14,10 @@ import { LOOPBACK } from '../base/net/addresses.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { TlsServer } from '../base/net/tls-server.ts';
 import { ControlRole, type ControlRoleConfig } from '../control/main.ts';
-import type { State } from '../control/state/state.ts';
+import type { Metadata } from '../control/state/state.ts';
 import { claimDirectory, type Host, prepareHost } from './host/prepare-host.ts';
 import { changeCount, oneSafekeeperCheck } from './safekeepers.ts';
-import { ClusterStorage, type ClusterStorageOptions } from '../orchestration/storage/storage.ts';
+import { StorageAdmin, type StorageAdminOptions } from '../orchestration/storage/storage.ts';
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
 import { oneGroup } from '../api/safekeeper-set.ts';
 import type { StartOptions } from '../api/start-options.ts';
@@ -38,7 +38,7 @@ import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { importTemplate, provideTemplate } from '../orchestration/storage/template.ts';
 import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
-import { openState } from '../orchestration/host/state-location.ts';
+import { openMetadata } from '../orchestration/host/state-location.ts';
 import { publishPlatformFile } from './platform-file.ts';
 import { proxySocketPath, type Services, startProxy, startStorageServices } from './services.ts';
 import { LocalUpgrades } from '../orchestration/upgrade/timeline-upgrades.ts';
@@ -57,8 +57,8 @@ export interface Platform {
 }
 
 /** The metadata database, and the object store that it names. */
-interface Metadata {
-  readonly state: State;
+interface OpenedMetadata {
+  readonly metadata: Metadata;
   readonly settings: Settings;
   readonly objectStoreUrl: string;
   /** Resolves to the reason when the metadata database can no longer be used. */
@@ -66,7 +66,7 @@ interface Metadata {
 }
 
 /** A platform whose safekeepers and pageserver are ready. */
-interface Foundation extends Metadata {
+interface Foundation extends OpenedMetadata {
   readonly options: StartOptions;
   readonly version: string;
   readonly host: Host;
@@ -103,20 +103,17 @@ async function bringUp(
   if (backup !== undefined)
     progress(`restoring from the backup taken at ${new Date(backup.finishedAtMs!).toISOString()}`);
   const host = await prepareHost(claimed, options, version, cleanup);
-  const metadata = await openMetadata(options, host, cleanup);
+  const opened = await openPlatformMetadata(options, host, cleanup);
 
   progress('starting storage');
   const wakeService = Promise.withResolvers<WakeService>();
-  const services = await startStorageServices(
-    { ...metadata, options, host, wakeService: wakeService.promise },
-    cleanup,
-  );
-  const foundation: Foundation = { ...metadata, options, version, host, services, shim: await host.shim };
+  const services = await startStorageServices({ ...opened, options, host, wakeService: wakeService.promise }, cleanup);
+  const foundation: Foundation = { ...opened, options, version, host, services, shim: await host.shim };
   const proxy = startProxy(options, host, services);
   proxy.catch(() => {}); // Avoid an unhandled rejection until `proxy` is awaited.
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
-  const store = await openObjectStore(metadata.objectStoreUrl);
+  const store = await openObjectStore(opened.objectStoreUrl);
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
 
   const agent = await startAgent(agentConfig(foundation), cleanup);
@@ -158,18 +155,18 @@ async function bringUp(
     apiUrl: `http://${LOOPBACK}:${options.httpPort}/api/v2`,
     consoleUrl: `http://${LOOPBACK}:${options.httpPort}${control.createConsoleLink()}`,
     defaultPgVersion: host.defaultPgVersion,
-    lost: metadata.lost,
+    lost: opened.lost,
     stop: () => cleanup.run(),
   };
 }
 
-async function openMetadata(
+async function openPlatformMetadata(
   options: StartOptions,
   { directory, disk, secrets, progress }: Host,
   cleanup: Cleanup,
-): Promise<Metadata> {
+): Promise<OpenedMetadata> {
   const lost = Promise.withResolvers<string>();
-  const state = openState({
+  const metadata = openMetadata({
     dataDirectory: directory.path,
     place: options.state,
     postgresCheck: oneSafekeeperCheck(directory.path, options.safekeeperCount),
@@ -177,16 +174,16 @@ async function openMetadata(
     progress,
     onLost: lost.resolve,
   });
-  cleanup.add(() => state.close());
-  state.onFullDisk(() => disk.reserve.release());
-  const settings = new Settings(state);
+  cleanup.add(() => metadata.close());
+  metadata.onFullDisk(() => disk.reserve.release());
+  const settings = new Settings(metadata);
   const objectStoreUrl = await chooseObjectStore(
     options.objectStore,
     directory.path,
     settings,
     options.refillObjectStore,
   );
-  return { state, settings, objectStoreUrl, lost: lost.promise };
+  return { metadata, settings, objectStoreUrl, lost: lost.promise };
 }
 
 function createUpgrades({ host, services: { pageserver }, shim }: Foundation): LocalUpgrades {
@@ -203,8 +200,8 @@ function createUpgrades({ host, services: { pageserver }, shim }: Foundation): L
 function createStorage(
   { host, services, shim }: Foundation,
   upgrades: LocalUpgrades,
-  commitLsnOf: ClusterStorageOptions['commitLsnOf'],
-): ClusterStorage {
+  commitLsnOf: StorageAdminOptions['commitLsnOf'],
+): StorageAdmin {
   const { directory, installations, user, sharedMemoryDir, secrets, progress, log } = host;
   const { pageserver, safekeepers, token } = services;
   const createTemplate = async (pgVersion: number): Promise<void> => {
@@ -218,7 +215,7 @@ function createStorage(
       adminPassword: secrets.adminPassword,
     });
   };
-  return new ClusterStorage({
+  return new StorageAdmin({
     pageserver,
     safekeepers: oneGroup(safekeepers),
     token,
@@ -269,12 +266,12 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
 }
 
 function controlConfig(
-  { options, host, state }: Foundation,
-  storage: ClusterStorage,
+  { options, host, metadata }: Foundation,
+  storage: StorageAdmin,
   { sizes, ...agent }: LocalAgent,
 ): ControlRoleConfig {
   return {
-    state,
+    metadata,
     dataDirectory: host.directory.path,
     storage,
     agent,
@@ -299,12 +296,12 @@ function createBackups(
   foundation: Foundation,
   parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
 ): Backups {
-  const { state, settings, objectStoreUrl, version } = foundation;
+  const { metadata, settings, objectStoreUrl, version } = foundation;
   const { directory, log } = foundation.host;
   const { pageserver } = foundation.services;
   const dataDirectory = directory.path;
   return new Backups({
-    source: backupSource({ ...parts, state, dataDirectory, pageserver }),
+    source: backupSource({ ...parts, metadata, dataDirectory, pageserver }),
     platform: settings.get('object-store-id')!,
     local: { dataDirectory, objectStoreUrl },
     strataVersion: version,

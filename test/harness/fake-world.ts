@@ -55,7 +55,7 @@ import { AuditLog } from '../../src/control/core/audit-log.ts';
 import type { ControlConfig } from '../../src/control/core/context.ts';
 import { Control } from '../../src/control/control.ts';
 import { STATE_FILE_NAME } from '../../src/control/state/state.ts';
-import { openState } from '../open-state.ts';
+import { openMetadata } from '../open-state.ts';
 import { FakeShards } from './fake-shards.ts';
 
 export const TEMPLATE_LSN = 0x1500000;
@@ -564,7 +564,7 @@ export class World {
   readonly shards = new FakeShards(this.computes.specs, (id, change) => this.computes.changeCatalog(id, change));
   readonly dataDirectory = mkdtempSync(join(tmpdir(), 'strata-control-'));
   nowMs = Date.UTC(2026, 0, 31, 12);
-  state = openState(join(this.dataDirectory, STATE_FILE_NAME));
+  metadata = openMetadata(join(this.dataDirectory, STATE_FILE_NAME));
   readonly #log = createLog({ name: 'test', level: 'silent' });
   readonly #audit = AuditLog.open(join(this.dataDirectory, 'audit.db'), this.#log);
   control: Control;
@@ -577,8 +577,8 @@ export class World {
    * Simulates a crash: the control plane can no longer change the metadata, whatever it was doing. Call `restart` next.
    */
   die(): void {
-    this.state.close();
-    this.state = openState(join(this.dataDirectory, STATE_FILE_NAME));
+    this.metadata.close();
+    this.metadata = openMetadata(join(this.dataDirectory, STATE_FILE_NAME));
   }
 
   /**
@@ -593,14 +593,14 @@ export class World {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.control.close();
-    this.state.close();
+    this.metadata.close();
     this.#audit.close();
     rmSync(this.dataDirectory, { recursive: true });
   }
 
   #open(config: Partial<ControlConfig>): Control {
     return Control.open({
-      state: this.state,
+      metadata: this.metadata,
       dataDirectory: this.dataDirectory,
       storage: this.storage,
       agent: {

@@ -14,19 +14,19 @@ import { Issuer } from '../../src/base/trust/issuer.ts';
 import { ControlLink, type ControlLinkOptions } from '../../src/cluster/link/control-link.ts';
 import type { JoinToken } from '../../src/cluster/link/join-token.ts';
 import { LinkServer } from '../../src/cluster/link/link-server.ts';
-import { State } from '../../src/control/state/state.ts';
+import { Metadata } from '../../src/control/state/state.ts';
 
 export async function startLinkServer() {
   const cleanup = new Cleanup();
   const root = mkdtempSync(join(tmpdir(), 'strata-link-'));
   cleanup.add(() => rmSync(root, { recursive: true }));
   const log = createLog({ name: 'test', level: 'silent' });
-  const state = State.open(join(root, 'state.db'));
-  cleanup.add(() => state.close());
+  const metadata = Metadata.open(join(root, 'state.db'));
+  cleanup.add(() => metadata.close());
   const issuer = new Issuer({ secret: randomBytes(32), authority: await CertificateAuthority.of(await makeRoot('t')) });
   const control = { host: LOOPBACK, port: await freePort() };
   const identity = new Identity(await issuer.credentials('control'));
-  const server = new LinkServer({ ...control, state, issuer, identity, ordersFor: () => ({}), log });
+  const server = new LinkServer({ ...control, metadata, issuer, identity, ordersFor: () => ({}), log });
   await server.listen();
   cleanup.add(() => server.close());
   const joinToken = async (role: NodeRole, lifetimeMs?: number): Promise<JoinToken> => {
@@ -44,5 +44,5 @@ export async function startLinkServer() {
     cleanup.add(() => link.close());
     return link;
   };
-  return { server, state, issuer, control, log, joinToken, dial, [Symbol.asyncDispose]: () => cleanup.run() };
+  return { server, metadata, issuer, control, log, joinToken, dial, [Symbol.asyncDispose]: () => cleanup.run() };
 }

@@ -9,7 +9,7 @@ export async function shardedShop(world: World, ...splits: readonly string[]) {
   const { project, branch, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
   await world.control.shards.init(project.id, branch.id, 'stratadb', DECLARATION);
-  const row = (id = branch.id): BranchRow => world.state.byId('branches', id)!;
+  const row = (id = branch.id): BranchRow => world.metadata.byId('branches', id)!;
   const shop = {
     project,
     branchId: branch.id,
@@ -20,9 +20,9 @@ export async function shardedShop(world: World, ...splits: readonly string[]) {
     undo: (name: string, timeoutMs?: number) => world.control.shards.undo(project.id, branch.id, name, timeoutMs),
     /** Returns each shard's name and bucket range, such as `s1 0-2048`. */
     ranges: (id?: string) =>
-      currentLayout(world.state, row(id))?.shards.map(({ name, first, end }) => `${name} ${first}-${end}`),
+      currentLayout(world.metadata, row(id))?.shards.map(({ name, first, end }) => `${name} ${first}-${end}`),
     /** Returns the serving shards other than the home shard. */
-    shards: (id?: string) => servingShards(world.state, row(id)),
+    shards: (id?: string) => servingShards(world.metadata, row(id)),
     writerIds: (id?: string) => shop.shards(id).map((shard) => world.control.endpoints.records.writerOf(shard.id)?.id),
   };
   for (const name of splits) {

@@ -13,7 +13,7 @@
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Settings } from '../../src/control/state/settings.ts';
-import { State, STATE_FILE_NAME } from '../../src/control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../src/control/state/state.ts';
 import { FileSystemStore } from '../../src/object-store/file-system-store.ts';
 import { ALL_KEYS } from '../../src/pageserver/key.ts';
 import { LEASE_MS } from '../../src/pageserver/timeline/retention.ts';
@@ -30,7 +30,7 @@ async function write(directory: string, disk: string, seed: number, dieAt: strin
   const node = await TestNode.open({
     directory: disk,
     store: remoteStore(await FileSystemStore.open(join(directory, 'store'))),
-    generations: new Settings(State.open(join(directory, STATE_FILE_NAME))),
+    generations: new Settings(Metadata.open(join(directory, STATE_FILE_NAME))),
     limits: { flushBytes: 30_000, frozenLayersMax: 2, collectBytesMin: 20_000 },
     cacheBytes: 60_000,
     now: () => nowMs,

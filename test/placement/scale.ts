@@ -6,21 +6,25 @@ import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
 import { ComputeTable, type ComputeTableOptions } from '../../src/cluster/agents/compute-table.ts';
 import type { ClusterNode } from '../../src/cluster/link/cluster-node.ts';
-import type { State } from '../../src/control/state/state.ts';
+import type { Metadata } from '../../src/control/state/state.ts';
 import { type LeaderParts, World } from './world.ts';
 
 const AGENTS = 77;
 const COMPUTES_PER_AGENT = 65;
 
-export async function measureScale(state: State, projectCount: number, report: (line: string) => void): Promise<void> {
+export async function measureScale(
+  metadata: Metadata,
+  projectCount: number,
+  report: (line: string) => void,
+): Promise<void> {
   const { computes, agents, link } = runningComputes(projectCount);
   // Wires the leader's parts as roles/control-storage.ts does.
   const alter = (parts: LeaderParts): void => {
     parts.awake = () => new Set(computes.agentsByTenant().keys());
     parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);
   };
-  const world = state.transaction(() => new World(state, { seed: 1, pageserverCount: 20, projectCount, alter }));
-  state.transaction(() => world.tenantIds.forEach((id, at) => world.preload(id, world.pageservers[at % 20]!)));
+  const world = metadata.transaction(() => new World(metadata, { seed: 1, pageserverCount: 20, projectCount, alter }));
+  metadata.transaction(() => world.tenantIds.forEach((id, at) => world.preload(id, world.pageservers[at % 20]!)));
   const measure = async (name: string, count: number, work: () => unknown): Promise<void> => {
     const [start, startTick] = [process.cpuUsage(), world.now];
     await work();

@@ -1,6 +1,6 @@
 /** One seeded simulation run: a period of faults, then a quiet period, after which the cluster must have converged. */
 import assert from 'node:assert/strict';
-import type { State } from '../../src/control/state/state.ts';
+import type { Metadata } from '../../src/control/state/state.ts';
 import { type Host, World, type WorldOptions } from './world.ts';
 
 const FAULTS: readonly ((world: World, host: Host, ticks: number) => unknown)[] = [
@@ -21,8 +21,8 @@ const FAULTS: readonly ((world: World, host: Host, ticks: number) => unknown)[] 
   },
 ];
 
-export async function simulate(state: State, options: WorldOptions): Promise<void> {
-  const world = new World(state, options);
+export async function simulate(metadata: Metadata, options: WorldOptions): Promise<void> {
+  const world = new World(metadata, options);
   const { random } = world;
   try {
     while (world.now < 50) {

@@ -3,14 +3,14 @@ import { mkdtempSync, existsSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { State } from '../../src/control/state/state.ts';
+import { Metadata } from '../../src/control/state/state.ts';
 
-export function temporaryState(context: TestContext): State {
+export function temporaryState(context: TestContext): Metadata {
   const directory = mkdtempSync(join(existsSync('/dev/shm') ? '/dev/shm' : tmpdir(), 'strata-placement-'));
-  const state = State.open(join(directory, 'state.db'));
+  const metadata = Metadata.open(join(directory, 'state.db'));
   context.after(() => {
-    state.close();
+    metadata.close();
     rmSync(directory, { recursive: true });
   });
-  return state;
+  return metadata;
 }

@@ -19,7 +19,7 @@ import {
 import { PageserverRoutes } from '../../src/cluster/pageservers/routes.ts';
 import { decideLeadership } from '../../src/cluster/roles/control-leadership.ts';
 import { db } from '../../src/control/state/query.ts';
-import type { NodeRow, State } from '../../src/control/state/state.ts';
+import type { NodeRow, Metadata } from '../../src/control/state/state.ts';
 import { Random } from '../simulation/random.ts';
 
 export interface Host {
@@ -66,7 +66,7 @@ export class World {
   now = 0;
   /** Every attachment that the control plane has requested, by generation. */
   readonly issued = new Map<number, string>();
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #options: WorldOptions;
   readonly #safekeepers: Host[];
   /** By tenant: the highest generation in the object store. */
@@ -77,11 +77,11 @@ export class World {
   readonly #violations: string[] = [];
   #messages: { readonly host: Host; readonly deliver: () => void }[] = [];
 
-  constructor(state: State, options: WorldOptions) {
-    this.#state = state;
+  constructor(metadata: Metadata, options: WorldOptions) {
+    this.#metadata = metadata;
     this.#options = options;
     this.random = new Random(options.seed);
-    for (const table of ['attachments', 'projects', 'nodes'] as const) state.run(db.deleteFrom(table));
+    for (const table of ['attachments', 'projects', 'nodes'] as const) metadata.run(db.deleteFrom(table));
     this.pageservers = Array.from({ length: options.pageserverCount }, (_, at) => this.#addHost('pageserver', at));
     this.#safekeepers = [1, 2, 3].map((number) => this.#addHost('safekeeper', number));
     while (this.tenantIds.length < options.projectCount) this.addProject();
@@ -90,7 +90,7 @@ export class World {
 
   addProject(): string {
     const id = `tenant-${this.tenantIds.length}`;
-    this.#state.insert('projects', {
+    this.#metadata.insert('projects', {
       ...{ id, tenant_id: id, name: id, pg_version: 17, settings: '{}', default_endpoint_settings: '{}' },
       ...{ store_passwords: 0, history_retention_seconds: 0, created_at: 0, updated_at: 0 },
       ...{ deleted_at: null, recoverable_until: null, is_incomplete: 0, ids_taken: 0 },
@@ -169,7 +169,7 @@ export class World {
     const services = this.pageservers.map((host) => this.#serviceOf(host, members.get(host)!));
     const parts: LeaderParts = {
       members,
-      table: new AttachmentTable(this.#state),
+      table: new AttachmentTable(this.#metadata),
       routes: new PageserverRoutes(''),
       nodes: () =>
         this.pageservers.map((host, at) => {
@@ -270,7 +270,7 @@ export class World {
     const id = `${role}-${number}`;
     const noPod = { pod_name: null, pod_uid: null, project_id: null };
     const row = { id, role, number, secret_hash: id, host: id, port: number, version: '', created_at: 0, ...noPod };
-    this.#state.insert('nodes', row);
+    this.#metadata.insert('nodes', row);
     return { row, held: new Map(), silentUntil: 0, failingUntil: 0 };
   }
 }

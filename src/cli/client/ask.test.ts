@@ -36,5 +36,5 @@ test('deleting an endpoint or revoking a key asks for confirmation only on a ter
     await run(undefined, await make());
   }
   assert.equal(world.control.endpoints.records.ofBranch(branch.id).length, 1);
-  assert.equal(world.state.all(rawSql('SELECT 1 FROM api_keys')).length, 1);
+  assert.equal(world.metadata.all(rawSql('SELECT 1 FROM api_keys')).length, 1);
 });

@@ -16,7 +16,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { Lanes } from '../../base/concurrency/lanes.ts';
 import { db } from '../../control/state/query.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ClusterNode, NodeSession } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
@@ -31,7 +31,7 @@ import { chooseAgent, type PlacementWishes } from './placement.ts';
 
 export interface ComputeTableOptions {
   readonly link: LinkServer;
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly sealer: WalSealer;
   /** Fills in the remaining fields that an agent needs to start the compute. */
   readonly complete: (spec: ComputeSpec) => Promise<ComputeSpec>;
@@ -128,8 +128,8 @@ export class ComputeTable {
 
   /** The agent on which the endpoint was last started. It has the endpoint's cache and log. */
   lastAgentOf(endpointId: string): ClusterNode | undefined {
-    const { state, link } = this.#options;
-    const name = state.get(
+    const { metadata, link } = this.#options;
+    const name = metadata.get(
       db.selectFrom('placements').select('node_id').where('endpoint_id', '=', endpointId),
     )?.node_id;
     return link.nodes('agent').find((node) => node.name === name);
@@ -208,9 +208,9 @@ export class ComputeTable {
 
   /** Kills a compute. An unreachable agent kills it after reconnecting, and removes its files in a later cleanup. */
   kill(endpointId: string, forget: boolean): Promise<void> {
-    const { link, state, log } = this.#options;
+    const { link, metadata, log } = this.#options;
     return this.#lanes.run(endpointId, async () => {
-      if (forget) state.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
+      if (forget) metadata.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
       const owner = this.agentOf(endpointId);
       await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
       const isAsked = (node: ClusterNode): boolean =>
@@ -266,12 +266,12 @@ export class ComputeTable {
   }
 
   async #launch(spec: ComputeSpec, node: ClusterNode): Promise<StartedCompute> {
-    const { state, complete } = this.#options;
+    const { metadata, complete } = this.#options;
     const { endpointId } = spec;
     assert(node.row.pod_uid === null || node.row.project_id === spec.projectId, 'a pod serves only its own project');
     if (this.lastAgentOf(endpointId) !== node) {
       const row = { endpoint_id: endpointId, node_id: node.name };
-      state.run(
+      metadata.run(
         db
           .insertInto('placements')
           .values(row)

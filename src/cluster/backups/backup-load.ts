@@ -13,7 +13,7 @@ import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
-import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
 import { listAll } from '../../object-store/object-store.ts';
 import { openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
 import { crc32OfFile } from '../../pageserver/remote/first-look.ts';
@@ -74,13 +74,13 @@ export class BackupLoad {
     for (const suffix of ['-wal', '-shm']) rmSync(`${path}${suffix}`, { force: true });
     writeFileDurably(path, readFileSync(join(this.#path, STATE_FILE_NAME)), 0o600);
     this.#assertUnchanged();
-    const state = State.open(path);
+    const metadata = Metadata.open(path);
     try {
-      this.#assertComplete(state);
-      state.run(db.deleteFrom('settings').where('name', 'in', ['safekeepers', 'last-safekeeper-id']));
-      expectLoadedWal(new Settings(state));
+      this.#assertComplete(metadata);
+      metadata.run(db.deleteFrom('settings').where('name', 'in', ['safekeepers', 'last-safekeeper-id']));
+      expectLoadedWal(new Settings(metadata));
     } finally {
-      state.close();
+      metadata.close();
     }
   }
 
@@ -116,10 +116,10 @@ export class BackupLoad {
     });
   }
 
-  #assertComplete(state: State): void {
+  #assertComplete(metadata: Metadata): void {
     const timelines = Array.from(this.#indexes.values(), ({ timeline }) => timeline);
     const stored = new Set(timelines.map(({ timelineId }) => timelineId));
-    const branches = state.all(
+    const branches = metadata.all(
       db.selectFrom('branches').select('timeline_id').where('state', '=', 'ready').where('deleted_at', 'is', null),
     );
     const ancestors = timelines.flatMap(({ ancestor }) => ancestor?.timelineId ?? []);

@@ -10,7 +10,7 @@ import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { gauge, type Metric } from '../../base/metrics.ts';
 import { db } from '../../control/state/query.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import { type AgentPool, type ComputeTable, reportOf } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
@@ -38,7 +38,7 @@ export interface ComputePodsOptions {
   readonly name: string;
   readonly lingerSeconds: number;
   readonly link: LinkServer;
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly table: ComputeTable;
   readonly log: Logger;
 }
@@ -171,12 +171,12 @@ export class ComputePods implements AgentPool {
   /** Assigns a spare to a project. The claim is durable before the pod receives any of the project's data. */
   #claim(node: ClusterNode, projectId: string): void {
     if (node.row.project_id !== null) return;
-    const { state, log } = this.#options;
+    const { metadata, log } = this.#options;
     this.#queue.noteClaim(projectId);
     // Update the in-memory row first, because the database update may commit even if it reports an error.
     node.row = { ...node.row, project_id: projectId };
     try {
-      state.run(db.updateTable('nodes').set({ project_id: projectId }).where('id', '=', node.name));
+      metadata.run(db.updateTable('nodes').set({ project_id: projectId }).where('id', '=', node.name));
     } catch (error) {
       this.#memoOf(node).isRetired = true;
       throw error;
@@ -255,7 +255,7 @@ export class ComputePods implements AgentPool {
   }
 
   #resourcesOf(endpointId: string | undefined): Resources | undefined {
-    const row = endpointId === undefined ? undefined : this.#options.state.byId('endpoints', endpointId);
+    const row = endpointId === undefined ? undefined : this.#options.metadata.byId('endpoints', endpointId);
     return row?.size_cu ? resourcesFor(row.size_cu, row.autoscaling_limit_max_cu) : undefined;
   }
 

@@ -7,7 +7,7 @@ import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import { CommitCount } from '../../control/state/commit-count.ts';
 import { SECRETS_FILE_NAME } from '../../orchestration/host/platform-directory.ts';
-import { COMMIT_COUNT_FILE_NAME, STATE_LOCATION_FILE_NAME } from '../../orchestration/host/state-location.ts';
+import { COMMIT_COUNT_FILE_NAME, METADATA_LOCATION_FILE_NAME } from '../../orchestration/host/state-location.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
 import type { DataObject } from './objects.ts';
@@ -19,7 +19,7 @@ const FILES = [
   NODE_FILE_NAME,
   SECRETS_FILE_NAME,
   PASSWORD_KEY_FILE_NAME,
-  STATE_LOCATION_FILE_NAME,
+  METADATA_LOCATION_FILE_NAME,
   API_KEY_FILE_NAME,
   'tls/key.pem',
   'tls/cert.pem',
@@ -50,7 +50,7 @@ export function writeKeys(dataDir: string, { data = {} }: DataObject): void {
 
 /** Returns true if `strata cluster init` has completed with the keys in the Secret. */
 export function hasCluster({ data }: DataObject): boolean {
-  return data?.[STATE_LOCATION_FILE_NAME] !== undefined;
+  return data?.[METADATA_LOCATION_FILE_NAME] !== undefined;
 }
 
 /** Publishes the root certificates in a ConfigMap, for the other pods and for clients. */

@@ -5,7 +5,7 @@
 import { StrataError } from '../../base/errors.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
 import { Settings } from '../../control/state/settings.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 
 interface VersionedNode {
@@ -16,8 +16,8 @@ interface VersionedNode {
 }
 
 /** Returns the stored cluster version. A new cluster starts at the newest version. */
-export function clusterVersion(state: State): number {
-  const settings = new Settings(state);
+export function clusterVersion(metadata: Metadata): number {
+  const settings = new Settings(metadata);
   const stored = settings.get('cluster-version');
   if (stored === undefined) settings.set('cluster-version', String(LINK_VERSIONS.newest));
   return Number(stored ?? LINK_VERSIONS.newest);
@@ -27,8 +27,8 @@ export function clusterVersion(state: State): number {
  * Throws if this release does not support the cluster version. The control plane calls it before migrating the
  * metadata.
  */
-export function assertSupported(state: State): void {
-  const stored = new Settings(state).get('cluster-version');
+export function assertSupported(metadata: Metadata): void {
+  const stored = new Settings(metadata).get('cluster-version');
   if (stored !== undefined) checkVersion('this control plane', LINK_VERSIONS, Number(stored));
 }
 
@@ -52,7 +52,7 @@ export function checkVersion(who: string, { oldest, newest }: VersionRange, vers
  * Raises the cluster version. Throws `conflict` unless every node is connected and has the same newest version as the
  * control plane.
  */
-export function finalize(state: State, nodes: readonly VersionedNode[]): void {
+export function finalize(metadata: Metadata, nodes: readonly VersionedNode[]): void {
   const { newest } = LINK_VERSIONS;
   const ahead = nodes.find(({ session }) => (session?.versions.newest ?? 0) > newest);
   if (ahead !== undefined) {
@@ -61,7 +61,7 @@ export function finalize(state: State, nodes: readonly VersionedNode[]): void {
       `${ahead.name} runs a newer release than the leading control plane: upgrade the control planes first`,
     );
   }
-  if (clusterVersion(state) === newest) return;
+  if (clusterVersion(metadata) === newest) return;
   const behind = nodes
     .filter(({ session }) => session?.versions.newest !== newest)
     .map(
@@ -73,5 +73,5 @@ export function finalize(state: State, nodes: readonly VersionedNode[]): void {
       `cannot finalize while ${behind.join(', ')}: upgrade and start each node, or remove it`,
     );
   }
-  new Settings(state).set('cluster-version', String(newest));
+  new Settings(metadata).set('cluster-version', String(newest));
 }

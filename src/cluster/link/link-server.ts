@@ -15,7 +15,7 @@ import type { Issuer } from '../../base/trust/issuer.ts';
 import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
 import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import { ClusterNode } from './cluster-node.ts';
 import { clusterVersion } from './cluster-version.ts';
 import type { CallbackRequest } from '../../base/net/invocations.ts';
@@ -33,7 +33,7 @@ import {
 } from './protocol.ts';
 
 export interface LinkServerOptions extends ServiceAddress {
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly issuer: Issuer;
   readonly identity: Identity;
   /**
@@ -69,7 +69,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     super();
     this.setMaxListeners(0);
     this.#options = options;
-    const rows = options.state.all(db.selectFrom('nodes').selectAll().orderBy('number'));
+    const rows = options.metadata.all(db.selectFrom('nodes').selectAll().orderBy('number'));
     for (const row of rows) this.#nodes.set(row.id, new ClusterNode(row));
     this.#methods = {
       enroll: allow(['join'], async (request: EnrollRequest, context) => ({
@@ -140,12 +140,12 @@ export class LinkServer extends EventEmitter<LinkEvents> {
 
   /** Removes the nodes from the cluster in the same transaction as `change`. Does nothing if `change` returns false. */
   remove(nodes: readonly ClusterNode[], change: () => boolean = () => true): boolean {
-    const { state } = this.#options;
-    const isChanged = state.transaction(() => {
+    const { metadata } = this.#options;
+    const isChanged = metadata.transaction(() => {
       if (!change()) return false;
       for (const { name } of nodes) {
-        state.run(db.deleteFrom('placements').where('node_id', '=', name));
-        state.run(db.deleteFrom('nodes').where('id', '=', name));
+        metadata.run(db.deleteFrom('placements').where('node_id', '=', name));
+        metadata.run(db.deleteFrom('nodes').where('id', '=', name));
       }
       return true;
     });
@@ -189,12 +189,12 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   }
 
   #record(request: EnrollRequest, pod?: Applicant['pod']): ClusterNode {
-    const { state, host, log } = this.#options;
-    checkCompatible(request, { host, clusterVersion: clusterVersion(state), nowMs: Date.now() });
+    const { metadata, host, log } = this.#options;
+    checkCompatible(request, { host, clusterVersion: clusterVersion(metadata), nowMs: Date.now() });
     const rows = this.nodes().map(({ row }) => row);
     const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
     // Reading the metadata database also fences a deposed leader, which must not accept a node.
-    const [unusedSafekeeperId] = new Settings(state).newSafekeeperIds(1);
+    const [unusedSafekeeperId] = new Settings(metadata).newSafekeeperIds(1);
     const applicant = { ...request, pod, secretHash: hashOf(request.secret) };
     const row = decideEnrollment(rows, applicant, {
       isConnected,
@@ -203,8 +203,8 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     });
     const known = this.#nodes.get(row.id);
     if (known !== undefined && JSON.stringify(known.row) === JSON.stringify(row)) return known;
-    if (known === undefined) state.insert('nodes', row);
-    else state.run(db.updateTable('nodes').set(row).where('id', '=', row.id));
+    if (known === undefined) metadata.insert('nodes', row);
+    else metadata.run(db.updateTable('nodes').set(row).where('id', '=', row.id));
     const node = known ?? new ClusterNode(row);
     node.row = row;
     this.#nodes.set(row.id, node);

@@ -3,21 +3,21 @@ import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
-import type { AttachmentRow, State } from '../../control/state/state.ts';
+import type { AttachmentRow, Metadata } from '../../control/state/state.ts';
 
 export class AttachmentTable {
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #rows: Map<string, AttachmentRow>;
   /** Tenant IDs, cached by timeline ID. */
   readonly #tenantIds = new Map<string, string>();
 
-  constructor(state: State) {
-    this.#state = state;
-    this.#rows = new Map(state.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
+  constructor(metadata: Metadata) {
+    this.#metadata = metadata;
+    this.#rows = new Map(metadata.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
     // Add the missing `attachments` rows. A project lacks one if it comes from a backup or an earlier release, or has
     // no WAL yet.
     const missing = [...this.projectIds().keys()].filter((tenantId) => !this.#rows.has(tenantId));
-    if (missing.length > 0) state.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
+    if (missing.length > 0) metadata.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
   }
 
   get rows(): ReadonlyMap<string, AttachmentRow> {
@@ -27,7 +27,7 @@ export class AttachmentTable {
   /** Maps tenant IDs to project IDs, including deleted projects that can still be recovered. */
   projectIds(): Map<string, string> {
     return new Map(
-      this.#state.all(db.selectFrom('projects').select(['id', 'tenant_id'])).map((row) => [row.tenant_id, row.id]),
+      this.#metadata.all(db.selectFrom('projects').select(['id', 'tenant_id'])).map((row) => [row.tenant_id, row.id]),
     );
   }
 
@@ -41,7 +41,7 @@ export class AttachmentTable {
   findTenant(timelineId: string): string | undefined {
     const tenantId =
       this.#tenantIds.get(timelineId) ??
-      this.#state.get(
+      this.#metadata.get(
         db
           .selectFrom('branches')
           .innerJoin('projects', 'projects.id', 'branches.project_id')
@@ -57,7 +57,7 @@ export class AttachmentTable {
   }
 
   retentionMsOf(tenantId: string): number {
-    const row = this.#state.get(
+    const row = this.#metadata.get(
       db.selectFrom('projects').select('history_retention_seconds').where('tenant_id', '=', tenantId),
     );
     return row === undefined ? RETENTION_MS.max : row.history_retention_seconds * 1000;
@@ -79,7 +79,7 @@ export class AttachmentTable {
    */
   assign(tenantId: string, nodeId: string, above: number): number {
     const { node_id: previous, is_pinned: isPinned } = this.#rows.get(tenantId)!;
-    const generation = new Settings(this.#state).nextGeneration(above);
+    const generation = new Settings(this.#metadata).nextGeneration(above);
     this.#update(tenantId, { node_id: nodeId, generation, is_pinned: previous === nodeId ? isPinned : 0 });
     return generation;
   }
@@ -89,7 +89,7 @@ export class AttachmentTable {
   }
 
   remove(tenantId: string): void {
-    this.#state.run(db.deleteFrom('attachments').where('tenant_id', '=', tenantId));
+    this.#metadata.run(db.deleteFrom('attachments').where('tenant_id', '=', tenantId));
     this.#rows.delete(tenantId);
   }
 
@@ -98,18 +98,20 @@ export class AttachmentTable {
    * `tenantId` is checked too, because after a metadata restore another project can have the same generation.
    */
   isLatest(generation: number, tenantId?: string): boolean {
-    const row = this.#state.get(db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation));
+    const row = this.#metadata.get(
+      db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation),
+    );
     return row !== undefined && row.tenant_id === (tenantId ?? row.tenant_id);
   }
 
   #insert(tenantId: string, group: number): void {
     const row = { tenant_id: tenantId, safekeeper_group: group, node_id: null, generation: null, is_pinned: 0 };
-    this.#state.insert('attachments', row);
+    this.#metadata.insert('attachments', row);
     this.#rows.set(tenantId, row);
   }
 
   #update(tenantId: string, change: Partial<AttachmentRow>): void {
-    this.#state.run(db.updateTable('attachments').set(change).where('tenant_id', '=', tenantId));
+    this.#metadata.run(db.updateTable('attachments').set(change).where('tenant_id', '=', tenantId));
     this.#rows.set(tenantId, { ...this.#rows.get(tenantId)!, ...change });
   }
 }

@@ -63,15 +63,15 @@ const BUGS: Record<string, [RegExp, (parts: LeaderParts) => void]> = {
 };
 
 test('attachments stay safe under faults, and converge afterwards', async (context) => {
-  const state = temporaryState(context);
-  for (let seed = SEED; seed < SEED + RUNS; seed++) await simulate(state, { ...SMALL, seed });
+  const metadata = temporaryState(context);
+  for (let seed = SEED; seed < SEED + RUNS; seed++) await simulate(metadata, { ...SMALL, seed });
 });
 
 test('the simulation finds planted bugs', async (context) => {
-  const state = temporaryState(context);
+  const metadata = temporaryState(context);
   for (const [name, [violation, alter]] of Object.entries(BUGS)) {
     const search = async (): Promise<void> => {
-      for (let seed = 1; seed <= 30; seed++) await simulate(state, { ...SMALL, seed, alter });
+      for (let seed = 1; seed <= 30; seed++) await simulate(metadata, { ...SMALL, seed, alter });
     };
     await context.test(name, () => assert.rejects(search, violation));
   }

@@ -6,9 +6,9 @@ import { CertificateAuthority } from '../../base/trust/certificate-authority.ts'
 import { Issuer } from '../../base/trust/issuer.ts';
 import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import type { PostgresLocation } from '../../control/state/leadership.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import { readSecrets, type Secrets } from '../../orchestration/host/platform-directory.ts';
-import { openState, postgresLocation } from '../../orchestration/host/state-location.ts';
+import { openMetadata, postgresLocation } from '../../orchestration/host/state-location.ts';
 import { assertSupported } from '../link/cluster-version.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
@@ -61,16 +61,16 @@ export function locateMetadata(
 }
 
 /** Opens the metadata database. The returned `lost` promise rejects when the database becomes unusable. */
-export function openMetadata(
+export function openClusterMetadata(
   dataDirectory: string,
   place: string | undefined,
   { platformSecret }: Secrets,
   { cleanup, progress }: Pick<RoleContext, 'cleanup' | 'progress'>,
-): { readonly state: State; readonly lost: Promise<never> } {
+): { readonly metadata: Metadata; readonly lost: Promise<never> } {
   locateMetadata(dataDirectory, place, { platformSecret });
   const lost = Promise.withResolvers<never>();
   lost.promise.catch(() => {}); // The caller may not be awaiting `lost` yet.
-  const state = openState({
+  const metadata = openMetadata({
     dataDirectory,
     place,
     // Metadata in Postgres needs no restrictions here: a cluster's control plane sends no WAL, so no commit waits for
@@ -82,6 +82,6 @@ export function openMetadata(
     onLost: (reason) =>
       lost.reject(new StrataError('unavailable', `the metadata database can no longer be used: ${reason}`)),
   });
-  cleanup.add(() => state.close());
-  return { state, lost: lost.promise };
+  cleanup.add(() => metadata.close());
+  return { metadata, lost: lost.promise };
 }

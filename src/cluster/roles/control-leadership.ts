@@ -7,7 +7,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
 import { awaitVacancy, type PostgresLocation, sendHeartbeat } from '../../control/state/leadership.ts';
 import { IN_USE } from '../../control/state/state-database.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { HEARTBEAT_MS, MISSED_HEARTBEATS_MAX } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';
@@ -42,7 +42,7 @@ export async function standBy<T>(
  */
 export async function keepLeading(
   location: PostgresLocation,
-  { state, link }: { readonly state: State; readonly link: LinkServer },
+  { metadata, link }: { readonly metadata: Metadata; readonly link: LinkServer },
   { cleanup }: RoleContext,
 ): Promise<never> {
   const closing = new AbortController();
@@ -50,14 +50,14 @@ export async function keepLeading(
   let hadMajority = false;
   for (;;) {
     await sleep(HEARTBEAT_MS, undefined, { signal: closing.signal });
-    const hasStandby = sendHeartbeat(state, location);
+    const hasStandby = sendHeartbeat(metadata, location);
     const members = link.safekeeperGroups.flatMap(({ configuration }) => configuration.members);
     const nodes = new Map(link.nodes('safekeeper').map((node) => [node.row.number, node]));
     const silentTicks = members.map((id) => nodes.get(id)?.silentTicks ?? Infinity);
     const decision = decideLeadership({ silentTicks, hadMajority, hasStandby });
     ({ hadMajority } = decision);
     if (decision.resigns) {
-      state.close(); // Release leadership now: the shutdown may block on unreachable storage.
+      metadata.close(); // Release leadership now: the shutdown may block on unreachable storage.
       const problem = `this control plane reaches only ${decision.reachedCount} of ${members.length} safekeepers`;
       throw new StrataError(
         'unavailable',

@@ -5,7 +5,7 @@ import type { Finding } from '../../api/v2/monitoring.ts';
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metric } from '../../base/metrics.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
@@ -18,7 +18,7 @@ import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
 
 export interface NodeAdminOptions {
   readonly link: LinkServer;
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly table: ComputeTable;
   readonly attachments: AttachmentTable;
   readonly pageservers: ClusterPageservers;
@@ -31,9 +31,9 @@ export function nodeAdmin(options: NodeAdminOptions): NodeAdmin {
   return {
     list: () => ({
       nodes: listNodes(options),
-      cluster_version: { current: clusterVersion(options.state), newest: LINK_VERSIONS.newest },
+      cluster_version: { current: clusterVersion(options.metadata), newest: LINK_VERSIONS.newest },
     }),
-    finalize: () => finalize(options.state, options.link.nodes()),
+    finalize: () => finalize(options.metadata, options.link.nodes()),
     remove: (name) => removeNode(options, name),
     moveProject: (tenantId, to) => options.pageservers.move(tenantId, to),
     examine: () => [

@@ -18,9 +18,9 @@ import type { Identity } from '../../base/trust/identity.ts';
 import { sealWal } from '../../compute/wal/seal.ts';
 import { db } from '../../control/state/query.ts';
 import type { Settings } from '../../control/state/settings.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import { WalRepairer } from '../../orchestration/quorum/wal-healer.ts';
-import { ClusterStorage } from '../../orchestration/storage/storage.ts';
+import { StorageAdmin } from '../../orchestration/storage/storage.ts';
 import type { AgentStorage } from '../agents/agent-storage.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
 import { serveBackups } from '../backups/backup-service.ts';
@@ -39,7 +39,7 @@ import type { RoleContext } from './role.ts';
 export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets' | 'objectStore'> {
   readonly dataDirectory: string;
   readonly link: LinkServer;
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly identity: Identity;
   readonly settings: Settings;
   readonly attachments: AttachmentTable;
@@ -73,7 +73,7 @@ export function connectStorage(
   parts: ControlParts,
   { cleanup, progress, signal, version }: RoleContext,
 ): ConnectedStorage {
-  const { link, state, identity: token, secrets, settings, attachments, disk, log } = parts;
+  const { link, metadata, identity: token, secrets, settings, attachments, disk, log } = parts;
   const pageservers: ClusterPageservers = new ClusterPageservers({
     ...{ link, token, table: attachments, log },
     openGroups: () => safekeepers.openGroups(),
@@ -87,7 +87,7 @@ export function connectStorage(
     healers.set(group, healer);
     cleanup.add(() => healer.close());
   };
-  const safekeepers = new ClusterSafekeepers({ link, state, pageserver, token, replaceAfterSeconds, onGroup, log });
+  const safekeepers = new ClusterSafekeepers({ link, metadata, pageserver, token, replaceAfterSeconds, onGroup, log });
   cleanup.add(() => safekeepers.close());
   cleanup.add(() => pageservers.close());
   const groups: SafekeeperGroups = {
@@ -104,7 +104,7 @@ export function connectStorage(
       return { result: null };
     }),
   });
-  const storage = new ClusterStorage({
+  const storage = new StorageAdmin({
     ...{ pageserver, safekeepers: groups, token, reserve: disk.reserve, log },
     rebuiltLogs: () => rebuiltLogsOf(settings),
     commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
@@ -120,7 +120,7 @@ export function connectStorage(
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
     startHealing: () => {
       for (const healer of healers.values()) void healer.repairSoon();
-      const isInUse = (timelineId: string): boolean => state.has(liveBranchOf(timelineId));
+      const isInUse = (timelineId: string): boolean => metadata.has(liveBranchOf(timelineId));
       const watch = (node: ClusterNode): void => void watchCatchUp(node, { safekeepers, token, isInUse });
       link
         .nodes('safekeeper')
@@ -145,13 +145,13 @@ function connectAgents(
   { pageservers, groups }: Pick<ConnectedStorage, 'pageservers' | 'groups'>,
   cleanup: RoleContext['cleanup'],
 ): ComputeTable {
-  const { link, state, identity: token, issuer, log } = parts;
+  const { link, metadata, identity: token, issuer, log } = parts;
   const closing = new AbortController();
   cleanup.add(() => closing.abort());
   const seal = (timelineId: string, signal: AbortSignal) =>
     sealWal({ pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log }, timelineId, signal);
   const table = new ComputeTable({
-    ...{ link, state, log },
+    ...{ link, metadata, log },
     sealer: new WalSealer(seal, closing.signal, log),
     complete: async (spec) => ({
       ...withoutAddresses(spec),
@@ -181,7 +181,7 @@ async function announce(table: ComputeTable, route: StorageRoute): Promise<void>
 
 /** RPC methods for agents. An agent gets tokens and certificates only for the computes assigned to it. */
 function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, RpcMethod> {
-  const { link, state, issuer, certificates, domain } = parts;
+  const { link, metadata, issuer, certificates, domain } = parts;
   return {
     timelineTokens: allow(['agent'], async ({ timelineId }: { timelineId: string }, context) => {
       const node = link.nodeOf(context);
@@ -197,7 +197,7 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
       // project.
       const isGiven = (id: string): boolean =>
         given.some(({ endpointId }) => endpointId === id) ||
-        given.some(({ projectId }) => projectId === state.byId('endpoints', id)?.project_id);
+        given.some(({ projectId }) => projectId === metadata.byId('endpoints', id)?.project_id);
       const other = names.find((name) => !name.endsWith(`.${domain}`) || !isGiven(name.slice(0, -domain.length - 1)));
       if (other !== undefined) throw new StrataError('forbidden', `${node.name} has no compute named ${other}`);
       return { result: await certificates.for(names) };

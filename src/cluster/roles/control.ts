@@ -35,7 +35,7 @@ import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.t
 import { AttachmentTable } from '../pageservers/attachment-table.ts';
 import { clusterTools } from '../tools/cluster-tools.ts';
 import { clusterAdmin } from './control-admin.ts';
-import { type ClusterKeys, locateMetadata, openClusterKeys, openMetadata } from './control-directory.ts';
+import { type ClusterKeys, locateMetadata, openClusterKeys, openClusterMetadata } from './control-directory.ts';
 import { keepLeading, standBy } from './control-leadership.ts';
 import { ControlPods } from './control-pods.ts';
 import { connectStorage, type ControlParts } from './control-storage.ts';
@@ -71,20 +71,20 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   cleanup.add(keepFresh(identity.token, renew, log));
 
   const location = locateMetadata(directory.path, options.state, secrets);
-  const open = () => openMetadata(directory.path, options.state, secrets, context);
-  const { state, lost } = await standBy(location, open, context);
-  const settings = new Settings(state);
+  const open = () => openClusterMetadata(directory.path, options.state, secrets, context);
+  const { metadata, lost } = await standBy(location, open, context);
+  const settings = new Settings(metadata);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
-  const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, ordersFor, log });
-  const attachments = new AttachmentTable(state);
+  const link: LinkServer = new LinkServer({ host, port, metadata, issuer, identity, ordersFor, log });
+  const attachments = new AttachmentTable(metadata);
   const isLatest = async (generation: number, tenantId?: string) => attachments.isLatest(generation, tenantId);
   link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));
   await link.listen();
   cleanup.add(() => link.close());
   const pods =
-    kubernetes && new ControlPods({ ...kubernetes, link, state, attachments, dataDirectory: directory.path, log });
+    kubernetes && new ControlPods({ ...kubernetes, link, metadata, attachments, dataDirectory: directory.path, log });
   cleanup.add(() => pods?.close());
-  const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
+  const failed = Promise.race([lost, keepLeading(location, { metadata, link }, context)]);
   failed.catch(() => {}); // Avoid an unhandled rejection until `failed` is awaited.
   // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
@@ -93,7 +93,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const serving = (async () => {
     await waitFor(link, () => missingStorage(link), context);
     const domain = keys.domain ?? LOCAL_DOMAIN;
-    const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
+    const parts = { link, metadata, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore: keys.objectStore };
     await serve(options, { ...parts, ...places, config, provided, pods }, context);
@@ -111,14 +111,14 @@ interface ServingParts extends ControlParts {
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, state, provided, pods, config, dataDirectory, disk, log } = parts;
+  const { link, metadata, provided, pods, config, dataDirectory, disk, log } = parts;
   const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
   const connected = connectStorage(options, parts, context);
   const { storage, table } = connected;
   pods?.serve(table);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
-  const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
+  const control = new ControlRole({ metadata, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
   // Close the link first, because the control plane's shutdown waits for its calls to the agents.
   cleanup.add(() => link.close());
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
@@ -134,7 +134,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
     ...(link.nodes('pageserver').some(({ state: its }) => its === 'up') ? [] : ['a pageserver']),
   ];
   // A new cluster must wait for an agent, because recovery creates the first project and starts its endpoint.
-  const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
+  const isNew = !metadata.has(db.selectFrom('projects').select('id').limit(lit(1)));
   const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
   pods?.manage();

@@ -3,14 +3,14 @@ import type { SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Configuration } from '../../consensus/configuration.ts';
 import { Settings } from '../../control/state/settings.ts';
-import type { State } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { SAFEKEEPER_COUNT } from '../link/protocol.ts';
 import { formGroup } from './replacement.ts';
 import { SafekeeperGroup, type SafekeeperGroupOptions } from './safekeeper-group.ts';
 
 export interface ClusterSafekeepersOptions extends Omit<SafekeeperGroupOptions, 'number' | 'isSpare' | 'settings'> {
-  readonly state: State;
+  readonly metadata: Metadata;
   /** Called for each stored group, and for each new one. */
   readonly onGroup: (group: SafekeeperGroup) => void;
 }
@@ -115,7 +115,7 @@ export class ClusterSafekeepers {
   }
 
   #removeSpares(ids: readonly number[]): void {
-    const { link, state } = this.#options;
+    const { link, metadata } = this.#options;
     const spares = ids.map((id) => {
       const node = link.nodes('safekeeper').find(({ row }) => row.number === id);
       if (node !== undefined && this.isSpare(node)) return node;
@@ -125,7 +125,7 @@ export class ClusterSafekeepers {
         `safekeeper ${id} is a member, not a spare: use "strata safekeepers replace ${id}"`,
       );
     });
-    new Settings(state).useSafekeeperIds(ids);
+    new Settings(metadata).useSafekeeperIds(ids);
     link.remove(spares);
   }
 
@@ -141,7 +141,7 @@ export class ClusterSafekeepers {
   }
 
   #nextSettings(): Settings {
-    return new Settings(this.#options.state, this.#groups.length + 1);
+    return new Settings(this.#options.metadata, this.#groups.length + 1);
   }
 
   #openNext(): void {

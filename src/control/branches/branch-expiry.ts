@@ -7,7 +7,7 @@ import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/written-time.ts';
 import { IS_VISIBLE } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { BranchRow, State } from '../state/state.ts';
+import type { BranchRow, Metadata } from '../state/state.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 
 type Expiry = Pick<BranchRow, 'expires_at' | 'ttl_seconds'>;
@@ -32,10 +32,10 @@ export function expiryAt(text: string | null | undefined, nowMs: number): Expiry
  * Returns the expiration of a branch whose data was replaced. Its time to live restarts, but ends no later than its
  * parent's.
  */
-export function renewedExpiry(state: State, branch: BranchRow, nowMs: number): Expiry {
+export function renewedExpiry(metadata: Metadata, branch: BranchRow, nowMs: number): Expiry {
   const { ttl_seconds: ttlSeconds } = branch;
   if (ttlSeconds === null) return { expires_at: branch.expires_at, ttl_seconds: null };
-  const parentAt = parentOf(state, branch)?.expires_at ?? Infinity;
+  const parentAt = parentOf(metadata, branch)?.expires_at ?? Infinity;
   return { expires_at: Math.min(nowMs + ttlSeconds * 1000, parentAt), ttl_seconds: ttlSeconds };
 }
 
@@ -43,12 +43,12 @@ export function renewedExpiry(state: State, branch: BranchRow, nowMs: number): E
  * Checks the expiration rules, in the transaction that changed the branch. Throws `conflict`, which rolls the
  * transaction back, if a rule is violated.
  */
-export function assertMayExpire(state: State, branch: BranchRow): BranchRow {
+export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRow {
   const { name, expires_at: expiresAt } = branch;
   const refuse = (why: string): never => {
     throw new StrataError('conflict', why);
   };
-  const parent = parentOf(state, branch);
+  const parent = parentOf(metadata, branch);
   if (parent !== undefined && parent.expires_at !== null && (expiresAt ?? Infinity) > parent.expires_at) {
     const until = `which expires at ${formatTimestampMs(parent.expires_at)}`;
     refuse(`branch ${name} cannot outlive its parent ${parent.name}, ${until}: extend the parent's expiration first`);
@@ -57,7 +57,7 @@ export function assertMayExpire(state: State, branch: BranchRow): BranchRow {
   const cannotExpire = `branch ${name} cannot have expires_at`;
   if (branch.is_default === 1) refuse(`${cannotExpire}: the default branch cannot expire`);
   if (branch.protected === 1) refuse(`${cannotExpire}: a protected branch cannot expire`);
-  const child = state.get(
+  const child = metadata.get(
     db
       .selectFrom('branches')
       .selectAll()
@@ -72,6 +72,6 @@ export function assertMayExpire(state: State, branch: BranchRow): BranchRow {
   return branch;
 }
 
-function parentOf(state: State, { parent_id: parentId }: BranchRow): BranchRow | undefined {
-  return parentId === null ? undefined : state.get(visibleBranch(parentId));
+function parentOf(metadata: Metadata, { parent_id: parentId }: BranchRow): BranchRow | undefined {
+  return parentId === null ? undefined : metadata.get(visibleBranch(parentId));
 }

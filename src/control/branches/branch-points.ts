@@ -107,7 +107,7 @@ export class BranchPoints {
   /** Returns the error for an LSN outside the branch's history. `kept` describes the retained range. */
   outside(branch: BranchRow, lsn: Lsn, kept: TimelineStatus): StrataError {
     const where = lsn < kept.oldestLsn ? 'before the beginning' : 'in the future';
-    const backup = this.#context.state.get(
+    const backup = this.#context.metadata.get(
       db
         .selectFrom('restores')
         .innerJoin('branches', 'branches.id', 'backup_id')
@@ -179,7 +179,7 @@ export class BranchPoints {
     const restores = this.#restoresSince(branch.id, timestampUs);
     if (restores.every((restore) => timestampUs <= restore.shared_until_us)) return branch;
     for (const restore of restores) {
-      const backup = this.#context.state.get(
+      const backup = this.#context.metadata.get(
         db.selectFrom('branches').selectAll().where('id', '=', restore.backup_id).where('deleted_at', 'is', null),
       );
       if (backup !== undefined) return this.#keeperOf(backup, timestampUs);
@@ -198,7 +198,7 @@ export class BranchPoints {
    * this includes the restores of the original branch before the backup was created.
    */
   #restoresSince(branchId: string, timestampUs: number): RestoreRow[] {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const restores = db.selectFrom('restores').selectAll();
     const found: RestoreRow[] = [];
     let id = branchId;
@@ -207,8 +207,8 @@ export class BranchPoints {
         .where('branch_id', '=', id)
         .where((eb) => eb('restored_at', '*', lit(1000)), '>', timestampUs)
         .where('restored_at', '<', beforeMs);
-      found.push(...state.all(since));
-      const made = state.get(restores.where('backup_id', '=', id));
+      found.push(...metadata.all(since));
+      const made = metadata.get(restores.where('backup_id', '=', id));
       if (made === undefined || made.restored_at === null || made.restored_at * 1000 <= timestampUs) break;
       ({ branch_id: id, restored_at: beforeMs } = made as { branch_id: string; restored_at: number });
     }
@@ -265,12 +265,12 @@ export class BranchPoints {
 
   /** Returns the branch from whose timeline this branch was created, or undefined for a root branch. */
   #ancestorOf({ id, ancestor_timeline_id: timelineId }: BranchRow): BranchRow | undefined {
-    return this.#context.state.get(otherOwnerOf(timelineId, id));
+    return this.#context.metadata.get(otherOwnerOf(timelineId, id));
   }
 
   /** Returns the start of the project's history, in microseconds since 1970. */
   #beginningUs({ project_id: projectId }: BranchRow): number {
-    return this.#context.state.byId('projects', projectId)!.created_at * 1000;
+    return this.#context.metadata.byId('projects', projectId)!.created_at * 1000;
   }
 }
 

@@ -42,7 +42,7 @@ import {
   type ImportRow,
   PAST_BRANCH,
   type ProjectRow,
-  type State,
+  type Metadata,
 } from '../state/state.ts';
 import { updateProjectVersion } from '../state/branch-versions.ts';
 
@@ -109,12 +109,12 @@ export class Branches {
   }
 
   all(projectId: string): BranchRow[] {
-    return this.#context.state.all(oldestFirst(projectId).where('deleted_at', 'is', null).where(IS_NOT_SHARD));
+    return this.#context.metadata.all(oldestFirst(projectId).where('deleted_at', 'is', null).where(IS_NOT_SHARD));
   }
 
   /** Like `all()`, but includes shards, internal branches and deleted branches that can still be recovered. */
   kept(projectId: string): BranchRow[] {
-    return this.#context.state.all(oldestFirst(projectId).where((eb) => eb('deleted_at', 'is', null).or(IS_HELD)));
+    return this.#context.metadata.all(oldestFirst(projectId).where((eb) => eb('deleted_at', 'is', null).or(IS_HELD)));
   }
 
   /**
@@ -122,7 +122,7 @@ export class Branches {
    * timelines.
    */
   stored(projectId: string): BranchRow[] {
-    return this.#context.state.all(oldestFirst(projectId).where(IS_STORED));
+    return this.#context.metadata.all(oldestFirst(projectId).where(IS_STORED));
   }
 
   list(projectId: string, options: BranchListOptions): Page<BranchRow> {
@@ -136,7 +136,7 @@ export class Branches {
       );
     }
     const recoverableAt = options.withDeleted ? this.#context.now() : Number.MAX_SAFE_INTEGER;
-    const rows = this.#context.state.all(
+    const rows = this.#context.metadata.all(
       searched(projectId, options.search)
         .selectAll()
         .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', '>', recoverableAt))
@@ -156,11 +156,11 @@ export class Branches {
     const query = searched(projectId, search)
       .select((eb) => eb.fn.countAll<number>().as('count'))
       .where('deleted_at', 'is', null);
-    return this.#context.state.get(query)!.count;
+    return this.#context.metadata.get(query)!.count;
   }
 
   defaultBranch(projectId: string): BranchRow {
-    const row = this.#context.state.get(defaultBranchOf(projectId));
+    const row = this.#context.metadata.get(defaultBranchOf(projectId));
     if (row === undefined) throw new StrataError('not-found', `project ${projectId} has no default branch`);
     return row;
   }
@@ -198,7 +198,7 @@ export class Branches {
     keptFor: string | null = null,
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     this.refuseNameInUse(project.id, options.name);
     const asked = this.ready(project.id, options.parent_id ?? this.defaultBranch(project.id).id);
     // Read the parent's roles and databases before its head LSN, so that the new branch contains all of them.
@@ -208,14 +208,14 @@ export class Branches {
     // An internal branch, such as the one for a schema diff, copies only the home shard.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
-      rejectSharded(state, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
+      rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
     }
     const parent = this.#parentFor(asked, point.branch);
 
     const id = newBranchId();
     const createdAt = now();
     const expiry = expiryAt(options.expires_at, createdAt);
-    const begun = state.transaction(() => {
+    const begun = metadata.transaction(() => {
       this.refuseReplaced(parent);
       this.refuseNameInUse(project.id, options.name);
       const branch = newBranchRow({
@@ -231,16 +231,16 @@ export class Branches {
         protected: options.protected ? 1 : 0,
         catalog_is_seen: point.isHead && isCatalogSeen ? 1 : 0,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
-        ids_apart: options.ids_apart === true ? allocateSequenceOffset(state, project.id) : 0,
+        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
+        ids_apart: options.ids_apart === true ? allocateSequenceOffset(metadata, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
         kept_for: keptFor,
         // Without an expiration of its own, a child inherits its parent's expiration.
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
         created_at: createdAt,
       });
-      state.insert('branches', branch);
-      assertMayExpire(state, branch);
+      metadata.insert('branches', branch);
+      assertMayExpire(metadata, branch);
       // A time travel branch accepts the passwords of the requested branch, whichever timeline contains the point.
       this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
@@ -261,10 +261,10 @@ export class Branches {
     kept: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
     endpoint?: EndpointOptions,
   ): Promise<BranchRow> {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const id = newBranchId();
-    const operationId = state.transaction(() => {
-      const owner = state.get(
+    const operationId = metadata.transaction(() => {
+      const owner = metadata.get(
         db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
       );
       if (owner === undefined)
@@ -281,13 +281,13 @@ export class Branches {
           ...kept,
         },
       });
-      state.insert('branches', row);
+      metadata.insert('branches', row);
       this.#catalog.copy(owner.id, id, false);
-      if (endpoint !== undefined) this.#endpoints.records.insert(state.byId('projects', projectId)!, id, endpoint);
+      if (endpoint !== undefined) this.#endpoints.records.insert(metadata.byId('projects', projectId)!, id, endpoint);
       return operations.begin('create_branch', { projectId, branchId: id });
     });
     await this.finishCreate(operationId, id);
-    return state.byId('branches', id)!;
+    return metadata.byId('branches', id)!;
   }
 
   /**
@@ -295,10 +295,10 @@ export class Branches {
    * this is its first branch. If `giveUp` is set, the operation fails with that error.
    */
   finishCreate(operationId: string, branchId: string, giveUp?: StrataError): Promise<Lsn> {
-    const { state, operations, storage, now } = this.#context;
-    const branch = state.byId('branches', branchId)!;
-    const project = state.byId('projects', branch.project_id)!;
-    const imported = state.get(importOf(branchId));
+    const { metadata, operations, storage, now } = this.#context;
+    const branch = metadata.byId('branches', branchId)!;
+    const project = metadata.byId('projects', branch.project_id)!;
+    const imported = metadata.get(importOf(branchId));
     const timeline = { tenantId: project.tenant_id, timelineId: branch.timeline_id, pgVersion: branch.pg_version };
     const work = async (): Promise<Lsn> => {
       if (giveUp !== undefined) throw giveUp;
@@ -313,7 +313,7 @@ export class Branches {
       return branch.ancestor_lsn;
     };
     const noteImport = (importState: ImportRow['state'], error: string | null) =>
-      state.run(
+      metadata.run(
         db
           .updateTable('imports')
           .set({ state: importState, error, updated_at: now() })
@@ -322,50 +322,55 @@ export class Branches {
     return operations.run(operationId, work, {
       onFinished: (lsn) => {
         const at = now();
-        state.update('branches', branchId, { state: 'ready', ancestor_lsn: lsn, state_changed_at: at, updated_at: at });
+        metadata.update('branches', branchId, {
+          state: 'ready',
+          ancestor_lsn: lsn,
+          state_changed_at: at,
+          updated_at: at,
+        });
         this.shardCopies.setReady(branch);
         if (imported !== undefined) noteImport('starting', null);
       },
       onFailed: (error) => {
         if (imported !== undefined) noteImport('failed', error.message);
         // Storage may have created the timeline despite the error, so the branch goes through the normal deletion.
-        if (branch.is_default === 1) state.update('projects', project.id, { deleted_at: now() });
+        if (branch.is_default === 1) metadata.update('projects', project.id, { deleted_at: now() });
         this.remove(branch, ', which could not be created,');
       },
     });
   }
 
   update(projectId: string, branchId: string, options: BranchUpdateOptions): BranchRow {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const expiry = expiryAt(options.expires_at, now());
-    return state.transaction(() => {
+    return metadata.transaction(() => {
       const branch = this.get(projectId, branchId);
       if (options.name !== branch.name) this.refuseNameInUse(projectId, options.name);
-      state.update('branches', branchId, {
+      metadata.update('branches', branchId, {
         ...(options.name === undefined ? {} : { name: options.name }),
         ...(options.protected === undefined ? {} : { protected: options.protected ? 1 : 0 }),
         ...expiry,
         updated_at: now(),
       });
-      updateShardsOf(state, branchId);
-      return assertMayExpire(state, this.get(projectId, branchId));
+      updateShardsOf(metadata, branchId);
+      return assertMayExpire(metadata, this.get(projectId, branchId));
     });
   }
 
   setDefault(projectId: string, branchId: string): BranchRow {
-    const { state, now } = this.#context;
-    return state.transaction(() => {
+    const { metadata, now } = this.#context;
+    return metadata.transaction(() => {
       this.get(projectId, branchId);
-      state.run(
+      metadata.run(
         db
           .updateTable('branches')
           .set({ is_default: 0 })
           .where('project_id', '=', projectId)
           .where('is_default', '=', lit(1)),
       );
-      state.update('branches', branchId, { is_default: 1, updated_at: now() });
-      updateProjectVersion(state, branchId);
-      return assertMayExpire(state, this.get(projectId, branchId));
+      metadata.update('branches', branchId, { is_default: 1, updated_at: now() });
+      updateProjectVersion(metadata, branchId);
+      return assertMayExpire(metadata, this.get(projectId, branchId));
     });
   }
 
@@ -374,9 +379,9 @@ export class Branches {
    * background. deleted-branches.ts has the recoverable deletion that the API uses.
    */
   delete(projectId: string, branchId: string): BranchChange {
-    const { state, operations } = this.#context;
+    const { metadata, operations } = this.#context;
     const endpoints = this.#endpoints.records.ofBranch(branchId);
-    const { branch, operationId } = state.transaction(() => {
+    const { branch, operationId } = metadata.transaction(() => {
       const row = this.deletable(projectId, branchId);
       return { branch: row, operationId: this.hide(row) };
     });
@@ -392,7 +397,7 @@ export class Branches {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row);
     this.shardLanes.rejectBusy(row);
-    this.#context.state.run(
+    this.#context.metadata.run(
       db
         .updateTable('branches')
         .set({ parent_id: row.parent_id, parent_lsn: null, parent_timestamp_us: null })
@@ -413,13 +418,13 @@ export class Branches {
    * transaction.
    */
   hide(branch: BranchRow): string {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     // Store an internal branch's label as its name, because the label cannot be derived once `kept_for` is cleared.
-    const name = labelOf(state, branch);
+    const name = labelOf(metadata, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
-    state.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
-    updateShardsOf(state, branch.id);
-    state.run(
+    metadata.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
+    updateShardsOf(metadata, branch.id);
+    metadata.run(
       db
         .updateTable('endpoints')
         .set({ deleted_at: now() })
@@ -431,14 +436,14 @@ export class Branches {
 
   /** Destroys the computes and the timeline of a deleted branch, and then deletes its metadata rows. */
   async finishDelete(operationId: string, branch: BranchRow): Promise<void> {
-    const { state, operations, storage } = this.#context;
-    const { tenant_id: tenantId } = state.byId('projects', branch.project_id)!;
+    const { metadata, operations, storage } = this.#context;
+    const { tenant_id: tenantId } = metadata.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
-      for (const shard of retainedShards(state, branch)) this.remove(shard);
+      for (const shard of retainedShards(metadata, branch)) this.remove(shard);
       // Discard the compute's unsent WAL. On a full disk the safekeepers could not store it, and the deletion would
       // wait for the very space that it should free.
       await this.#context.computeFiles.discardWal(branch.timeline_id);
-      const endpoints = state.all(endpointIdsOf(branch.id));
+      const endpoints = metadata.all(endpointIdsOf(branch.id));
       await Promise.all(endpoints.map((endpoint) => this.#endpoints.lifecycle.destroyCompute(endpoint.id)));
       if (this.#hasChildTimelines(branch)) return false;
       await this.#context.computeFiles.discardBases(branch.timeline_id);
@@ -446,14 +451,14 @@ export class Branches {
       return true;
     };
     const onFinished = (isRemoved: boolean) => {
-      state.run(db.deleteFrom('endpoints').where('branch_id', '=', branch.id));
+      metadata.run(db.deleteFrom('endpoints').where('branch_id', '=', branch.id));
       if (!isRemoved) return;
-      forgetMerges(state, branch);
-      state.run(db.deleteFrom('shard_layouts').where('timeline_id', '=', branch.timeline_id));
-      state.run(db.deleteFrom('ids_moves').where('timeline_id', '=', branch.timeline_id));
+      forgetMerges(metadata, branch);
+      metadata.run(db.deleteFrom('shard_layouts').where('timeline_id', '=', branch.timeline_id));
+      metadata.run(db.deleteFrom('ids_moves').where('timeline_id', '=', branch.timeline_id));
       // Deleting the branch's row also deletes its roles and databases.
-      state.run(db.deleteFrom('branches').where('id', '=', branch.id));
-      state.run(
+      metadata.run(db.deleteFrom('branches').where('id', '=', branch.id));
+      metadata.run(
         db
           .deleteFrom('restores')
           .where((eb) => eb('branch_id', '=', branch.id).or('backup_id', '=', branch.id))
@@ -468,7 +473,7 @@ export class Branches {
             ),
           ),
       );
-      purgeProject(state, branch.project_id);
+      purgeProject(metadata, branch.project_id);
     };
     await this.#removals.run(branch.project_id, () => operations.run(operationId, work, { retry: true, onFinished }));
     this.#removeWaiting(branch.ancestor_timeline_id);
@@ -480,18 +485,18 @@ export class Branches {
   }
 
   interruptedDeletions(): BranchRow[] {
-    const { state, operations } = this.#context;
+    const { metadata, operations } = this.#context;
     const busy = new Set(operations.unfinished().map((operation) => operation.branch_id));
-    const deleted = state.all(removable());
+    const deleted = metadata.all(removable());
     return deleted.toReversed().filter((branch) => {
-      const hasEndpoints = state.has(endpointIdsOf(branch.id));
+      const hasEndpoints = metadata.has(endpointIdsOf(branch.id));
       return !busy.has(branch.id) && (hasEndpoints || !this.#hasChildTimelines(branch));
     });
   }
 
   /** Removes the timeline's branch if it is deleted and its last child timeline is gone. */
   #removeWaiting(timelineId: string): void {
-    const branch = this.#context.state.get(
+    const branch = this.#context.metadata.get(
       removable()
         .where('timeline_id', '=', timelineId)
         .where((eb) =>
@@ -519,13 +524,13 @@ export class Branches {
 
   /** Returns true if another branch was created from this branch's timeline. */
   #hasChildTimelines({ id, timeline_id: timelineId }: BranchRow): boolean {
-    return this.#context.state.has(
+    return this.#context.metadata.has(
       db.selectFrom('branches').select('id').where('ancestor_timeline_id', '=', timelineId).where('id', '<>', id),
     );
   }
 
   #find(branchId: string): BranchRow | undefined {
-    return this.#context.state.get(visibleBranch(branchId));
+    return this.#context.metadata.get(visibleBranch(branchId));
   }
 
   /**
@@ -533,9 +538,9 @@ export class Branches {
    * to a backup branch still counts as the restored branch's.
    */
   #parentFor(asked: BranchRow, owner: BranchRow): BranchRow {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     for (let parent: BranchRow | undefined = owner; parent !== undefined && parent.id !== asked.id;) {
-      const restored: BranchRow | undefined = state.get(
+      const restored: BranchRow | undefined = metadata.get(
         db
           .selectFrom('restores')
           .innerJoin('branches', 'branches.id', 'branch_id')
@@ -549,15 +554,15 @@ export class Branches {
   }
 
   #refuseUnready(branch: BranchRow): void {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     if (branch.state !== 'ready') throw new StrataError('locked', `branch ${branch.name} is still being created`);
-    if (!state.has(runningRestoreOf(branch.id))) return;
+    if (!metadata.has(runningRestoreOf(branch.id))) return;
     throw new StrataError('locked', `branch ${branch.name} is being restored: try again in a moment`);
   }
 
   refuseNameInUse(projectId: string, name: string | undefined): void {
     if (name === undefined) return;
-    const holder = this.#context.state.get(branchNamed(projectId, name));
+    const holder = this.#context.metadata.get(branchNamed(projectId, name));
     if (holder === undefined) return;
     throw new StrataError('conflict', `branch name ${JSON.stringify(name)} is already in use by ${holder.id}`);
   }
@@ -569,7 +574,7 @@ export class Branches {
     }
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
     this.#refuseUnready(branch);
-    const children = this.#context.state.all(
+    const children = this.#context.metadata.all(
       // Internal branches do not block the deletion. Neither does the default branch, which a user could not delete
       // first.
       db
@@ -614,19 +619,19 @@ export function refuseUnsupported(options: BranchCreateOptions, endpoints: reado
 }
 
 /** Removes a deleted project's last rows once no branch of it is left. */
-export function purgeProject(state: State, projectId: string): void {
+export function purgeProject(metadata: Metadata, projectId: string): void {
   const branches = db.selectFrom('branches').select('id').where('project_id', '=', projectId);
   const kept = db
     .selectFrom('projects')
     .select('id')
     .where('id', '=', projectId)
     .where((eb) => eb('deleted_at', 'is', null).or(eb.exists(branches)));
-  if (state.has(kept)) return;
-  state.run(db.deleteFrom('operations').where('project_id', '=', projectId));
-  state.run(db.deleteFrom('imports').where('project_id', '=', projectId).where('state', '<>', lit('failed')));
-  state.run(db.deleteFrom('api_keys').where('project_id', '=', projectId));
-  state.run(db.deleteFrom('projects').where('id', '=', projectId));
-  forgetUnreachedMerges(state);
+  if (metadata.has(kept)) return;
+  metadata.run(db.deleteFrom('operations').where('project_id', '=', projectId));
+  metadata.run(db.deleteFrom('imports').where('project_id', '=', projectId).where('state', '<>', lit('failed')));
+  metadata.run(db.deleteFrom('api_keys').where('project_id', '=', projectId));
+  metadata.run(db.deleteFrom('projects').where('id', '=', projectId));
+  forgetUnreachedMerges(metadata);
 }
 
 /** Selects the branch with the given name. Deleted branches do not reserve their names. */

@@ -139,12 +139,12 @@ export class CatalogChanges {
    * Applies a catalog change. Checks the branch again, because a restore may have started since the request arrived.
    */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
-    const { state, computeAdmin } = this.#context;
+    const { metadata, computeAdmin } = this.#context;
     const { catalogSync } = this.#endpoints;
     const { shardLanes } = this.#branches;
     const apply = async (): Promise<string> => {
       const home = this.changeable(projectId, id);
-      const [layout, others] = [currentLayout(state, home), servingShards(state, home)];
+      const [layout, others] = [currentLayout(metadata, home), servingShards(metadata, home)];
       if (layout !== undefined) rejectShardedDatabase(home, layout, change);
       const run = (homeId: string) =>
         others.length > 0 && concernsAllShards(layout!, change)
@@ -152,7 +152,7 @@ export class CatalogChanges {
           : computeAdmin.changeCatalog(homeId, change);
       return catalogSync.changeCatalog(home, run, also);
     };
-    const isSharded = shardLanes.hasOperation(id) || currentLayout(state, this.changeable(projectId, id));
+    const isSharded = shardLanes.hasOperation(id) || currentLayout(metadata, this.changeable(projectId, id));
     return isSharded ? shardLanes.holdingLayout(id, apply) : apply();
   }
 }

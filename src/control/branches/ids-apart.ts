@@ -5,7 +5,7 @@
  */
 import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { BranchRow, State } from '../state/state.ts';
+import type { BranchRow, Metadata } from '../state/state.ts';
 
 const nextMove = prepared((timelineId: Parameter<string>, lsn: Parameter<number>) =>
   db
@@ -18,20 +18,20 @@ const nextMove = prepared((timelineId: Parameter<string>, lsn: Parameter<number>
 );
 
 /** Allocates a sequence offset that no branch of the project has used. */
-export function allocateSequenceOffset(state: State, projectId: string): number {
+export function allocateSequenceOffset(metadata: Metadata, projectId: string): number {
   const take = db
     .updateTable('projects')
     .set((eb) => ({ ids_taken: eb('ids_taken', '+', lit(1)) }))
     .where('id', '=', projectId)
     .returning('ids_taken');
-  return state.get(take)!.ids_taken;
+  return metadata.get(take)!.ids_taken;
 }
 
 /** Returns the sequence offset that the branch had at the given LSN. */
 export function sequenceOffsetAt(
-  state: State,
+  metadata: Metadata,
   { timeline_id: timelineId, ids_ahead: current }: BranchRow,
   lsn: Lsn,
 ): number {
-  return state.get(nextMove(timelineId, lsn))?.ids_ahead ?? current;
+  return metadata.get(nextMove(timelineId, lsn))?.ids_ahead ?? current;
 }

@@ -9,7 +9,7 @@ import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Condition } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
-import type { BranchRow, MergeRow, StartedMergeRow, State } from '../state/state.ts';
+import type { BranchRow, MergeRow, StartedMergeRow, Metadata } from '../state/state.ts';
 import type { Tables } from '../state/tables.ts';
 
 /** The source and the target (`branch`) of a past or planned merge. */
@@ -41,14 +41,14 @@ export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boo
 const COUNTERPARTS_KEPT = 20;
 
 /** Returns the merge's mapping of corresponding objects, or undefined if none is stored. */
-export function counterpartsOf(state: State, sequence: number): Counterparts | undefined {
+export function counterpartsOf(metadata: Metadata, sequence: number): Counterparts | undefined {
   const { counterparts } =
-    state.get(db.selectFrom('merges').select('counterparts').where('sequence', '=', sequence)) ?? {};
+    metadata.get(db.selectFrom('merges').select('counterparts').where('sequence', '=', sequence)) ?? {};
   return typeof counterparts === 'string' ? (JSON.parse(counterparts) as Counterparts) : undefined;
 }
 
-export function rememberedOf(state: State, sequence: number): RememberedTable[] {
-  const row = state.get(db.selectFrom('merges').select('remembered').where('sequence', '=', sequence));
+export function rememberedOf(metadata: Metadata, sequence: number): RememberedTable[] {
+  const row = metadata.get(db.selectFrom('merges').select('remembered').where('sequence', '=', sequence));
   return JSON.parse(row?.remembered ?? '[]') as RememberedTable[];
 }
 
@@ -63,7 +63,7 @@ export interface UndoableMerge extends MergeRow {
  * considers only merges in that database.
  */
 export function undoableMerges(
-  state: State,
+  metadata: Metadata,
   { source, branch }: MergedPair,
   database: string | undefined,
 ): UndoableMerge[] {
@@ -74,7 +74,7 @@ export function undoableMerges(
     .where('undone_at', 'is', null)
     .where('after_lsn', 'is not', null);
   const lastMergedAt = undoable.select('merged_at').orderBy('sequence', 'desc').limit(lit(1));
-  return state.all(
+  return metadata.all(
     undoable
       .selectAll()
       .where('merged_at', '=', lastMergedAt)
@@ -94,17 +94,17 @@ export interface FastForward {
 /**
  * Returns the fast-forward that gave the target its timeline, unless a later merge of the source must be undone first.
  */
-export function undoableFastForward(state: State, pair: MergedPair): FastForward | undefined {
+export function undoableFastForward(metadata: Metadata, pair: MergedPair): FastForward | undefined {
   const { timeline_id: timelineId } = pair.branch;
   const merges = db.selectFrom('merges').select(['sequence', 'from_timeline_id', 'from_lsn', 'after_lsn', 'merged_at']);
-  const row = state.get(
+  const row = metadata.get(
     merges
       .where(isBetween(pair.source.timeline_id, timelineId))
       .where('db_name', 'is', null)
       .where('after_lsn', 'is not', null),
   );
-  if (row === undefined || undoableMerges(state, pair, undefined).length > 0) return undefined;
-  const previous = state.get(
+  if (row === undefined || undoableMerges(metadata, pair, undefined).length > 0) return undefined;
+  const previous = metadata.get(
     merges
       .where('into_timeline_id', '=', timelineId)
       .where('merged_at', '=', row.merged_at)
@@ -125,13 +125,13 @@ export interface FastForwardRecord {
   readonly mergedAt: number;
 }
 
-export function recordFastForward(state: State, record: FastForwardRecord): void {
+export function recordFastForward(metadata: Metadata, record: FastForwardRecord): void {
   const { source, previous, end, counterparts } = record;
   const common = { into_timeline_id: end.timelineId, merged_at: record.mergedAt };
   const from = { from_timeline_id: previous.timelineId, from_lsn: previous.lsn, into_lsn: source.lsn };
   const databases = counterparts.map(([database]) => database);
-  recordMerge(state, { ...common, ...from, databases, counterparts, isPartial: false }, new Map());
-  state.insert('merges', {
+  recordMerge(metadata, { ...common, ...from, databases, counterparts, isPartial: false }, new Map());
+  metadata.insert('merges', {
     ...common,
     from_timeline_id: source.timelineId,
     from_lsn: source.lsn,
@@ -147,8 +147,8 @@ export function recordFastForward(state: State, record: FastForwardRecord): void
 }
 
 /** Marks a fast-forward as undone. Its timeline then belongs to a backup branch, and still has the source's changes. */
-export function markUndone(state: State, sequence: number, atMs: number): void {
-  state.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
+export function markUndone(metadata: Metadata, sequence: number, atMs: number): void {
+  metadata.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
 }
 
 /** The data to record for a committed merge. */
@@ -177,32 +177,32 @@ export interface MergeRecord {
 }
 
 /** Stores the merge's record just before the merge commits, so that a crash after the commit cannot lose the record. */
-export function noteStarted(state: State, xid: string, record: MergeRecord): void {
-  state.insert('started_merges', {
+export function noteStarted(metadata: Metadata, xid: string, record: MergeRecord): void {
+  metadata.insert('started_merges', {
     into_timeline_id: record.into_timeline_id,
     ...{ xid, record: JSON.stringify(record) },
   });
 }
 
 /** Returns the merges into this branch whose outcome has not been recorded. */
-export function startedMerges(state: State, { timeline_id: into }: BranchRow): StartedMergeRow[] {
-  return state.all(db.selectFrom('started_merges').selectAll().where('into_timeline_id', '=', into));
+export function startedMerges(metadata: Metadata, { timeline_id: into }: BranchRow): StartedMergeRow[] {
+  return metadata.all(db.selectFrom('started_merges').selectAll().where('into_timeline_id', '=', into));
 }
 
-export function forgetStarted(state: State, { timeline_id: into }: BranchRow, xid: string): void {
-  state.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', into).where('xid', '=', xid));
+export function forgetStarted(metadata: Metadata, { timeline_id: into }: BranchRow, xid: string): void {
+  metadata.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', into).where('xid', '=', xid));
 }
 
 /** Records a committed merge or undo. `commits` has the known commit positions, by transaction ID. */
-export function recordMerge(state: State, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
+export function recordMerge(metadata: Metadata, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
   const { from_timeline_id: from, into_timeline_id: into, from_lsn, merged_at, isPartial, undoneLsns } = record;
   if (!isPartial) {
-    state.run(db.deleteFrom('settled_conflicts').where(isBetween(from, into)));
+    metadata.run(db.deleteFrom('settled_conflicts').where(isBetween(from, into)));
   }
   for (const lsn of undoneLsns ?? []) {
     const ends = Array.from(commits.values(), ({ afterLsn }) => afterLsn);
     const undoneLsn = ends.length > 0 ? Math.min(...ends) : (record.into_lsn ?? lsn) + 1;
-    state.run(
+    metadata.run(
       db
         .updateTable('merges')
         .set({ undone_at: merged_at, undone_lsn: undoneLsn })
@@ -215,7 +215,7 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
     const xid = record.xids?.[at] ?? undefined;
     const commit = commits.get(xid ?? '');
     const counterparts = new Map(record.counterparts).get(database);
-    state.insert('merges', {
+    metadata.insert('merges', {
       ...{ from_timeline_id: from, from_lsn, into_timeline_id: into, merged_at, db_name: database, undone_at: null },
       ...{
         before_lsn: commit?.beforeLsn ?? record.into_lsn ?? null,
@@ -226,12 +226,12 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
-    if (!isPartial) forgetCherryPicks(state, record, database);
-    forgetOldCounterparts(state, record, database);
+    if (!isPartial) forgetCherryPicks(metadata, record, database);
+    forgetOldCounterparts(metadata, record, database);
   }
 }
 
-function forgetOldCounterparts(state: State, record: MergeRecord, database: string): void {
+function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database: string): void {
   const isKnown = expressionBuilder<Tables, 'merges'>()('counterparts', 'is not', null).and(
     isOfSamePair(record, database),
   );
@@ -241,14 +241,14 @@ function forgetOldCounterparts(state: State, record: MergeRecord, database: stri
     .where(isKnown)
     .orderBy('sequence', 'desc')
     .limit(lit(COUNTERPARTS_KEPT));
-  state.run(db.updateTable('merges').set({ counterparts: null }).where(isKnown).where('sequence', 'not in', newest));
+  metadata.run(db.updateTable('merges').set({ counterparts: null }).where(isKnown).where('sequence', 'not in', newest));
 }
 
 /**
  * Drops the row data of cherry-picks that precede a full merge older than the maximum retention period. No restore or
  * undo can revert such a merge.
  */
-function forgetCherryPicks(state: State, record: MergeRecord, database: string): void {
+function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
   const lastWhole = db
     .selectFrom('merges')
@@ -257,7 +257,7 @@ function forgetCherryPicks(state: State, record: MergeRecord, database: string):
     .where('is_partial', '=', lit(0))
     .where('undone_at', 'is', null)
     .where('merged_at', '<', record.merged_at - RETENTION_MS.max);
-  state.run(
+  metadata.run(
     db
       .updateTable('merges')
       .set({ remembered: null })
@@ -306,23 +306,23 @@ export function reachedTimelines(projectId?: string) {
  * or from the branch to several timelines, merge-graph.ts still needs that path. Its merges are then retained, and its
  * branch point is recorded as a merge.
  */
-export function forgetMerges(state: State, branch: BranchRow): void {
+export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
   const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;
   const eb = expressionBuilder<Tables, 'merges' | 'settled_conflicts'>();
   const its = eb(eb.val(timelineId), 'in', [eb.ref('from_timeline_id'), eb.ref('into_timeline_id')]);
-  state.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', timelineId));
-  state.run(db.deleteFrom('settled_conflicts').where(its));
-  const merges = state.all(
+  metadata.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', timelineId));
+  metadata.run(db.deleteFrom('settled_conflicts').where(its));
+  const merges = metadata.all(
     db.selectFrom('merges').select(['from_timeline_id', 'into_timeline_id']).where(its).where('undone_at', 'is', null),
   );
   const others = new Set([ancestorId, ...merges.flatMap((each) => [each.from_timeline_id, each.into_timeline_id])]);
   others.delete(timelineId);
   if (others.size === 1 || !merges.some((each) => each.from_timeline_id === timelineId)) {
-    state.run(db.deleteFrom('merges').where(its));
+    metadata.run(db.deleteFrom('merges').where(its));
     return;
   }
-  state.run(db.updateTable('merges').set({ remembered: null }).where(its).where(eb.not(HAS_RENUMBERED)));
-  state.insert('merges', {
+  metadata.run(db.updateTable('merges').set({ remembered: null }).where(its).where(eb.not(HAS_RENUMBERED)));
+  metadata.insert('merges', {
     ...{ from_timeline_id: ancestorId, from_lsn: branch.ancestor_lsn, into_timeline_id: timelineId },
     ...{ merged_at: branch.created_at, db_name: null, before_lsn: 0 as Lsn, after_lsn: null, undone_at: null },
     ...{ is_partial: 1, undone_lsn: null, remembered: null, counterparts: null },
@@ -330,13 +330,13 @@ export function forgetMerges(state: State, branch: BranchRow): void {
 }
 
 /** Deletes the records of merges between removed branches from which no changes reached an existing branch. */
-export function forgetUnreachedMerges(state: State): void {
-  state.run(db.deleteFrom('merges').where('into_timeline_id', 'not in', reachedTimelines()));
+export function forgetUnreachedMerges(metadata: Metadata): void {
+  metadata.run(db.deleteFrom('merges').where('into_timeline_id', 'not in', reachedTimelines()));
 }
 
 /** Returns the stored conflict resolutions, by conflict ID. */
-export function resolvedConflicts(state: State, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
-  const rows = state.all(
+export function resolvedConflicts(metadata: Metadata, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
+  const rows = metadata.all(
     db
       .selectFrom('settled_conflicts')
       .select(['conflict_id', 'settlement'])
@@ -347,16 +347,16 @@ export function resolvedConflicts(state: State, { source, branch }: MergedPair):
 
 /** Stores conflict resolutions. A null value marks the conflict as unresolved again. */
 export function resolveConflicts(
-  state: State,
+  metadata: Metadata,
   { source, branch }: MergedPair,
   settlements: Readonly<Record<string, Settlement | null>>,
 ): void {
-  state.transaction(() => {
+  metadata.transaction(() => {
     for (const [id, settlement] of Object.entries(settlements)) {
       const [from, into] = [source.timeline_id, branch.timeline_id];
-      state.run(db.deleteFrom('settled_conflicts').where(isBetween(from, into)).where('conflict_id', '=', id));
+      metadata.run(db.deleteFrom('settled_conflicts').where(isBetween(from, into)).where('conflict_id', '=', id));
       if (settlement === null) continue;
-      state.insert('settled_conflicts', {
+      metadata.insert('settled_conflicts', {
         ...{ from_timeline_id: from, into_timeline_id: into, conflict_id: id },
         settlement: JSON.stringify(settlement),
       });

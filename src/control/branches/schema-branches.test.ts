@@ -81,7 +81,7 @@ test('a failed schema copy leaves no branch or timeline behind', async () => {
   await assert.rejects(create(), /no memory/);
   await world.control.operations.idle();
   assert.equal(timelineIds(), 2);
-  const left = world.state.all(rawSql<{ name: string }>('SELECT name FROM branches'));
+  const left = world.metadata.all(rawSql<{ name: string }>('SELECT name FROM branches'));
   assert.deepEqual(
     left.map(({ name }) => name),
     ['main'],

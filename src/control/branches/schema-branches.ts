@@ -51,7 +51,7 @@ export class SchemaBranches {
     endpointOptions: readonly EndpointOptions[],
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const { parent_id: sourceId, parent_lsn: lsn, parent_timestamp: timestamp, name } = options;
     this.#branches.refuseNameInUse(project.id, name);
     const source = this.#branches.ready(project.id, sourceId ?? this.#branches.defaultBranch(project.id).id);
@@ -60,7 +60,7 @@ export class SchemaBranches {
     const id = newBranchId();
     const at = now();
     const expiry = expiryAt(options.expires_at, at);
-    const begun = state.transaction(() => {
+    const begun = metadata.transaction(() => {
       this.#branches.ready(project.id, source.id);
       this.#branches.refuseNameInUse(project.id, name);
       const timelineId = newTimelineId();
@@ -83,8 +83,8 @@ export class SchemaBranches {
         ...expiry,
         created_at: at,
       });
-      state.insert('branches', branch);
-      assertMayExpire(state, branch);
+      metadata.insert('branches', branch);
+      assertMayExpire(metadata, branch);
       this.#insertOriginal(branch, source, point.branch, point.lsn, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       return { endpoints, operationId: operations.begin('create_branch', { projectId: project.id, branchId: id }) };
@@ -99,7 +99,7 @@ export class SchemaBranches {
 
   /** Returns true for a schema-only branch that is still being created. */
   isUnderWay(branchId: string): boolean {
-    const branch = this.#context.state.byId('branches', branchId);
+    const branch = this.#context.metadata.byId('branches', branchId);
     return branch?.init_source === 'schema-only' && branch.state === 'init';
   }
 
@@ -107,16 +107,16 @@ export class SchemaBranches {
    * Copies the schema and closes the operation. `isAgain` means that an earlier attempt may have left a partial schema.
    */
   async finish(operationId: string, branchId: string, isAgain: boolean): Promise<void> {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const row = (column: 'id' | 'kept_for') =>
-      state.get(db.selectFrom('branches').selectAll().where(column, '=', branchId))!;
+      metadata.get(db.selectFrom('branches').selectAll().where(column, '=', branchId))!;
     const original = row('kept_for');
-    const project = state.byId('projects', original.project_id)!;
+    const project = metadata.byId('projects', original.project_id)!;
     await operations.run(operationId, () => this.#copy(project, row('id'), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
         const at = now();
         const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
-        state.update('branches', branchId, change);
+        metadata.update('branches', branchId, change);
         this.#catalog.store(row('id'), catalog);
         this.#branches.remove(original);
       },
@@ -128,9 +128,9 @@ export class SchemaBranches {
   }
 
   #insertOriginal(branch: BranchRow, source: BranchRow, owner: BranchRow, lsn: number, isHead: boolean): void {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const id = newBranchId();
-    state.insert(
+    metadata.insert(
       'branches',
       newBranchRow({
         id,
@@ -150,7 +150,7 @@ export class SchemaBranches {
   }
 
   async #copy(project: ProjectRow, branch: BranchRow, original: BranchRow, isAgain: boolean): Promise<SchemaCopy> {
-    const { state, storage, computes, merger } = this.#context;
+    const { metadata, storage, computes, merger } = this.#context;
     const { tenant_id: tenantId } = project;
     const { pg_version: pgVersion } = original;
     const specs = [original, branch].map((each) => this.#endpoints.specs.specOf(project, each, `ep-${each.id}`));
@@ -163,7 +163,7 @@ export class SchemaBranches {
       await forget();
       await storage.deleteTimeline(tenantId, timelineId);
       timelineId = newTimelineId();
-      state.update('branches', branch.id, { timeline_id: timelineId, ancestor_timeline_id: timelineId });
+      metadata.update('branches', branch.id, { timeline_id: timelineId, ancestor_timeline_id: timelineId });
     }
     const ancestor = { timelineId: original.ancestor_timeline_id, lsn: original.ancestor_lsn };
     await storage.createTimeline({ tenantId, timelineId: original.timeline_id, pgVersion, ancestor });

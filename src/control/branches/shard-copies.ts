@@ -36,37 +36,37 @@ export class ShardCopies {
   /** Inserts the shards' rows. Call it in the transaction that inserts the branch, after inserting its endpoints. */
   insert(homeId: string, cut: ShardCut | undefined): void {
     if (cut === undefined) return;
-    const { state } = this.#context;
-    const home = state.byId('branches', homeId)!;
+    const { metadata } = this.#context;
+    const home = metadata.byId('branches', homeId)!;
     const shards = cut.layout.shards.map((shard, index) =>
       index === 0 ? shard : { ...shard, branchId: this.#insertShard(home, shard.name, cut, cut.points[index - 1]!) },
     );
     const origin = { sinceUs: cut.timeUs, sourceTimelineId: cut.layout.timelineId };
-    insertLayout(state, { ...cut.layout, ...origin, timelineId: home.timeline_id, shards });
+    insertLayout(metadata, { ...cut.layout, ...origin, timelineId: home.timeline_id, shards });
     this.#endpoints.shards.createMissing(home);
   }
 
   /** Creates the shards' timelines. Idempotent. */
   async createTimelines(home: BranchRow): Promise<void> {
-    const { state, storage } = this.#context;
+    const { metadata, storage } = this.#context;
     const create = (shard: BranchRow): Promise<void> => {
-      const { tenant_id: tenantId } = state.byId('projects', shard.project_id)!;
+      const { tenant_id: tenantId } = metadata.byId('projects', shard.project_id)!;
       const ancestor = { timelineId: shard.ancestor_timeline_id, lsn: shard.ancestor_lsn };
       return storage.createTimeline({ tenantId, timelineId: shard.timeline_id, pgVersion: shard.pg_version, ancestor });
     };
-    await allDone(servingShards(state, home).map(create));
+    await allDone(servingShards(metadata, home).map(create));
   }
 
   /** Marks the shards as ready. Call it in the transaction that marks the branch as ready. */
   setReady(home: BranchRow): void {
-    const { state } = this.#context;
-    for (const { id } of servingShards(state, home)) state.update('branches', id, { state: 'ready' });
+    const { metadata } = this.#context;
+    for (const { id } of servingShards(metadata, home)) metadata.update('branches', id, { state: 'ready' });
   }
 
   /** Calls `Storage.endWrites()` for the branch and each of its shards. */
   endWrites(home: BranchRow): Promise<void> {
-    const { state, storage } = this.#context;
-    return allDone([home, ...servingShards(state, home)].map((each) => storage.endWrites(each.timeline_id)));
+    const { metadata, storage } = this.#context;
+    return allDone([home, ...servingShards(metadata, home)].map((each) => storage.endWrites(each.timeline_id)));
   }
 
   /**
@@ -74,12 +74,12 @@ export class ShardCopies {
    * of the other branch's shard of the same name. A router with a stale layout then finds none of the old endpoints.
    */
   afterExchange(firstId: string, secondId: string): void {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const { records, lifecycle, shards: shardEndpoints } = this.#endpoints;
-    const homes = [firstId, secondId].map((id) => state.byId('branches', id)!);
+    const homes = [firstId, secondId].map((id) => metadata.byId('branches', id)!);
     const former = homes.map((home) => {
       const byName = new Map<string, EndpointRow | undefined>();
-      for (const shard of servingShards(state, home)) {
+      for (const shard of servingShards(metadata, home)) {
         for (const type of ['read_write', 'read_only'] as const) {
           byName.set(`${shardNameOf(shard)} ${type}`, shardEndpoints.find(shard.id, type));
         }
@@ -88,17 +88,17 @@ export class ShardCopies {
       return byName;
     });
     for (const [index, home] of homes.entries()) {
-      updateShardsOf(state, home.id);
+      updateShardsOf(metadata, home.id);
       const modelOf = (shard: BranchRow, type: EndpointRow['type']) =>
         former[1 - index]!.get(`${shardNameOf(shard)} ${type}`);
-      shardEndpoints.createMissing(home, servingShards(state, home), modelOf);
+      shardEndpoints.createMissing(home, servingShards(metadata, home), modelOf);
     }
   }
 
   #insertShard(home: BranchRow, name: string, cut: ShardCut, { source, timelineId, lsn }: ShardPoint): string {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const stored = db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId).where(IS_STORED);
-    if (!state.has(stored)) throw shardsGone(cut.timeUs);
+    if (!metadata.has(stored)) throw shardsGone(cut.timeUs);
     const row = newBranchRow({
       ...shardColumns(home, newBranchId(), name),
       ancestor_timeline_id: timelineId,
@@ -109,7 +109,7 @@ export class ShardCopies {
       catalog_is_seen: cut.isHead && this.#catalog.isInSync(source) ? 1 : 0,
       created_at: home.created_at,
     });
-    state.insert('branches', row);
+    metadata.insert('branches', row);
     this.#catalog.copy(source.id, row.id, cut.isHead);
     return row.id;
   }

@@ -58,25 +58,25 @@ export class ShardCuts {
 
   /** Like `BranchPoints.find()`, for a copy that includes all shards. */
   async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     if (at.lsn !== undefined) {
-      rejectSharded(state, branch, 'use an LSN of', 'an LSN describes only one shard, so specify a time instead');
+      rejectSharded(metadata, branch, 'use an LSN of', 'an LSN describes only one shard, so specify a time instead');
     }
     const isHead = at.lsn === undefined && at.timestamp === undefined;
-    if (isHead && lastLayout(state, branch.timeline_id) !== undefined) return this.#atHead(branch);
+    if (isHead && lastLayout(metadata, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);
     if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
     // Check for a layout again, because the branch may have been sharded during the `await`.
-    return isHead && lastLayout(state, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
+    return isHead && lastLayout(metadata, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
   }
 
   /**
    * Returns the cut of a sharded snapshot. Its shards are never written, so the cut consists of their branch points.
    */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
-    const { state } = this.#context;
-    const layout = lastLayout(state, snapshot.timeline_id);
-    const points = servingShards(state, snapshot).map((source) => ({
+    const { metadata } = this.#context;
+    const layout = lastLayout(metadata, snapshot.timeline_id);
+    const points = servingShards(metadata, snapshot).map((source) => ({
       source,
       timelineId: source.timeline_id,
       lsn: source.ancestor_lsn,
@@ -94,10 +94,10 @@ export class ShardCuts {
     action: string,
     nextStep: string,
   ): Promise<void> {
-    const { state } = this.#context;
-    rejectSharded(state, branch, action, nextStep);
-    if (timestamp === undefined || branchesWithLayouts(state, branch.project_id).length === 0) return;
-    rejectSharded(state, (await this.#points.find(branch, { timestamp })).keeper, action, nextStep);
+    const { metadata } = this.#context;
+    rejectSharded(metadata, branch, action, nextStep);
+    if (timestamp === undefined || branchesWithLayouts(metadata, branch.project_id).length === 0) return;
+    rejectSharded(metadata, (await this.#points.find(branch, { timestamp })).keeper, action, nextStep);
   }
 
   /**
@@ -123,9 +123,9 @@ export class ShardCuts {
   }
 
   async #tryHoldingCommits<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<{ result: T } | undefined> {
-    const { state, storage, computeShards } = this.#context;
+    const { metadata, storage, computeShards } = this.#context;
     const { records, lifecycle } = this.#endpoints;
-    const split = homes.filter((home) => (currentLayout(state, home)?.shards.length ?? 0) > 1);
+    const split = homes.filter((home) => (currentLayout(metadata, home)?.shards.length ?? 0) > 1);
     const { awake = [], asleep = [] } = Object.groupBy(split, (home) => {
       const writer = home.deleted_at === null ? records.writerOf(home.id) : undefined;
       return writer === undefined || !records.exists(writer.id) || lifecycle.isAsleep(writer) ? 'asleep' : 'awake';
@@ -141,15 +141,15 @@ export class ShardCuts {
       (inner, home) => () => lifecycle.withAwakeCompute(home, ({ id }) => computeShards.holdingCommits(id, inner)),
       unlessWritten,
     )();
-    const restored = homes.find((home) => state.byId('branches', home.id)?.timeline_id !== home.timeline_id);
+    const restored = homes.find((home) => metadata.byId('branches', home.id)?.timeline_id !== home.timeline_id);
     if (restored === undefined) return done;
     throw new StrataError('unavailable', `branch ${restored.name} was restored meanwhile: try again`);
   }
 
   #atHead(home: BranchRow): Promise<CopyPoint> {
-    const { state, storage, now } = this.#context;
+    const { metadata, storage, now } = this.#context;
     return this.holding([home], async () => {
-      const layout = lastLayout(state, home.timeline_id)!;
+      const layout = lastLayout(metadata, home.timeline_id)!;
       const timeUs = Math.max(now() * 1000, layout.sinceUs);
       // Read the other shards after the home shard: they have prepared every transaction that it has decided.
       const point = await this.#points.find(home, {});
@@ -158,17 +158,17 @@ export class ShardCuts {
         timelineId: source.timeline_id,
         lsn: await storage.headLsn(source.timeline_id),
       });
-      const points = await Promise.all(servingShards(state, home).map(headOf));
+      const points = await Promise.all(servingShards(metadata, home).map(headOf));
       return { ...point, cut: { layout, timeUs, points, isHead: true } };
     });
   }
 
   async #atTime(point: PointInHistory, timeUs: number): Promise<CopyPoint> {
-    const { state } = this.#context;
-    const layout = layoutAt(state, point.keeper.timeline_id, timeUs);
+    const { metadata } = this.#context;
+    const layout = layoutAt(metadata, point.keeper.timeline_id, timeUs);
     if (layout === undefined) return point;
     const pointOf = async ({ branchId }: Layout['shards'][number]): Promise<ShardPoint> => {
-      const source = state.byId('branches', branchId);
+      const source = metadata.byId('branches', branchId);
       if (source === undefined) throw shardsGone(timeUs);
       const { branch, lsn } = await this.#points.find(source, { timestamp: formatTimestampUs(timeUs) });
       return { source, timelineId: branch.timeline_id, lsn };

@@ -3,14 +3,14 @@ import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, unlinkSync } fr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { openState } from '../../../test/open-state.ts';
+import { openMetadata } from '../../../test/open-state.ts';
 import { ApiKeys } from './api-keys.ts';
 
 class Keys {
   readonly #directory = mkdtempSync(join(tmpdir(), 'strata-api-keys-'));
   readonly path = join(this.#directory, 'api-key');
-  readonly state = openState(join(this.#directory, 'state'));
-  readonly keys = new ApiKeys(this.state, this.path, () => 5);
+  readonly metadata = openMetadata(join(this.#directory, 'state'));
+  readonly keys = new ApiKeys(this.metadata, this.path, () => 5);
 
   get inFile(): string {
     return readFileSync(this.path, 'utf8').trim();
@@ -27,7 +27,7 @@ class Keys {
   }
 
   [Symbol.dispose](): void {
-    this.state.close();
+    this.metadata.close();
     rmSync(this.#directory, { recursive: true });
   }
 }

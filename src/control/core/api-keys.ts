@@ -10,7 +10,7 @@ import { StrataError } from '../../base/errors.ts';
 import { db, type Parameter, prepared } from '../state/query.ts';
 import { hashApiKey, newApiKey, readPrivateFile } from './secrets.ts';
 import { isOutOfSpace } from '../state/sqlite-database.ts';
-import type { ApiKeyRow, ApiKeyScope, State } from '../state/state.ts';
+import type { ApiKeyRow, ApiKeyScope, Metadata } from '../state/state.ts';
 
 const FILE_KEY_NAME = 'api-key file';
 /** `last_used_at` is updated at most once per this interval, because each write costs an fsync. */
@@ -21,13 +21,13 @@ const keyWithHash = prepared((hash: Parameter<string>) =>
 );
 
 export class ApiKeys {
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #path: string;
   readonly #now: () => number;
 
   /** `path` is the path of the API key file. */
-  constructor(state: State, path: string, now: () => number) {
-    this.#state = state;
+  constructor(metadata: Metadata, path: string, now: () => number) {
+    this.#metadata = metadata;
     this.#path = path;
     this.#now = now;
   }
@@ -48,7 +48,7 @@ export class ApiKeys {
 
   /** Returns all API keys, newest first. */
   list(): ApiKeyRow[] {
-    return this.#state.all(db.selectFrom('api_keys').selectAll().orderBy('id', 'desc'));
+    return this.#metadata.all(db.selectFrom('api_keys').selectAll().orderBy('id', 'desc'));
   }
 
   /** Creates an API key. The result is the only place where the key itself appears. */
@@ -64,11 +64,11 @@ export class ApiKeys {
 
   /** Revokes a key immediately. If it is the key in the key file, the file gets a new key. Throws `not-found`. */
   revoke(id: number): ApiKeyRow {
-    const row = this.#state.byId('api_keys', id);
+    const row = this.#metadata.byId('api_keys', id);
     if (row === undefined) throw new StrataError('not-found', `API key ${id} does not exist`);
     const kept = this.#keyInFile();
     if (kept === undefined || hashApiKey(kept) === row.hash) this.#renewFile();
-    this.#state.run(db.deleteFrom('api_keys').where('id', '=', id));
+    this.#metadata.run(db.deleteFrom('api_keys').where('id', '=', id));
     return row;
   }
 
@@ -86,7 +86,7 @@ export class ApiKeys {
     const now = this.#now();
     if (now - (row.last_used_at ?? 0) >= LAST_USED_STEP_MS) {
       try {
-        this.#state.update('api_keys', row.id, { last_used_at: now, last_used_from_addr: remoteAddress });
+        this.#metadata.update('api_keys', row.id, { last_used_at: now, last_used_from_addr: remoteAddress });
       } catch (error) {
         // Ignore a full disk when recording the key's use, because read requests must still succeed.
         if (!isOutOfSpace(error)) throw error;
@@ -109,12 +109,12 @@ export class ApiKeys {
   }
 
   #find(key: string): ApiKeyRow | undefined {
-    return this.#state.get(keyWithHash(hashApiKey(key)));
+    return this.#metadata.get(keyWithHash(hashApiKey(key)));
   }
 
   #insert(name: string, key: string, scope: ApiKeyScope = 'all', projectId: string | null = null): void {
     const unused = { last_used_at: null, last_used_from_addr: '' };
     const row = { name, hash: hashApiKey(key), created_at: this.#now(), ...unused, scope, project_id: projectId };
-    this.#state.insert('api_keys', row);
+    this.#metadata.insert('api_keys', row);
   }
 }

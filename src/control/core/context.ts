@@ -10,7 +10,7 @@ import type { Logger } from '../../base/log.ts';
 import type { AuditLog } from './audit-log.ts';
 import type { Operations } from './operations.ts';
 import type { SecretBox } from './secrets.ts';
-import type { State } from '../state/state.ts';
+import type { Metadata } from '../state/state.ts';
 
 export interface ControlConfig {
   /**
@@ -38,7 +38,7 @@ export interface ControlConfig {
 }
 
 export interface ControlContext extends Agent {
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly storage: Storage;
   readonly operations: Operations;
   readonly secrets: SecretBox;

@@ -16,7 +16,7 @@ import { IS_UNFINISHED } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { newOperationId } from './ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from './pagination.ts';
-import type { OperationAction, OperationRow, OperationStatus, State } from '../state/state.ts';
+import type { OperationAction, OperationRow, OperationStatus, Metadata } from '../state/state.ts';
 
 const CLOSE_DEADLINE_MS = 10_000;
 const RETRY_DELAYS_MS = [100, 300, 1000, 3000, 10_000];
@@ -41,14 +41,14 @@ const changeStatus = prepared((id: Parameter<string>, status: Parameter<Operatio
 );
 
 export class Operations {
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #now: () => number;
   readonly #log: Logger;
   readonly #inFlight = new Set<Promise<unknown>>();
   readonly #stopping = new AbortController();
 
-  constructor(state: State, now: () => number, log: Logger) {
-    this.#state = state;
+  constructor(metadata: Metadata, now: () => number, log: Logger) {
+    this.#metadata = metadata;
     this.#now = now;
     this.#log = log;
   }
@@ -57,12 +57,12 @@ export class Operations {
   begin(action: OperationAction, refs: OperationRefs, status: OperationStatus = 'running'): string {
     const now = this.#now();
     const id = newOperationId();
-    const branch = this.#state.byId('branches', refs.branchId ?? null);
-    this.#state.insert('operations', {
+    const branch = this.#metadata.byId('branches', refs.branchId ?? null);
+    this.#metadata.insert('operations', {
       id,
       project_id: refs.projectId,
       branch_id: refs.branchId ?? null,
-      branch_label: branch === undefined ? null : labelOf(this.#state, branch),
+      branch_label: branch === undefined ? null : labelOf(this.#metadata, branch),
       endpoint_id: refs.endpointId ?? null,
       action,
       status,
@@ -89,13 +89,13 @@ export class Operations {
           if (await this.#waitToRetry(id, error, delayMs)) continue;
           throw error; // The platform is stopping. The operation stays open, and the next start recovers it.
         }
-        this.#state.transaction(() => {
+        this.#metadata.transaction(() => {
           this.fail(id, error.message);
           outcome.onFailed?.(error);
         });
         throw error;
       }
-      this.#state.transaction(() => {
+      this.#metadata.transaction(() => {
         this.finish(id);
         outcome.onFinished?.(result);
       });
@@ -125,26 +125,31 @@ export class Operations {
   }
 
   finish(id: string): void {
-    this.#state.update('operations', id, { status: 'finished', error: null, retry_at: null, updated_at: this.#now() });
+    this.#metadata.update('operations', id, {
+      status: 'finished',
+      error: null,
+      retry_at: null,
+      updated_at: this.#now(),
+    });
   }
 
   fail(id: string, message: string): void {
-    this.#state.run(
+    this.#metadata.run(
       countFailure(id).set({ status: 'failed', error: message, retry_at: null, updated_at: this.#now() }),
     );
   }
 
   /** Returns the unfinished operations, oldest first. */
   unfinished(): OperationRow[] {
-    return this.#state.all(db.selectFrom('operations').selectAll().where(IS_UNFINISHED).orderBy('sequence'));
+    return this.#metadata.all(db.selectFrom('operations').selectAll().where(IS_UNFINISHED).orderBy('sequence'));
   }
 
   byIds(ids: readonly string[]): OperationRow[] {
-    return ids.map((id) => this.#state.byId('operations', id)).filter((row) => row !== undefined);
+    return ids.map((id) => this.#metadata.byId('operations', id)).filter((row) => row !== undefined);
   }
 
   get(projectId: string, id: string): OperationRow {
-    const row = this.#state.byId('operations', id);
+    const row = this.#metadata.byId('operations', id);
     if (row?.project_id !== projectId)
       throw new StrataError('not-found', `operation ${id} does not exist in project ${projectId}`);
     return row;
@@ -153,7 +158,7 @@ export class Operations {
   /** Returns a page of the project's operations, newest first. */
   list(projectId: string, page: PageRequest): Page<OperationRow> {
     const before = page.cursor === undefined ? Number.MAX_SAFE_INTEGER : decodeSequence(page.cursor);
-    const items = this.#state.all(
+    const items = this.#metadata.all(
       db
         .selectFrom('operations')
         .selectAll()
@@ -168,13 +173,13 @@ export class Operations {
 
   /** Updates the status only if it differs, so that an operation that began as `running` costs no extra write. */
   #setStatus(id: string, status: OperationStatus): void {
-    this.#state.run(changeStatus(id, status, this.#now()));
+    this.#metadata.run(changeStatus(id, status, this.#now()));
   }
 
   async #waitToRetry(id: string, error: StrataError, delayMs: number): Promise<boolean> {
     if (this.#stopping.signal.aborted) return false;
     const now = this.#now();
-    this.#state.run(countFailure(id).set({ error: error.message, retry_at: now + delayMs, updated_at: now }));
+    this.#metadata.run(countFailure(id).set({ error: error.message, retry_at: now + delayMs, updated_at: now }));
     this.#log.warn({ operation: id, err: error }, `operation failed; retrying in ${delayMs} ms`);
     return sleep(delayMs, true, { signal: this.#stopping.signal, ref: false }).catch(() => false);
   }

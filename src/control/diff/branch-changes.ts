@@ -34,7 +34,7 @@ export async function branchChanges(
   options: BranchChangesOptions,
 ): Promise<BranchChanges> {
   const branch = branches.ready(projectId, branchId);
-  rejectSharded(context.state, branch, 'list the changes of', 'compare the results of queries instead');
+  rejectSharded(context.metadata, branch, 'list the changes of', 'compare the results of queries instead');
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
   const upgradedLsn = branches.points.lastUpgrade(branch)?.upgraded_lsn ?? 0;
@@ -77,7 +77,7 @@ async function windowOf(
       throw new StrataError('bad-request', `${given} and compare_to are mutually exclusive: specify only one`);
     }
     const other = branches.ready(branch.project_id, options.compare_to);
-    rejectSharded(context.state, other, 'list the changes since', 'compare the results of queries instead');
+    rejectSharded(context.metadata, other, 'list the changes since', 'compare the results of queries instead');
     branches.points.rejectAcrossUpgrade(
       branch,
       other,

@@ -48,9 +48,9 @@ export async function withComparedBranches<T>(
   points: ComparedPoints,
   use: (compared: ComparedBranches) => Promise<T>,
 ): Promise<T> {
-  const { state, merger, storage } = parts.context;
+  const { metadata, merger, storage } = parts.context;
   for (const point of [points.changed, points.base]) {
-    const branch = point && state.byId('branches', point.branchId);
+    const branch = point && metadata.byId('branches', point.branchId);
     if (branch?.project_id !== projectId) continue;
     await parts.branches.shardCuts.rejectShardedAt(
       branch,

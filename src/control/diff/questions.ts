@@ -33,7 +33,7 @@ export async function answerQuestion(
     .innerJoin('endpoints', 'branches.id', 'branch_id')
     .selectAll('branches')
     .where('endpoints.id', '=', endpointId);
-  const own = homeOf(parts.context.state, parts.context.state.get(ofEndpoint)!)!;
+  const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
   if (own.kept_for !== null) {
     // Prevents recursion: a comparison reads internal branches and may run user code there, which could start another
     // comparison.
@@ -123,15 +123,17 @@ function pick(cells: NamedCells, columns: readonly string[]): NamedCells {
   return Object.fromEntries(columns.map((column) => [column, cells[column]!]));
 }
 
-function findBranch({ branches, context: { state } }: QuestionParts, own: BranchRow, wanted: string): BranchRow {
+function findBranch({ branches, context: { metadata } }: QuestionParts, own: BranchRow, wanted: string): BranchRow {
   const listed = db
     .selectFrom('branches')
     .where('project_id', '=', own.project_id)
     .where('deleted_at', 'is', null)
     .where('kept_for', 'is', null);
-  const found = state.get(listed.select('id').where((eb) => eb(eb.val(wanted), 'in', [eb.ref('id'), eb.ref('name')])));
+  const found = metadata.get(
+    listed.select('id').where((eb) => eb(eb.val(wanted), 'in', [eb.ref('id'), eb.ref('name')])),
+  );
   if (found !== undefined) return branches.ready(own.project_id, found.id);
-  const all = state.all(listed.select('name').orderBy('created_at'));
+  const all = metadata.all(listed.select('name').orderBy('created_at'));
   const names = all.slice(0, NAMES_SHOWN).map(({ name }) => name);
   const others = all.length > NAMES_SHOWN ? `, and ${all.length - NAMES_SHOWN} more` : '';
   const advice = `specify one of ${names.join(', ')}${others}`;

@@ -7,7 +7,7 @@ import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
 import { balancedReplicas, stickyReplicas, replicaOf } from '../endpoints/replicas.ts';
 import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
-import { type EndpointRow, PAST_BRANCH, type State } from '../state/state.ts';
+import { type EndpointRow, PAST_BRANCH, type Metadata } from '../state/state.ts';
 
 /** An enabled endpoint on a branch that has an active endpoint. */
 export interface RoutedEndpoint {
@@ -21,12 +21,12 @@ export interface RoutedEndpoint {
 
 /** Returns the routed endpoints of the given branches, or of all branches, by endpoint ID. */
 export function readRoutes(
-  state: State,
+  metadata: Metadata,
   branchIds: readonly string[] | undefined,
   agentOf: (endpointId: string) => string | undefined,
 ): Map<string, RoutedEndpoint> {
   const awake = db.selectFrom('endpoints').select('branch_id').where('state', '=', lit('active'));
-  const rows = state.all(
+  const rows = metadata.all(
     db
       .selectFrom('endpoints')
       .innerJoin('branches as branch', 'branch.id', 'endpoints.branch_id')
@@ -50,20 +50,20 @@ export function readRoutes(
     const route =
       row.kept_for === PAST_BRANCH
         ? undefined
-        : { endpointId, agent, ...replicasOf(state, row, branches.get(branchId)!) };
+        : { endpointId, agent, ...replicasOf(metadata, row, branches.get(branchId)!) };
     found.set(endpointId, { branchId, agent, route, gate });
   }
   return found;
 }
 
-function replicasOf(state: State, row: EndpointRow, ofBranch: readonly EndpointRow[]): Pick<Route, 'readOnly'> {
+function replicasOf(metadata: Metadata, row: EndpointRow, ofBranch: readonly EndpointRow[]): Pick<Route, 'readOnly'> {
   if (row.type === 'read_write') return {};
   const all = [row, ...ofBranch.filter((other) => replicaOf(other) === row.id)];
   return {
     readOnly: {
       writerId: ofBranch.find(({ type }) => type === 'read_write')?.id,
-      balancedIds: balancedReplicas(state, all).map(({ id }) => id),
-      keptIds: stickyReplicas(state, all).map(({ id }) => id),
+      balancedIds: balancedReplicas(metadata, all).map(({ id }) => id),
+      keptIds: stickyReplicas(metadata, all).map(({ id }) => id),
     },
   };
 }

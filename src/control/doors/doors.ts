@@ -68,8 +68,8 @@ export class Doors implements RemoteDoors {
   constructor(context: ControlContext, control: Pick<WakeService, 'wake'>, options: DoorsOptions) {
     this.#context = context;
     this.#options = options;
-    this.#routes = new RouteChanges(context.state, options.agentOf);
-    this.#unwatch = context.state.watch((changes) => {
+    this.#routes = new RouteChanges(context.metadata, options.agentOf);
+    this.#unwatch = context.metadata.watch((changes) => {
       for (const change of changes) this.#routes.note(change);
       this.#publishLater(0);
     });

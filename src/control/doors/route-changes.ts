@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import { defaultEndpoint } from '../endpoints/client-endpoint.ts';
-import type { State, StateChange } from '../state/state.ts';
+import type { Metadata, MetadataChange } from '../state/state.ts';
 import { readRoutes, type RoutedEndpoint } from './branch-routes.ts';
 
 /** Above this number of changed rows, one query for all active branches is cheaper. */
@@ -17,13 +17,13 @@ export interface RouteChange {
 export class RouteChanges {
   readonly current = new Map<string, RoutedEndpoint>();
   defaultEndpointId: string | null = null;
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #agentOf: (endpointId: string) => string | undefined;
   /** The metadata changes that have not been applied to the routes yet. Undefined if any row may have changed. */
-  #changes: StateChange[] | undefined;
+  #changes: MetadataChange[] | undefined;
 
-  constructor(state: State, agentOf: (endpointId: string) => string | undefined) {
-    this.#state = state;
+  constructor(metadata: Metadata, agentOf: (endpointId: string) => string | undefined) {
+    this.#metadata = metadata;
     this.#agentOf = agentOf;
   }
 
@@ -31,7 +31,7 @@ export class RouteChanges {
     return this.#changes?.length !== 0;
   }
 
-  note(change: StateChange): void {
+  note(change: MetadataChange): void {
     const { table, id } = change;
     if (table !== 'endpoints' && table !== 'branches' && table !== 'projects') return;
     if (id === undefined || table === 'projects' || this.#changes?.length === CHANGES_MAX) this.noteAll();
@@ -45,7 +45,7 @@ export class RouteChanges {
   /** Brings `current` up to date. If this throws, the next call retries the same changes. */
   take(): RouteChange[] {
     const branchIds = this.#changes && new Set(this.#changes.map((change) => this.#branchOf(change)));
-    const found = readRoutes(this.#state, branchIds && [...branchIds], this.#agentOf);
+    const found = readRoutes(this.#metadata, branchIds && [...branchIds], this.#agentOf);
     this.defaultEndpointId = this.#readDefault();
     this.#changes = [];
     const changes: RouteChange[] = [];
@@ -62,14 +62,14 @@ export class RouteChanges {
     return changes;
   }
 
-  #branchOf({ table, id }: StateChange): string {
+  #branchOf({ table, id }: MetadataChange): string {
     if (table === 'branches') return String(id);
-    return this.current.get(String(id))?.branchId ?? this.#state.byId('endpoints', String(id))?.branch_id ?? '';
+    return this.current.get(String(id))?.branchId ?? this.#metadata.byId('endpoints', String(id))?.branch_id ?? '';
   }
 
   #readDefault(): string | null {
     try {
-      return defaultEndpoint(this.#state).id;
+      return defaultEndpoint(this.#metadata).id;
     } catch (error) {
       if (error instanceof StrataError && error.code === 'not-found') return null;
       throw error;

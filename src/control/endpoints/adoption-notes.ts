@@ -8,10 +8,10 @@ import { db } from '../state/query.ts';
  * start.
  */
 export function noteAdoption(context: ControlContext, branchId: string, report: AdoptionReport): void {
-  const { state, now } = context;
-  const row = state.get(db.selectFrom('imports').selectAll().where('branch_id', '=', branchId));
+  const { metadata, now } = context;
+  const row = metadata.get(db.selectFrom('imports').selectAll().where('branch_id', '=', branchId));
   if (row?.state !== 'starting') return;
   const notes = [...(JSON.parse(row.notes) as string[]), ...report.notes];
   const change = { state: 'finished', error: null, notes: JSON.stringify(notes), updated_at: now() } as const;
-  state.run(db.updateTable('imports').set(change).where('id', '=', row.id));
+  metadata.run(db.updateTable('imports').set(change).where('id', '=', row.id));
 }

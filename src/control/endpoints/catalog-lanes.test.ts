@@ -59,7 +59,7 @@ for (const source of ['its parent', 'a snapshot']) {
       suspend.goOn();
     }
     await restored;
-    assert.equal(api.world.state.all(rawSql('SELECT 1 FROM passwords')).length, 1);
+    assert.equal(api.world.metadata.all(rawSql('SELECT 1 FROM passwords')).length, 1);
     await api.ok(201, ...changes[1]!);
   });
 

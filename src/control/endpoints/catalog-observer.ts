@@ -28,14 +28,14 @@ export class CatalogObserver {
    * stays unchanged.
    */
   async refresh(branchId: string): Promise<void> {
-    const { computes, computeAdmin, state, log } = this.#context;
+    const { computes, computeAdmin, metadata, log } = this.#context;
     const endpoint = this.#records.writerOf(branchId);
     if (endpoint === undefined || computes.running(endpoint.id) === undefined) return;
     const appliedCount = this.#appliedCount;
     try {
       const found = await within(LOOK_TIMEOUT_MS, computeAdmin.catalog(endpoint.id));
       // Discard the result if a change was applied meanwhile, because the result may predate that change.
-      if (appliedCount === this.#appliedCount) state.transaction(() => this.store(branchId, found));
+      if (appliedCount === this.#appliedCount) metadata.transaction(() => this.store(branchId, found));
     } catch (error) {
       log.debug({ endpointId: endpoint.id, err: error }, 'could not read the roles and databases of a compute');
     }
@@ -46,7 +46,7 @@ export class CatalogObserver {
    * just applied.
    */
   store(branchId: string, found: ClusterCatalog, applied?: CatalogSpec): void {
-    const branch = this.#context.state.byId('branches', branchId);
+    const branch = this.#context.metadata.byId('branches', branchId);
     if (branch !== undefined) this.#catalog.store(branch, found, applied);
     if (applied !== undefined) this.#appliedCount++;
   }

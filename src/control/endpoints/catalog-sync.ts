@@ -64,11 +64,11 @@ export class CatalogSync {
     change: (endpointId: string) => Promise<ClusterCatalog>,
     also: () => void = () => {},
   ): Promise<string> {
-    const { state, operations } = this.#context;
+    const { metadata, operations } = this.#context;
     return this.lanes.run(branch.id, () =>
       this.#lifecycle.withCompute(branch, async (endpoint) => {
         const found = await change(endpoint.id);
-        return state.transaction(() => {
+        return metadata.transaction(() => {
           also();
           this.#observer.store(branch.id, found, { passwords: [] });
           return operations.begin('apply_config', refsOf(endpoint), 'finished');
@@ -83,7 +83,7 @@ export class CatalogSync {
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     // Stop the other shards before their home shard, because a shard's start may wait for the home shard.
-    const all = [...branches.flatMap((home) => servingShards(this.#context.state, home)), ...branches];
+    const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     return this.lanes.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
   }

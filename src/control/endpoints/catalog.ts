@@ -136,7 +136,7 @@ export class Catalog {
   }
 
   roles(branchId: string): RoleRow[] {
-    return this.#context.state.all(rolesOf(branchId));
+    return this.#context.metadata.all(rolesOf(branchId));
   }
 
   role(branchId: string, name: string): RoleRow {
@@ -162,7 +162,7 @@ export class Catalog {
   /** Returns the branch's databases, with the default database first. */
   databases(branchId: string): ListedDatabase[] {
     const rows = this.#databaseRows(branchId);
-    const known = this.#context.state.all(loginRolesOf(branchId));
+    const known = this.#context.metadata.all(loginRolesOf(branchId));
     return rows.map((row) => {
       const loginRole = (known.find(({ name }) => name === row.owner_name) ?? known[0])?.name ?? row.owner_name;
       return { ...row, owner_name: row.owner_name || loginRole, login_role: loginRole };
@@ -183,7 +183,7 @@ export class Catalog {
 
   /** Returns the role's password, or undefined if Strata did not generate and store it. */
   password(role: RoleRow): string | undefined {
-    const row = this.#context.state.get(
+    const row = this.#context.metadata.get(
       db
         .selectFrom('passwords')
         .innerJoin('branches', 'branches.project_id', 'passwords.project_id')
@@ -195,7 +195,7 @@ export class Catalog {
   }
 
   storesPasswords(projectId: string): boolean {
-    return this.#context.state.byId('projects', projectId)?.store_passwords === 1;
+    return this.#context.metadata.byId('projects', projectId)?.store_passwords === 1;
   }
 
   /**
@@ -204,7 +204,7 @@ export class Catalog {
   keepPassword({ id, project_id: projectId }: BranchRow, { name, password, verifier }: NewRole): void {
     if (!this.storesPasswords(projectId)) return;
     const sealedFor = `role password ${id} ${name}`;
-    this.#context.state.insert('passwords', {
+    this.#context.metadata.insert('passwords', {
       project_id: projectId,
       scram_verifier: verifier,
       role_name: name,
@@ -216,7 +216,7 @@ export class Catalog {
 
   /** Deletes the stored password of a role whose creation failed. */
   forgetPassword({ project_id: projectId }: BranchRow, { verifier }: NewRole): void {
-    this.#context.state.run(
+    this.#context.metadata.run(
       db.deleteFrom('passwords').where('project_id', '=', projectId).where('scram_verifier', '=', verifier),
     );
   }
@@ -225,7 +225,7 @@ export class Catalog {
   insertRole(branch: BranchRow, role: NewRole): void {
     const now = this.#context.now();
     this.keepPassword(branch, role);
-    this.#context.state.insert('roles', {
+    this.#context.metadata.insert('roles', {
       branch_id: branch.id,
       name: role.name,
       scram_verifier: role.verifier,
@@ -239,7 +239,7 @@ export class Catalog {
 
   insertDatabase(branchId: string, name: string, ownerName: string): void {
     const now = this.#context.now();
-    this.#context.state.insert('databases', {
+    this.#context.metadata.insert('databases', {
       branch_id: branchId,
       name,
       owner_name: ownerName,
@@ -251,7 +251,7 @@ export class Catalog {
 
   /** Renames the database's row and preserves its ID. `see()` would treat the rename as a drop and a create. */
   renameDatabase(id: number, name: string): void {
-    this.#context.state.run(
+    this.#context.metadata.run(
       db.updateTable('databases').set({ name, updated_at: this.#context.now() }).where('id', '=', id),
     );
   }
@@ -261,9 +261,9 @@ export class Catalog {
    * at the head.
    */
   copy(parentId: string, childId: string, isHead: boolean): void {
-    const { state, now } = this.#context;
-    state.run(copyRoles(parentId, childId, isHead ? 1 : 0, now()));
-    state.run(copyDatabases(parentId, childId, now()));
+    const { metadata, now } = this.#context;
+    metadata.run(copyRoles(parentId, childId, isHead ? 1 : 0, now()));
+    metadata.run(copyDatabases(parentId, childId, now()));
   }
 
   /**
@@ -271,7 +271,7 @@ export class Catalog {
    * connection strings stay valid.
    */
   markPasswordsPending(branchId: string): void {
-    this.#context.state.run(
+    this.#context.metadata.run(
       db
         .updateTable('roles')
         .set({ password_is_asked: 1 })
@@ -283,7 +283,7 @@ export class Catalog {
 
   setPassword(branch: BranchRow, role: NewRole): void {
     this.keepPassword(branch, role);
-    this.#context.state.run(
+    this.#context.metadata.run(
       db
         .updateTable('roles')
         .set({ scram_verifier: role.verifier, password_is_asked: 1, updated_at: this.#context.now() })
@@ -297,11 +297,11 @@ export class Catalog {
    * privileges. Call it before any compute starts.
    */
   invalidateOldRevision(): void {
-    const { state } = this.#context;
-    const settings = new Settings(state);
+    const { metadata } = this.#context;
+    const settings = new Settings(metadata);
     if (settings.get('rights-revision') === String(PRIVILEGES_REVISION)) return;
-    state.transaction(() => {
-      state.run(db.updateTable('branches').set({ catalog_is_seen: 0 }));
+    metadata.transaction(() => {
+      metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }));
       settings.set('rights-revision', String(PRIVILEGES_REVISION));
     });
   }
@@ -316,7 +316,7 @@ export class Catalog {
     const [database] = this.databases(branchId);
     const roles = this.roles(branchId);
     const owner = roles.find(({ name }) => name === database?.login_role);
-    const branch = this.#context.state.byId('branches', branchId);
+    const branch = this.#context.metadata.byId('branches', branchId);
     const mayLogIn = roles.filter((role) => role.can_log_in === 1 && role.scram_verifier !== '');
     return {
       ...(database === undefined || owner === undefined
@@ -332,10 +332,10 @@ export class Catalog {
    * transaction.
    */
   store(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     for (const { name, scramVerifier: verifier } of applied?.passwords ?? []) {
       // Match on the verifier, because a newer password may have been requested meanwhile.
-      state.run(
+      metadata.run(
         db
           .updateTable('roles')
           .set({ password_is_asked: 0 })
@@ -345,7 +345,7 @@ export class Catalog {
           .where('password_is_asked', '=', lit(1)),
       );
     }
-    if (branch.catalog_is_seen === 0) state.update('branches', branch.id, { catalog_is_seen: 1 });
+    if (branch.catalog_is_seen === 0) metadata.update('branches', branch.id, { catalog_is_seen: 1 });
     const databases = this.#ofUsers(branch, found);
     const at = now();
     // Write only the rows that changed, because this runs every few seconds.
@@ -359,7 +359,7 @@ export class Catalog {
       const names = new Set(there.map(({ name }) => name));
       for (const name of rows.keys()) {
         if (!names.has(name))
-          state.run(db.deleteFrom(table).where('branch_id', '=', branch.id).where('name', '=', name));
+          metadata.run(db.deleteFrom(table).where('branch_id', '=', branch.id).where('name', '=', name));
       }
     };
     forget('roles', roles, found.roles);
@@ -370,7 +370,7 @@ export class Catalog {
       const canLogIn = cannotLogIn ? 0 : 1;
       if (row?.scram_verifier === verifier && row.can_log_in === canLogIn) continue;
       const change = { scram_verifier: verifier, can_log_in: canLogIn, updated_at: at };
-      state.run(
+      metadata.run(
         db
           .insertInto('roles')
           .values({ branch_id: branch.id, name, password_is_asked: 0, protected: 0, created_at: at, ...change })
@@ -381,7 +381,7 @@ export class Catalog {
       const row = known.get(name);
       if (row?.owner_name === ownerName && row.position === position) continue;
       const change = { owner_name: ownerName, position, updated_at: at };
-      state.run(
+      metadata.run(
         db
           .insertInto('databases')
           .values({ branch_id: branch.id, name, created_at: at, ...change })
@@ -391,7 +391,7 @@ export class Catalog {
   }
 
   #databaseRows(branchId: string): DatabaseRow[] {
-    return this.#context.state.all(databasesOf(branchId));
+    return this.#context.metadata.all(databasesOf(branchId));
   }
 
   /**
@@ -401,7 +401,7 @@ export class Catalog {
   #ofUsers(branch: BranchRow, { databases }: ClusterCatalog): ClusterCatalog['databases'] {
     const owned = databases.filter(({ ownerName }) => ownerName !== undefined);
     const imports = db.selectFrom('imports').select('id').where('project_id', '=', branch.project_id);
-    return !this.#context.state.has(imports) && owned.length > 0 ? owned : databases;
+    return !this.#context.metadata.has(imports) && owned.length > 0 ? owned : databases;
   }
 
   #asked(branchId: string): RoleRow[] {

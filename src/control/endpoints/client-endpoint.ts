@@ -9,7 +9,7 @@ import { type AllowedIps, assertAllowedAddress } from '../../api/settings/allowe
 import { chooseReplica } from './replicas.ts';
 import { IS_LISTED_ENDPOINT, IS_VISIBLE, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { EndpointRow, State } from '../state/state.ts';
+import type { EndpointRow, Metadata } from '../state/state.ts';
 
 const NEXT_STEP = '"strata connection-string BRANCH" prints the connection string of a branch';
 
@@ -35,33 +35,33 @@ const accessOfBranch = prepared((branchId: Parameter<string>) =>
     .where('branches.id', '=', branchId),
 );
 
-export function endpointForClient(state: State, request: EndpointRequest): EndpointRow {
-  const row = namedEndpoint(state, request) ?? defaultEndpoint(state);
-  assertAllowed(state, row, request.clientAddress);
+export function endpointForClient(metadata: Metadata, request: EndpointRequest): EndpointRow {
+  const row = namedEndpoint(metadata, request) ?? defaultEndpoint(metadata);
+  assertAllowed(metadata, row, request.clientAddress);
   refuseDisabled(row);
   if (row.type === 'read_write') return row;
-  return request.isToWrite ? writerOf(state, row) : chooseReplica(state, row, request.lastEndpointId);
+  return request.isToWrite ? writerOf(metadata, row) : chooseReplica(metadata, row, request.lastEndpointId);
 }
 
 export function refuseDisabled({ id, disabled }: EndpointRow): void {
   if (disabled) throw new StrataError('forbidden', `endpoint ${id} is disabled`);
 }
 
-function writerOf(state: State, { id, branch_id: branchId }: EndpointRow): EndpointRow {
-  const row = state.get(visibleWriter(branchId));
+function writerOf(metadata: Metadata, { id, branch_id: branchId }: EndpointRow): EndpointRow {
+  const row = metadata.get(visibleWriter(branchId));
   if (row !== undefined) return row;
   const nextStep = `create one with "strata endpoints create ${branchId}"`;
   throw new StrataError('not-found', `the branch of endpoint ${id} has no read-write endpoint: ${nextStep}`);
 }
 
-function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequest): EndpointRow | undefined {
+function namedEndpoint(metadata: Metadata, { endpointId, serverAddress }: EndpointRequest): EndpointRow | undefined {
   const id = endpointId?.endsWith(POOLER_SUFFIX) ? endpointId.slice(0, -POOLER_SUFFIX.length) : endpointId;
-  const byId = id === undefined ? undefined : (state.get(listedById(id)) ?? state.get(firstOfBranch(id)));
+  const byId = id === undefined ? undefined : (metadata.get(listedById(id)) ?? metadata.get(firstOfBranch(id)));
   if (id !== undefined && byId === undefined) {
     throw new StrataError('not-found', `endpoint ${JSON.stringify(id)} does not exist: ${NEXT_STEP}`);
   }
   if (!isEndpointAddress(serverAddress)) return byId;
-  const byAddress = state.get(listedByAddress(serverAddress));
+  const byAddress = metadata.get(listedByAddress(serverAddress));
   if (byAddress === undefined) {
     throw new StrataError(
       'not-found',
@@ -82,10 +82,10 @@ function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequ
  * Returns the endpoint of the only project's default branch. With several projects, returns their endpoint if there is
  * only one in total.
  */
-export function defaultEndpoint(state: State): EndpointRow {
-  const [branch, ofOtherProject] = state.all(twoDefaultBranches());
+export function defaultEndpoint(metadata: Metadata): EndpointRow {
+  const [branch, ofOtherProject] = metadata.all(twoDefaultBranches());
   if (branch !== undefined && ofOtherProject === undefined) {
-    const row = state.get(firstOfBranch(branch.id));
+    const row = metadata.get(firstOfBranch(branch.id));
     if (row !== undefined) return row;
     throw new StrataError(
       'not-found',
@@ -93,7 +93,7 @@ export function defaultEndpoint(state: State): EndpointRow {
         `has no endpoint: create one with "strata endpoints create ${branch.id}"`,
     );
   }
-  const [first, second] = state.all(twoListed());
+  const [first, second] = metadata.all(twoListed());
   if (first === undefined)
     throw new StrataError('not-found', 'there is no endpoint: create a project or a branch first');
   if (second === undefined) return first;
@@ -104,8 +104,8 @@ export function defaultEndpoint(state: State): EndpointRow {
   );
 }
 
-function assertAllowed(state: State, endpoint: EndpointRow, clientAddress: string): void {
-  const { settings, is_protected } = state.get(accessOfBranch(endpoint.branch_id))!;
+function assertAllowed(metadata: Metadata, endpoint: EndpointRow, clientAddress: string): void {
+  const { settings, is_protected } = metadata.get(accessOfBranch(endpoint.branch_id))!;
   const { allowed_ips: allowedIps } = JSON.parse(settings) as { allowed_ips?: AllowedIps | null };
   assertAllowedAddress({ projectId: endpoint.project_id, allowedIps, isProtected: is_protected === 1 }, clientAddress);
 }

@@ -59,7 +59,7 @@ export class ComputeNodes {
 
   constructor(context: ControlContext) {
     this.#context = context;
-    context.state.watch(() => this.#known.clear());
+    context.metadata.watch(() => this.#known.clear());
   }
 
   saw(endpointId: string, lsn: string | undefined): void {
@@ -79,7 +79,7 @@ export class ComputeNodes {
    * Sends the node list to a compute that has just started. The other computes learn of the start at the next `show`.
    */
   showTo(projectId: string, endpointId: string): void {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const recent = this.#recent.get(projectId);
     if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
       // Invalidate the cached node list explicitly. The compute's start is not committed to the metadata yet, so the
@@ -87,7 +87,7 @@ export class ComputeNodes {
       this.#known.delete(projectId);
       return this.#send([endpointId], this.#current(projectId).nodes);
     }
-    const own = state.all(nodeOfEndpoint(endpointId)).filter((row) => row.is_listed === 1);
+    const own = metadata.all(nodeOfEndpoint(endpointId)).filter((row) => row.is_listed === 1);
     this.#send([endpointId], [...recent.nodes.filter(({ endpoint }) => endpoint !== endpointId), ...own.map(toNode)]);
   }
 
@@ -99,8 +99,8 @@ export class ComputeNodes {
   #current(projectId: string): Known {
     const cached = this.#known.get(projectId);
     if (cached !== undefined) return cached;
-    const { state, now } = this.#context;
-    const rows = state.all(nodesOfProject(projectId));
+    const { metadata, now } = this.#context;
+    const rows = metadata.all(nodesOfProject(projectId));
     const nodes = rows.filter((row) => row.is_listed === 1).map(toNode);
     const known = { nodes, ids: rows.map(({ id }) => id), readAtMs: now() };
     this.#known.set(projectId, known);

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { MIGRATIONS } from '../state/migrations.ts';
-import { type ProjectRow, State } from '../state/state.ts';
+import { type ProjectRow, Metadata } from '../state/state.ts';
 
 const VERSION_WITHOUT_SIZES = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN size_cu'));
 
@@ -47,9 +47,9 @@ test('sending back the size limits that the API returned changes nothing', async
   };
   const noSize = [56, 56, undefined];
   assert.deepEqual(await sendBack(), noSize);
-  const { state } = api.world.control.context;
+  const { metadata } = api.world.control.context;
   // Simulate limits that were set in an earlier release, which did not enforce them.
-  state.run(rawSql('UPDATE endpoints SET autoscaling_limit_min_cu = 1, autoscaling_limit_max_cu = 4'));
+  metadata.run(rawSql('UPDATE endpoints SET autoscaling_limit_min_cu = 1, autoscaling_limit_max_cu = 4'));
   assert.deepEqual(await sendBack(), noSize);
   const limits = { autoscaling_limit_min_cu: 56, autoscaling_limit_max_cu: 56 };
   const made = await api.ok(201, 'POST', `${path}/branches`, { endpoints: [{ type: 'read_write', ...limits }] });
@@ -118,8 +118,8 @@ test("migration drops a project's default size limits, which earlier releases ig
     INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
       VALUES ('shop', 't', 'shop', 17, '{}', '${JSON.stringify(defaults)}', 1, 86400, 0, 0)`);
   database.close();
-  const state = State.open(path);
-  const { default_endpoint_settings: kept } = state.get(rawSql<ProjectRow>('SELECT * FROM projects'))!;
-  state.close();
+  const metadata = Metadata.open(path);
+  const { default_endpoint_settings: kept } = metadata.get(rawSql<ProjectRow>('SELECT * FROM projects'))!;
+  metadata.close();
   assert.deepEqual(JSON.parse(kept), { suspend_timeout_seconds: 60 });
 });

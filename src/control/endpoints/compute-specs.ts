@@ -32,10 +32,10 @@ export class ComputeSpecs {
 
   /** Returns the compute specification for an endpoint. Throws if the endpoint cannot start now. */
   ofEndpoint(endpointId: string): ComputeSpec {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const endpoint = this.#records.find(endpointId);
-    const branch = unlessDeleted(endpoint && state.byId('branches', endpoint.branch_id));
-    const project = unlessDeleted(branch && state.byId('projects', branch.project_id));
+    const branch = unlessDeleted(endpoint && metadata.byId('branches', endpoint.branch_id));
+    const project = unlessDeleted(branch && metadata.byId('projects', branch.project_id));
     if (endpoint === undefined || branch === undefined || project === undefined) {
       throw new StrataError('not-found', `endpoint ${endpointId} was deleted`);
     }
@@ -92,7 +92,7 @@ export class ComputeSpecs {
   }
 
   pgSettings(project: ProjectRow, endpoint: EndpointRow): PgSettings {
-    const { pg_version: pgVersion } = this.#context.state.byId('branches', endpoint.branch_id)!;
+    const { pg_version: pgVersion } = this.#context.metadata.byId('branches', endpoint.branch_id)!;
     const settings = settingsForVersion(pgSettingsOf(project, endpoint), pgVersion);
     const writer = endpoint.type === 'read_only' ? this.#records.writerOf(endpoint.branch_id) : undefined;
     return writer === undefined ? settings : withStandbyMinimums(settings, pgSettingsOf(project, writer));
@@ -122,9 +122,9 @@ export class ComputeSpecs {
     const shard = this.#shards.specOf(branch);
     if (shard === undefined) return {};
     const preloadLibraries = preloadLibrariesOf(project).preloadLibraries?.filter((name) => name !== JOB_SCHEDULER);
-    const { state } = this.#context;
-    const home = homeOf(state, branch)!;
-    const others = [home, ...servingShards(state, home)].filter(({ id }) => id !== branch.id);
+    const { metadata } = this.#context;
+    const home = homeOf(metadata, branch)!;
+    const others = [home, ...servingShards(metadata, home)].filter(({ id }) => id !== branch.id);
     return {
       shard,
       otherShardTimelineIds: others.map((each) => each.timeline_id),
@@ -137,7 +137,7 @@ export class ComputeSpecs {
    * the cluster.
    */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
-    const row = this.#context.state.get(
+    const row = this.#context.metadata.get(
       db
         .selectFrom('imports')
         .innerJoin('passwords', (join) =>

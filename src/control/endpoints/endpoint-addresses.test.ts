@@ -4,12 +4,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test, type TestContext } from 'node:test';
-import { openState } from '../../../test/open-state.ts';
+import { openMetadata } from '../../../test/open-state.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { isEndpointAddress } from '../../api/wake.ts';
 import { MIGRATIONS } from '../state/migrations.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
-import { State } from '../state/state.ts';
+import { Metadata } from '../state/state.ts';
 
 const VERSION_WITHOUT_ADDRESSES = 6;
 
@@ -20,17 +20,17 @@ function statePath(context: TestContext): string {
 }
 
 test('endpoint addresses are allocated in sequence until the range is exhausted', (context) => {
-  const state = openState(statePath(context));
+  const metadata = openMetadata(statePath(context));
   const after = (number: number): string | null => {
-    state.run(rawSql("UPDATE settings SET value = ? WHERE name = 'last-endpoint-number'", String(number)));
-    return newEndpointAddress(state);
+    metadata.run(rawSql("UPDATE settings SET value = ? WHERE name = 'last-endpoint-number'", String(number)));
+    return newEndpointAddress(metadata);
   };
-  assert.deepEqual([newEndpointAddress(state), newEndpointAddress(state)], ['127.16.0.1', '127.16.0.2']);
+  assert.deepEqual([newEndpointAddress(metadata), newEndpointAddress(metadata)], ['127.16.0.1', '127.16.0.2']);
   assert.equal(after(255), '127.16.1.0');
   assert.equal(after(2 ** 20 - 1), '127.32.0.0');
   assert.equal(after(0xef_ff_fd), '127.255.255.254');
-  assert.deepEqual([newEndpointAddress(state), newEndpointAddress(state)], [null, null]);
-  state.close();
+  assert.deepEqual([newEndpointAddress(metadata), newEndpointAddress(metadata)], [null, null]);
+  metadata.close();
 });
 
 test('loopback addresses that operating systems use are not endpoint addresses', () => {
@@ -51,10 +51,10 @@ test('migration assigns addresses to existing endpoints, oldest first', (context
                            pooler_enabled, disabled, passwordless_access, creation_source, created_at, updated_at)
       SELECT 'ep-' || n, 'p', 'br-' || n, 'read_write', 'idle', '{}', 1, 1, 0, 0, 0, 0, 'console', 1000 - n, 0 FROM numbers`);
   database.close();
-  const state = State.open(path);
+  const metadata = Metadata.open(path);
   const addressOf = (id: string) =>
-    state.get(rawSql<{ address: string }>('SELECT address FROM endpoints WHERE id = ?', id))?.address;
+    metadata.get(rawSql<{ address: string }>('SELECT address FROM endpoints WHERE id = ?', id))?.address;
   assert.deepEqual([addressOf('ep-300'), addressOf('ep-1')], ['127.16.0.1', '127.16.1.44']);
-  assert.equal(newEndpointAddress(state), '127.16.1.45');
-  state.close();
+  assert.equal(newEndpointAddress(metadata), '127.16.1.45');
+  metadata.close();
 });

@@ -5,7 +5,7 @@
  * 127.0.0.53.
  */
 import { db, lit } from '../state/query.ts';
-import type { State } from '../state/state.ts';
+import type { Metadata } from '../state/state.ts';
 
 const FIRST = 0x7f_10_00_00; // 127.16.0.0
 const END = 0x7f_ff_ff_ff; // 127.255.255.255, a broadcast address
@@ -14,8 +14,8 @@ const END = 0x7f_ff_ff_ff; // 127.255.255.255, a broadcast address
  * Allocates the next endpoint address. Call it in a transaction. Returns null once all 16 million are used; such an
  * endpoint is reachable only by its ID.
  */
-export function newEndpointAddress(state: State): string | null {
-  const { value } = state.get(
+export function newEndpointAddress(metadata: Metadata): string | null {
+  const { value } = metadata.get(
     db
       .insertInto('settings')
       .values({ name: 'last-endpoint-number', value: '1' })

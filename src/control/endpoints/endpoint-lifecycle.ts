@@ -99,7 +99,7 @@ export class EndpointLifecycle {
     this.#specs = specs;
     this.#observer = observer;
     this.#nodes = nodes;
-    this.temporary = new TemporaryEndpoints(context.state, records, (row) => this.remove(row));
+    this.temporary = new TemporaryEndpoints(context.metadata, records, (row) => this.remove(row));
     this.shardStarts = new ShardStarts(context, shards, (branch, use) => this.withCompute(branch, use));
     this.wakes = new WakeQueue(context, {
       candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
@@ -133,11 +133,11 @@ export class EndpointLifecycle {
    * the IDs of the restart operations.
    */
   async configure(projectId: string, endpointId: string): Promise<readonly string[]> {
-    const { state, computes } = this.#context;
+    const { metadata, computes } = this.#context;
     const needsRestart = await this.#lanes.run(endpointId, async () => {
       const row = this.#records.row(endpointId);
       if (row === undefined || computes.running(endpointId) === undefined) return false;
-      const project = state.byId('projects', projectId)!;
+      const project = metadata.byId('projects', projectId)!;
       return computes.configure(endpointId, this.#specs.pgSettings(project, row));
     });
     const endpoint = this.#records.find(endpointId);
@@ -185,12 +185,12 @@ export class EndpointLifecycle {
   suspend(projectId: string, endpointId: string): EndpointChange {
     const row = this.#records.get(projectId, endpointId);
     if (row.state !== 'active' && !this.#lanes.isBusy(endpointId) && this.#running(endpointId) === undefined) {
-      if (row.suspended_by_user === 0) this.#context.state.update('endpoints', endpointId, { suspended_by_user: 1 });
+      if (row.suspended_by_user === 0) this.#context.metadata.update('endpoints', endpointId, { suspended_by_user: 1 });
       return { endpoint: row, operationIds: [] };
     }
-    const operationId = this.#context.state.transaction(() => {
+    const operationId = this.#context.metadata.transaction(() => {
       const change = { pending_state: 'idle', suspended_by_user: 1, updated_at: this.#context.now() } as const;
-      this.#context.state.update('endpoints', endpointId, change);
+      this.#context.metadata.update('endpoints', endpointId, change);
       return this.#context.operations.begin('suspend_compute', refsOf(row));
     });
     this.#starting.delete(endpointId);
@@ -305,10 +305,10 @@ export class EndpointLifecycle {
 
   /** Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. */
   remove(row: EndpointRow): EndpointChange {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const change = { deleted_at: now(), pending_state: 'idle' } as const;
-    const operationId = state.transaction(() => {
-      state.update('endpoints', row.id, change);
+    const operationId = metadata.transaction(() => {
+      metadata.update('endpoints', row.id, change);
       return operations.begin('suspend_compute', refsOf(row));
     });
     operations.inBackground(`removal of endpoint ${row.id}`, this.finishDelete(operationId, row));
@@ -316,10 +316,10 @@ export class EndpointLifecycle {
   }
 
   finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow): Promise<void> {
-    const { operations, state } = this.#context;
+    const { operations, metadata } = this.#context;
     const done = operations.run(operationId, () => this.destroyCompute(id), {
       retry: true,
-      onFinished: () => state.run(db.deleteFrom('endpoints').where('id', '=', id)),
+      onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', id)),
     });
     const ended = done.catch(() => {}); // The caller receives any error from the endpoint's removal through `done`.
     if (type === 'read_write') void this.#removals.run(branchId, () => ended);
@@ -387,12 +387,12 @@ export class EndpointLifecycle {
    * Sets each endpoint's stored state to match whether its compute is running. Called after a crash of the platform.
    */
   reconcile(): void {
-    const { state, computes, now } = this.#context;
-    state.transaction(() => {
-      for (const row of state.all(db.selectFrom('endpoints').selectAll().where('deleted_at', 'is', null))) {
+    const { metadata, computes, now } = this.#context;
+    metadata.transaction(() => {
+      for (const row of metadata.all(db.selectFrom('endpoints').selectAll().where('deleted_at', 'is', null))) {
         const actual = computes.running(row.id) === undefined ? 'idle' : 'active';
         if (row.state === actual && row.pending_state === null) continue;
-        state.update('endpoints', row.id, { state: actual, pending_state: null, updated_at: now() });
+        metadata.update('endpoints', row.id, { state: actual, pending_state: null, updated_at: now() });
       }
     });
   }
@@ -402,11 +402,11 @@ export class EndpointLifecycle {
    * still be active and no pending change requires a start. The endpoint is then marked active again.
    */
   adopt(endpointId: string, timelineId: string): boolean {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const row = this.#records.find(endpointId);
     if (row === undefined || row.suspended_by_user === 1 || this.#lanes.isBusy(endpointId)) return false;
     if (!this.#specs.matchesRunning(endpointId, timelineId)) return false;
-    if (row.state !== 'active') state.update('endpoints', endpointId, { state: 'active', updated_at: now() });
+    if (row.state !== 'active') metadata.update('endpoints', endpointId, { state: 'active', updated_at: now() });
     const configured = this.resize(endpointId).then(() => this.configure(row.project_id, endpointId));
     operations.inBackground(`adoption of endpoint ${endpointId}`, configured);
     return true;
@@ -414,9 +414,9 @@ export class EndpointLifecycle {
 
   /** Marks the endpoint as idle after its compute stopped unexpectedly. */
   noteStopped(endpointId: string): void {
-    const { state, computes, now } = this.#context;
+    const { metadata, computes, now } = this.#context;
     if (this.#lanes.isBusy(endpointId) || computes.running(endpointId) !== undefined) return;
-    state.update('endpoints', endpointId, { state: 'idle', updated_at: now() });
+    metadata.update('endpoints', endpointId, { state: 'idle', updated_at: now() });
   }
 
   /**
@@ -469,11 +469,11 @@ export class EndpointLifecycle {
   }
 
   #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
-    const { state, operations, disk, now } = this.#context;
+    const { metadata, operations, disk, now } = this.#context;
     refuseDisabled(row);
     if (disk?.level === 'exhausted') throw disk.error();
-    const operationId = state.transaction(() => {
-      state.update('endpoints', row.id, { pending_state: 'active', suspended_by_user: 0, updated_at: now() });
+    const operationId = metadata.transaction(() => {
+      metadata.update('endpoints', row.id, { pending_state: 'active', suspended_by_user: 0, updated_at: now() });
       return operations.begin('start_compute', refsOf(row));
     });
     const isWanted = (): boolean => this.#starting.get(row.id) === pending && pending.isWanted;
@@ -499,7 +499,7 @@ export class EndpointLifecycle {
   }
 
   #startNow(operationId: string, row: EndpointRow, isWanted: () => boolean): Promise<StartedCompute> {
-    const { state, operations, computes, now } = this.#context;
+    const { metadata, operations, computes, now } = this.#context;
     const { id: endpointId, project_id: projectId } = row;
     let branchId = '';
     let applied: CatalogSpec | undefined;
@@ -523,11 +523,11 @@ export class EndpointLifecycle {
     return operations.run(operationId, work, {
       onFinished: ({ catalog, adoption, disabledSubscriptions, isCold }) => {
         const at = now();
-        state.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
+        metadata.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
         this.#clearPending(endpointId, 'active');
         if (catalog !== undefined) this.#observer.store(branchId, catalog, applied);
         if (hasMovedIds) {
-          state.run(
+          metadata.run(
             db
               .updateTable('branches')
               .set('ids_ahead', (eb) => eb.ref('ids_apart'))
@@ -536,7 +536,7 @@ export class EndpointLifecycle {
         }
         if (disabledSubscriptions !== undefined) {
           const names = JSON.stringify(disabledSubscriptions);
-          state.update('branches', branchId, { copies_subscriptions: 0, disabled_subscriptions: names });
+          metadata.update('branches', branchId, { copies_subscriptions: 0, disabled_subscriptions: names });
         }
         if (adoption !== undefined) noteAdoption(this.#context, branchId, adoption);
         const started = this.#records.row(endpointId);
@@ -552,11 +552,11 @@ export class EndpointLifecycle {
 
   /** Suspends the endpoint if it is active, and resolves to true if it was. Requires the endpoint's mutex. */
   async #suspendActive(endpointId: string): Promise<boolean> {
-    const { state, operations, now } = this.#context;
-    const operationId = state.transaction(() => {
+    const { metadata, operations, now } = this.#context;
+    const operationId = metadata.transaction(() => {
       const row = this.#records.row(endpointId);
       if (row === undefined || row.state !== 'active') return undefined;
-      state.update('endpoints', endpointId, { pending_state: 'idle', updated_at: now() });
+      metadata.update('endpoints', endpointId, { pending_state: 'idle', updated_at: now() });
       return operations.begin('suspend_compute', refsOf(row));
     });
     if (operationId === undefined) return false;
@@ -565,7 +565,7 @@ export class EndpointLifecycle {
   }
 
   #suspendNow(operationId: string, endpointId: string): Promise<void> {
-    const { operations, computes, state, now } = this.#context;
+    const { operations, computes, metadata, now } = this.#context;
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
       // Read the final roles and databases before the suspend, now that no new client can connect.
@@ -575,7 +575,7 @@ export class EndpointLifecycle {
     return operations.run(operationId, work, {
       onFinished: () => {
         const at = now();
-        state.update('endpoints', endpointId, { state: 'idle', suspended_at: at, updated_at: at });
+        metadata.update('endpoints', endpointId, { state: 'idle', suspended_at: at, updated_at: at });
         this.#clearPending(endpointId, 'idle');
       },
       onFailed: () => this.#clearPending(endpointId, 'idle'),
@@ -584,7 +584,7 @@ export class EndpointLifecycle {
 
   /** Clears the pending state only if it equals `pending`, because another change may have been requested meanwhile. */
   #clearPending(endpointId: string, pending: 'active' | 'idle'): void {
-    this.#context.state.run(
+    this.#context.metadata.run(
       db
         .updateTable('endpoints')
         .set({ pending_state: null })

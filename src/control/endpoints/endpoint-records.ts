@@ -65,12 +65,12 @@ export class EndpointRecords {
   }
 
   list(projectId: string): EndpointRow[] {
-    return this.#context.state.all(writersFirst.where('project_id', '=', projectId).where(IS_LIVE_ENDPOINT));
+    return this.#context.metadata.all(writersFirst.where('project_id', '=', projectId).where(IS_LIVE_ENDPOINT));
   }
 
   /** Like `list`, but returns only the endpoints that users see. */
   listed(projectId: string): EndpointRow[] {
-    return this.#context.state.all(
+    return this.#context.metadata.all(
       writersFirst.where('project_id', '=', projectId).where(IS_VISIBLE_ENDPOINT).where(IS_LISTED_ENDPOINT),
     );
   }
@@ -81,7 +81,7 @@ export class EndpointRecords {
 
   /** Returns false for the endpoint of an internal comparison branch, whose lifetime past-branches.ts manages. */
   hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
-    return timeout !== NEVER_SUSPEND || this.#context.state.byId('branches', branchId)?.kept_for !== PAST_BRANCH;
+    return timeout !== NEVER_SUSPEND || this.#context.metadata.byId('branches', branchId)?.kept_for !== PAST_BRANCH;
   }
 
   /** Returns the branch's endpoints, except temporary ones. */
@@ -95,12 +95,12 @@ export class EndpointRecords {
   }
 
   allOfBranch(branchId: string): EndpointRow[] {
-    return this.#context.state.all(ofBranch(branchId));
+    return this.#context.metadata.all(ofBranch(branchId));
   }
 
   /** Returns the endpoints of all projects that are recorded as active. */
   active(): EndpointRow[] {
-    return this.#context.state.all(active());
+    return this.#context.metadata.all(active());
   }
 
   /**
@@ -108,7 +108,7 @@ export class EndpointRecords {
    * they stopped, and no user suspended them.
    */
   missed(): EndpointRow[] {
-    return this.#context.state.all(stoppedSubscribers());
+    return this.#context.metadata.all(stoppedSubscribers());
   }
 
   /** Returns the names of the branch's known subscriptions, as a JSON array. */
@@ -124,17 +124,17 @@ export class EndpointRecords {
 
   /** Returns the endpoint, or undefined if it, its branch or its project is deleted. */
   find(endpointId: string): EndpointRow | undefined {
-    return this.#context.state.get(liveById(endpointId));
+    return this.#context.metadata.get(liveById(endpointId));
   }
 
   /** Like `find`, but includes the endpoints of deleted projects and branches. */
   row(endpointId: string): EndpointRow | undefined {
-    const row = this.#context.state.byId('endpoints', endpointId);
+    const row = this.#context.metadata.byId('endpoints', endpointId);
     return row?.deleted_at === null ? row : undefined;
   }
 
   resolve(request: EndpointRequest): EndpointRow {
-    return endpointForClient(this.#context.state, request);
+    return endpointForClient(this.#context.metadata, request);
   }
 
   /**
@@ -142,7 +142,7 @@ export class EndpointRecords {
    * is called.
    */
   insert(project: ProjectRow, branchId: string, options: EndpointOptions, source = BY_USER): EndpointRow {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const { type = 'read_write' } = options;
     const existing = this.writerOf(branchId);
     if (type === 'read_write' && existing !== undefined) {
@@ -151,7 +151,7 @@ export class EndpointRecords {
     const now = this.#context.now();
     const row: EndpointRow = {
       id: newEndpointId(),
-      address: newEndpointAddress(state),
+      address: newEndpointAddress(metadata),
       project_id: project.id,
       branch_id: branchId,
       type,
@@ -168,7 +168,7 @@ export class EndpointRecords {
       updated_at: now,
       deleted_at: null,
     };
-    state.insert('endpoints', row);
+    metadata.insert('endpoints', row);
     return row;
   }
 
@@ -177,13 +177,13 @@ export class EndpointRecords {
    * so the caller must call `configure` and `resize`.
    */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const writer = options.type === 'read_only' ? undefined : this.writerOf(branch.id);
     if (writer?.creation_source !== TEMPORARY_ENDPOINT) {
       return { endpoint: this.insert(project, branch.id, options), operationIds: [] };
     }
     const made = { creation_source: BY_USER, created_at: now(), updated_at: now() };
-    state.update('endpoints', writer.id, { ...askedColumns(project, options), ...made });
+    metadata.update('endpoints', writer.id, { ...askedColumns(project, options), ...made });
     return { endpoint: this.get(project.id, writer.id), operationIds: [] };
   }
 
@@ -191,21 +191,21 @@ export class EndpointRecords {
    * Stores an autoscaling decision that was based on the row `seen`. Returns false if the endpoint has changed since.
    */
   setSize(seen: EndpointRow, sizeCu: number, reason: string): boolean {
-    const { state, now } = this.#context;
-    return state.transaction(() => {
+    const { metadata, now } = this.#context;
+    return metadata.transaction(() => {
       const row = this.row(seen.id);
       if (row?.state !== 'active' || row.size_cu !== seen.size_cu || row.started_at !== seen.started_at) return false;
       if (sizeCu < row.autoscaling_limit_min_cu || sizeCu > row.autoscaling_limit_max_cu) return false;
-      state.update('endpoints', seen.id, { size_cu: sizeCu, size_reason: reason, updated_at: now() });
+      metadata.update('endpoints', seen.id, { size_cu: sizeCu, size_reason: reason, updated_at: now() });
       return true;
     });
   }
 
   /** Stores the options and returns the ID of the finished operation. A running compute is not affected. */
   update(projectId: string, endpointId: string, options: EndpointOptions): string {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const flag = (value: boolean | undefined) => (value === undefined ? undefined : value ? 1 : 0);
-    return state.transaction(() => {
+    return metadata.transaction(() => {
       const row = this.get(projectId, endpointId);
       const change = {
         name: options.name,
@@ -220,7 +220,7 @@ export class EndpointRecords {
         updated_at: now(),
       };
       const given = Object.entries(change).filter(([, value]) => value !== undefined);
-      state.update('endpoints', row.id, Object.fromEntries(given) as Partial<EndpointRow>);
+      metadata.update('endpoints', row.id, Object.fromEntries(given) as Partial<EndpointRow>);
       return operations.begin('apply_config', { projectId, branchId: row.branch_id, endpointId }, 'finished');
     });
   }

@@ -11,7 +11,7 @@ import type { EndpointRecords } from './endpoint-records.ts';
  * endpoint, and never rejects.
  */
 export async function inheritHotPages(
-  { state, computes, computeAdmin, log }: Pick<ControlContext, 'state' | 'computes' | 'computeAdmin' | 'log'>,
+  { metadata, computes, computeAdmin, log }: Pick<ControlContext, 'metadata' | 'computes' | 'computeAdmin' | 'log'>,
   records: Pick<EndpointRecords, 'writerOf'>,
   { id, type, branch_id: branchId, suspended_at: suspendedAt }: EndpointRow,
 ): Promise<void> {
@@ -19,10 +19,11 @@ export async function inheritHotPages(
   // pages.
   if (type === 'read_write' && suspendedAt !== null) return;
   try {
-    const sourceBranchId = type === 'read_only' ? branchId : state.byId('branches', branchId)?.parent_id;
+    const sourceBranchId = type === 'read_only' ? branchId : metadata.byId('branches', branchId)?.parent_id;
     const source = sourceBranchId ? records.writerOf(sourceBranchId) : undefined;
     if (source === undefined || computes.running(source.id) === undefined) return;
-    if (state.byId('branches', source.branch_id)?.pg_version !== state.byId('branches', branchId)?.pg_version) return;
+    if (metadata.byId('branches', source.branch_id)?.pg_version !== metadata.byId('branches', branchId)?.pg_version)
+      return;
     const hotPages = await computeAdmin.hotPages(source.id);
     if (hotPages !== undefined) await computeAdmin.prefetch(id, hotPages);
   } catch (error) {

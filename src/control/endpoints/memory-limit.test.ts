@@ -91,7 +91,7 @@ test('a queued wake is cancelled when its last client leaves or its endpoint is 
   holder.settled();
   await pass(5000);
   assert.deepEqual(running(), [0]);
-  assert.equal(world.state.byId('endpoints', ids[1]!)!.pending_state, null);
+  assert.equal(world.metadata.byId('endpoints', ids[1]!)!.pending_state, null);
 });
 
 test('operations that each need more computes than fit finish one after the other', async () => {

@@ -10,7 +10,7 @@ import { readReplicaLimits, type ReplicaLimits, REPLICAS } from '../../api/setti
 import { pgSettingsOf } from './pg-settings.ts';
 import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, type Parameter, prepared } from '../state/query.ts';
-import type { EndpointRow, State } from '../state/state.ts';
+import type { EndpointRow, Metadata } from '../state/state.ts';
 
 const MADE_BY = 'replicas of ';
 const ONE: ReplicaLimits = { least: 1, greatest: 1 };
@@ -35,14 +35,14 @@ export function madeBy(endpointId: string): Pick<EndpointRow, 'creation_source'>
   return { creation_source: `${MADE_BY}${endpointId}` };
 }
 
-export function replicaLimits(state: State, endpoint: EndpointRow): ReplicaLimits {
+export function replicaLimits(metadata: Metadata, endpoint: EndpointRow): ReplicaLimits {
   if (endpoint.type !== 'read_only' || replicaOf(endpoint) !== undefined) return ONE;
-  const project = state.byId('projects', endpoint.project_id)!;
+  const project = metadata.byId('projects', endpoint.project_id)!;
   return readReplicaLimits(pgSettingsOf(project, endpoint)[REPLICAS] ?? '') ?? ONE;
 }
 
-export function replicasOf(state: State, endpoint: EndpointRow): EndpointRow[] {
-  return state.all(bySource(endpoint.branch_id, madeBy(endpoint.id).creation_source));
+export function replicasOf(metadata: Metadata, endpoint: EndpointRow): EndpointRow[] {
+  return metadata.all(bySource(endpoint.branch_id, madeBy(endpoint.id).creation_source));
 }
 
 export function acceptsNewClients({
@@ -59,22 +59,22 @@ let turn = 0;
  * Chooses the compute for a connection to a read-only endpoint. `lastId` is the client's previous compute, which is
  * preferred because it cannot show older data than the client has seen.
  */
-export function chooseReplica(state: State, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
-  const all = [endpoint, ...replicasOf(state, endpoint)];
+export function chooseReplica(metadata: Metadata, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
+  const all = [endpoint, ...replicasOf(metadata, endpoint)];
   if (all.length === 1) return endpoint;
-  if (lastId !== undefined) return stickyReplicas(state, all).find(({ id }) => id === lastId) ?? endpoint;
-  const there = balancedReplicas(state, all);
+  if (lastId !== undefined) return stickyReplicas(metadata, all).find(({ id }) => id === lastId) ?? endpoint;
+  const there = balancedReplicas(metadata, all);
   return there[turn++ % there.length]!;
 }
 
 /** Returns the endpoints that receive new connections. `all` is an endpoint followed by its replicas, in order. */
-export function balancedReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
-  const { least } = replicaLimits(state, all[0]!);
+export function balancedReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
+  const { least } = replicaLimits(metadata, all[0]!);
   return all.filter((each, at) => at < least || acceptsNewClients(each));
 }
 
 /** Returns the endpoints to which a pooled client may return. */
-export function stickyReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
-  const { least } = replicaLimits(state, all[0]!);
+export function stickyReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
+  const { least } = replicaLimits(metadata, all[0]!);
   return all.filter((each, at) => at < least || each.state === 'active');
 }

@@ -38,11 +38,11 @@ export class ShardEndpoints {
    * configuration must list.
    */
   specOf(branch: BranchRow): ShardSpec | undefined {
-    const { state } = this.#context;
-    const home = homeOf(state, branch);
-    const layout = home && currentLayout(state, home);
+    const { metadata } = this.#context;
+    const home = homeOf(metadata, branch);
+    const layout = home && currentLayout(metadata, home);
     if (layout === undefined) {
-      if (isShard(branch)) throw new StrataError('not-found', `${labelOf(state, branch)} was removed`);
+      if (isShard(branch)) throw new StrataError('not-found', `${labelOf(metadata, branch)} was removed`);
       return undefined;
     }
     const { database, version, shards } = layout;
@@ -59,9 +59,9 @@ export class ShardEndpoints {
    * unreachable during that change may lack the rows of its new buckets, or may not run as a shard at all.
    */
   hasChangedSinceStart({ branch_id: branchId, started_at: startedAtMs }: EndpointRow): boolean {
-    const { state } = this.#context;
-    const home = homeOf(state, state.byId('branches', branchId)!);
-    const layout = home && lastLayout(state, home.timeline_id);
+    const { metadata } = this.#context;
+    const home = homeOf(metadata, metadata.byId('branches', branchId)!);
+    const layout = home && lastLayout(metadata, home.timeline_id);
     return layout !== undefined && layout.sinceUs > (startedAtMs ?? 0) * 1000;
   }
 
@@ -79,18 +79,18 @@ export class ShardEndpoints {
    */
   createMissing(
     home: BranchRow,
-    shards: readonly BranchRow[] = servingShards(this.#context.state, home),
+    shards: readonly BranchRow[] = servingShards(this.#context.metadata, home),
     modelOf: EndpointModel = (shard, type) => this.find(shard.parent_id, type),
   ): void {
     if (shards.length === 0) return;
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const types = this.#neededTypes(home);
     const missing = shards.flatMap((shard) =>
       types.flatMap((type) => (this.find(shard.id, type) ? [] : { shard, type })),
     );
     if (missing.length === 0) return;
-    state.transaction(() => {
-      const project = state.byId('projects', home.project_id)!;
+    metadata.transaction(() => {
+      const project = metadata.byId('projects', home.project_id)!;
       for (const { shard, type } of missing) {
         const model = modelOf(shard, type) ?? this.find(home.id, type);
         this.#records.create(project, shard, { ...(model && optionsOf(model)), type, name: shardNameOf(shard) });
@@ -101,21 +101,21 @@ export class ShardEndpoints {
   /** Returns the shard endpoints that correspond to a deleted endpoint of their home branch. */
   unneeded(home: BranchRow): EndpointRow[] {
     const types = this.#neededTypes(home);
-    return servingShards(this.#context.state, home)
+    return servingShards(this.#context.metadata, home)
       .flatMap(({ id }) => this.#records.ofBranch(id))
       .filter(({ type }) => !types.includes(type));
   }
 
   /** Throws if the endpoint is one that a shard needs. Call it before a user deletes an endpoint. */
   rejectNeeded(endpoint: EndpointRow): void {
-    const { state } = this.#context;
-    const shard = state.byId('branches', endpoint.branch_id)!;
+    const { metadata } = this.#context;
+    const shard = metadata.byId('branches', endpoint.branch_id)!;
     if (!isShard(shard) || replicaOf(endpoint) !== undefined) return;
     const nextStep =
       endpoint.type === 'read_only'
         ? 'delete the read-only endpoints of the branch instead'
         : `remove the shard with "strata shards undo ${shardNameOf(shard)}"`;
-    const message = `endpoint ${endpoint.id} serves ${labelOf(state, shard)} and cannot be deleted: ${nextStep}`;
+    const message = `endpoint ${endpoint.id} serves ${labelOf(metadata, shard)} and cannot be deleted: ${nextStep}`;
     throw new StrataError('conflict', message);
   }
 

@@ -80,16 +80,16 @@ export class ShardStarts {
   }
 
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
-    const { state, computeShards, log } = this.#context;
-    const branch = state.byId('branches', branchId)!;
+    const { metadata, computeShards, log } = this.#context;
+    const branch = metadata.byId('branches', branchId)!;
     // A layout change skips computes that are still starting, so this compute may have missed one.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
     // A shard that a split is still creating needs no further steps, because it starts from a state without prepared
     // transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
-    if (isShard(branch)) await this.#finishAllPrepared(homeOf(state, branch)!, endpointId);
-    if (clusterVersionObstacle(state, SHARD_GUARDS_VERSION) !== undefined) return;
+    if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
+    if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
     // The shard works without this step, and the next start repeats it.
     await computeShards
       .finishStart(endpointId)
@@ -116,8 +116,8 @@ export class ShardStarts {
    * different transactions.
    */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
-    const { state } = this.#context;
-    const branch = state.byId('branches', state.byId('endpoints', homeEndpointId)?.branch_id ?? null);
+    const { metadata } = this.#context;
+    const branch = metadata.byId('branches', metadata.byId('endpoints', homeEndpointId)?.branch_id ?? null);
     if (branch?.timeline_id === home.timeline_id) return;
     throw new StrataError('unavailable', `branch ${home.name} was restored meanwhile: try again`);
   }

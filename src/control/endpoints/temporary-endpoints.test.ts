@@ -21,7 +21,7 @@ async function bareBranch(world: World) {
     };
     return { id: await begun.promise, end };
   };
-  const rows = () => world.state.all(rawSql('SELECT id FROM endpoints WHERE branch_id = ?', branch.id));
+  const rows = () => world.metadata.all(rawSql('SELECT id FROM endpoints WHERE branch_id = ?', branch.id));
   return { project, main, branch, hold, rows };
 }
 

@@ -7,19 +7,19 @@
  * endpoint (`EndpointRecords.create`).
  */
 import { db, lit } from '../state/query.ts';
-import { type BranchRow, type EndpointRow, type State, TEMPORARY_ENDPOINT } from '../state/state.ts';
+import { type BranchRow, type EndpointRow, type Metadata, TEMPORARY_ENDPOINT } from '../state/state.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
 
 export class TemporaryEndpoints {
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #records: EndpointRecords;
   readonly #remove: (endpoint: EndpointRow) => void;
   /** The number of callers that use each endpoint, by endpoint ID. */
   readonly #userCounts = new Map<string, number>();
 
-  constructor(state: State, records: EndpointRecords, remove: (endpoint: EndpointRow) => void) {
-    this.#state = state;
+  constructor(metadata: Metadata, records: EndpointRecords, remove: (endpoint: EndpointRow) => void) {
+    this.#metadata = metadata;
     this.#records = records;
     this.#remove = remove;
   }
@@ -45,14 +45,14 @@ export class TemporaryEndpoints {
       .selectAll()
       .where('creation_source', '=', lit(TEMPORARY_ENDPOINT))
       .where('deleted_at', 'is', null);
-    for (const row of this.#state.all(temporary)) {
+    for (const row of this.#metadata.all(temporary)) {
       if (!this.#userCounts.has(row.id)) this.#remove(row);
     }
   }
 
   #insert(branch: BranchRow): EndpointRow {
-    const project = this.#state.byId('projects', branch.project_id)!;
+    const project = this.#metadata.byId('projects', branch.project_id)!;
     const options = { suspend_timeout_seconds: NEVER_SUSPEND };
-    return this.#state.transaction(() => this.#records.insert(project, branch.id, options, TEMPORARY_ENDPOINT));
+    return this.#metadata.transaction(() => this.#records.insert(project, branch.id, options, TEMPORARY_ENDPOINT));
   }
 }

@@ -40,7 +40,7 @@ test('a deleted branch is hidden, its compute stops, and its name can be reused'
   for (const look of [
     () => control.branches.get(project.id, branch.id),
     () => control.endpoints.records.get(project.id, endpoint.id),
-    () => endpointForClient(control.context.state, client),
+    () => endpointForClient(control.context.metadata, client),
     () => control.deletedBranches.delete(project.id, branch.id),
   ]) {
     assert.throws(look, fails('not-found'));
@@ -93,7 +93,7 @@ test('purging a project also purges its deleted branches', async () => {
   world.control.deletedProjects.remove(project.id);
   await world.control.operations.idle();
   assert.equal(world.storage.timelines.size, 1, 'only the template is left');
-  assert.deepEqual(world.control.context.state.all(rawSql('SELECT id FROM branches')), []);
+  assert.deepEqual(world.control.context.metadata.all(rawSql('SELECT id FROM branches')), []);
 });
 
 test('an expired branch can be recovered, and then no longer expires', async () => {

@@ -28,38 +28,38 @@ export class DeletedBranches {
 
   /** Deletes a branch recoverably. Returns its updated row, which has the recovery deadline. */
   delete(projectId: string, branchId: string): BranchRow {
-    const { state, now } = this.#context;
-    const deleted = state.transaction(() => {
+    const { metadata, now } = this.#context;
+    const deleted = metadata.transaction(() => {
       const row = this.#branches.deletable(projectId, branchId);
       const change = { deleted_at: now(), recoverable_until: now() + recoveryMs() };
-      state.update('branches', row.id, change);
-      updateShardsOf(state, row.id);
+      metadata.update('branches', row.id, change);
+      updateShardsOf(metadata, row.id);
       return { ...row, ...change };
     });
     const { lifecycle, records } = this.#endpoints;
-    lifecycle.suspendAll([deleted, ...servingShards(state, deleted)].flatMap(({ id }) => records.allOfBranch(id)));
+    lifecycle.suspendAll([deleted, ...servingShards(metadata, deleted)].flatMap(({ id }) => records.allOfBranch(id)));
     return deleted;
   }
 
   /** Recovers a deleted branch. Its expiration is reset to its parent's, which is usually none. */
   recover(projectId: string, branchId: string): BranchRow {
-    const { state, now } = this.#context;
-    return state.transaction(() => {
+    const { metadata, now } = this.#context;
+    return metadata.transaction(() => {
       const row = this.#row(projectId, branchId);
       if (row === undefined || row.recoverable_until! <= now()) {
         const message = `there is no deleted branch ${branchId} that can be recovered in project ${projectId}`;
         throw new StrataError('not-found', message);
       }
       this.#branches.refuseNameInUse(projectId, row.name);
-      const parent = state.byId('branches', row.parent_id);
-      state.update('branches', row.id, {
+      const parent = metadata.byId('branches', row.parent_id);
+      metadata.update('branches', row.id, {
         deleted_at: null,
         recoverable_until: null,
         expires_at: parent?.expires_at ?? null,
         ttl_seconds: parent?.ttl_seconds ?? null,
         updated_at: now(),
       });
-      updateShardsOf(state, row.id);
+      updateShardsOf(metadata, row.id);
       return this.#branches.get(projectId, row.id);
     });
   }
@@ -69,8 +69,8 @@ export class DeletedBranches {
     projectId: string,
     branchId: string,
   ): { readonly branch: BranchRow; readonly operationIds: readonly string[] } {
-    const { state, operations } = this.#context;
-    const { branch, operationId } = state.transaction(() => {
+    const { metadata, operations } = this.#context;
+    const { branch, operationId } = metadata.transaction(() => {
       const branch = this.#row(projectId, branchId) ?? this.#branches.deletable(projectId, branchId);
       return { branch, operationId: this.#branches.hide(branch) };
     });
@@ -83,13 +83,13 @@ export class DeletedBranches {
    * their branches.
    */
   removeExpired(): void {
-    const { state, now, log } = this.#context;
+    const { metadata, now, log } = this.#context;
     const expired = db
       .selectFrom('branches')
       .selectAll()
       .where('recoverable_until', '<=', now())
       .where(IS_IN_LIVE_PROJECT);
-    for (const { id, project_id: projectId, name } of state.all(expired)) {
+    for (const { id, project_id: projectId, name } of metadata.all(expired)) {
       log.info(
         { projectId, branchId: id, name },
         'permanently removing a deleted branch: its recovery period has ended',
@@ -100,7 +100,7 @@ export class DeletedBranches {
   }
 
   #row(projectId: string, branchId: string): BranchRow | undefined {
-    return this.#context.state.get(
+    return this.#context.metadata.get(
       db
         .selectFrom('branches')
         .selectAll()

@@ -11,8 +11,10 @@ import type { DeletedBranches } from './deleted-branches.ts';
  * next call.
  */
 export function deleteExpired(context: ControlContext, branches: DeletedBranches): void {
-  const { state, now, log } = context;
-  const expired = state.all(db.selectFrom('branches').selectAll().where('expires_at', '<=', now()).where(IS_VISIBLE));
+  const { metadata, now, log } = context;
+  const expired = metadata.all(
+    db.selectFrom('branches').selectAll().where('expires_at', '<=', now()).where(IS_VISIBLE),
+  );
   const children = Map.groupBy(expired, (row) => row.parent_id);
   const left = new Set(expired);
   const remove = (row: BranchRow): void => {

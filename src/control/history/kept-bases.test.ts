@@ -10,14 +10,14 @@ const MINUTE_MS = 60_000;
 
 test('a merge base is pinned from half the retention period until superseded or unneeded', async () => {
   await using world = new World();
-  const { state, control, storage } = world;
+  const { metadata, control, storage } = world;
   const { project, branch: main } = await control.projects.create({});
   const { branch: dev } = await control.branches.create(project, { name: 'dev' }, []);
   const merge = (from: BranchRow, into: BranchRow): number => {
     const lsns = { from_lsn: storage.commit(from.timeline_id, 0), into_lsn: storage.commit(into.timeline_id, 0) };
     const timelines = { from_timeline_id: from.timeline_id, into_timeline_id: into.timeline_id };
     recordMerge(
-      state,
+      metadata,
       { ...timelines, ...lsns, merged_at: world.nowMs, databases: ['db'], isPartial: false },
       new Map(),
     );
@@ -27,7 +27,7 @@ test('a merge base is pinned from half the retention period until superseded or 
     world.nowMs += ms;
     control.dueWork.runOnce();
     await control.operations.idle();
-    return state
+    return metadata
       .all(rawSql<BranchRow>('SELECT * FROM branches WHERE kept_for = ? ORDER BY created_at', MERGE_BASE))
       .map((row) => row.ancestor_lsn);
   };

@@ -100,11 +100,11 @@ export class PinnedMergeBases {
   }
 
   look(): void {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     if (now() < this.#nextMs) return;
     this.#nextMs = now() + INTERVAL_MS;
-    const kept = state.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
-    const wanted = new Map(state.all(wantedBases(now())).map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
+    const kept = metadata.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
+    const wanted = new Map(metadata.all(wantedBases(now())).map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
     for (const branch of kept) {
       const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);
       if (!isWanted && branch.state === 'ready') this.#branches.remove(branch, ', an unused merge base,');

@@ -128,6 +128,6 @@ export class PastBranches {
 
   /** Returns false if the internal branch was removed meanwhile, for example with its project. */
   #isThere({ id }: BranchRow): boolean {
-    return this.#parts.context.state.byId('branches', id)?.deleted_at === null;
+    return this.#parts.context.metadata.byId('branches', id)?.deleted_at === null;
   }
 }

@@ -60,7 +60,7 @@ export class PastEndpoints {
     lastId?: string,
   ): Promise<string> {
     const { context, branches } = this.#parts;
-    const home = homeOf(context.state, context.state.byId('branches', branchId)!)!;
+    const home = homeOf(context.metadata, context.metadata.byId('branches', branchId)!)!;
     await branches.shardCuts.rejectShardedAt(
       home,
       point,
@@ -139,7 +139,7 @@ export class PastEndpoints {
   }
 
   #branches(createdBefore: number): BranchRow[] {
-    return this.#parts.context.state.all(
+    return this.#parts.context.metadata.all(
       db
         .selectFrom('branches')
         .selectAll()

@@ -24,7 +24,7 @@ async function shop(world: World) {
     return { lsn, at: formatTimestampUs(us() - 500_000) };
   };
   const row = ({ id }: BranchRow): BranchRow =>
-    world.control.context.state.get(rawSql<BranchRow>('SELECT * FROM branches WHERE id = ?', id))!;
+    world.control.context.metadata.get(rawSql<BranchRow>('SELECT * FROM branches WHERE id = ?', id))!;
   const restore = (branch: BranchRow, options: Partial<RestoreOptions>) =>
     world.control.restores.restore(created.project, branch.id, { source_branch_id: branch.id, ...options });
   return { ...created, main: created.branch, commit, row, restore };
@@ -36,7 +36,7 @@ async function child(world: World, { project }: CreatedProject, name: string, pa
 }
 
 function namesOf(world: World): string[] {
-  const rows = world.control.context.state.all(rawSql<{ name: string }>('SELECT name FROM branches ORDER BY name'));
+  const rows = world.control.context.metadata.all(rawSql<{ name: string }>('SELECT name FROM branches ORDER BY name'));
   return rows.map(({ name }) => name);
 }
 
@@ -169,7 +169,7 @@ test('after restores, branches can be deleted in any order and leave no unused t
     await world.control.operations.idle();
     assert.equal(storage.timelines.size, 1, 'only the template is left');
     for (const table of ['projects', 'branches', 'restores', 'operations']) {
-      assert.deepEqual(world.control.context.state.all(rawSql(`SELECT * FROM ${table}`)), [], table);
+      assert.deepEqual(world.control.context.metadata.all(rawSql(`SELECT * FROM ${table}`)), [], table);
     }
   }
 });

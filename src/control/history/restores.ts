@@ -61,7 +61,7 @@ export class Restores {
 
   /** Restores a branch in place. Resolves when the restore is complete. */
   async restore(project: ProjectRow, branchId: string, options: RestoreOptions): Promise<RestoredBranch> {
-    const { state, operations } = this.#context;
+    const { metadata, operations } = this.#context;
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
     const branch = this.#branches.ready(project.id, branchId);
     const source = this.#branches.ready(project.id, options.source_branch_id);
@@ -74,14 +74,14 @@ export class Restores {
     const sharedUntilUs = await this.#sharedUntilUs(branch, point);
 
     const id = newBranchId();
-    const operationId = state.transaction(() => {
+    const operationId = metadata.transaction(() => {
       const current = this.#branches.refuseReplaced(branch);
       this.#branches.refuseReplaced(source);
       // Reject the request while a snapshot restore of the branch is running.
       this.#endpoints.catalogSync.lanes.refuseRestored(current);
       this.#branches.shardLanes.rejectBusy(current);
       this.#branches.refuseNameInUse(project.id, name);
-      state.insert('branches', {
+      metadata.insert('branches', {
         ...this.#backupRow(current, name),
         id,
         state: 'init',
@@ -93,10 +93,10 @@ export class Restores {
         ...parentPoint(current, source, point),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
-        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
       });
       this.#branches.shardCopies.insert(id, point.cut);
-      state.insert('restores', {
+      metadata.insert('restores', {
         backup_id: id,
         branch_id: branch.id,
         shared_until_us: sharedUntilUs,
@@ -118,7 +118,7 @@ export class Restores {
    * nothing to resume.
    */
   async replace(branch: BranchRow, staged: BranchRow, steps: ReplacementSteps): Promise<BranchRow> {
-    const { state, storage } = this.#context;
+    const { metadata, storage } = this.#context;
     const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
     const sharedUntilUs = await this.#sharedUntilUs(branch, point);
     const exchange = (): void => {
@@ -128,9 +128,9 @@ export class Restores {
     await this.#endpoints.catalogSync.restoreStopped(
       [this.#branches.refuseReplaced(branch)],
       () => storage.endWrites(branch.timeline_id).then(steps.check),
-      () => state.transaction(exchange),
+      () => metadata.transaction(exchange),
     );
-    return state.byId('branches', staged.id)!;
+    return metadata.byId('branches', staged.id)!;
   }
 
   /**
@@ -138,9 +138,9 @@ export class Restores {
    * while both are stopped.
    */
   exchangeHidden(branch: BranchRow, id: string, name: string | undefined, sharedUntilUs: number): void {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const current = this.#branches.refuseReplaced(branch);
-    const hidden = state.byId('branches', id);
+    const hidden = metadata.byId('branches', id);
     if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
       throw new StrataError(
         'conflict',
@@ -148,7 +148,7 @@ export class Restores {
       );
     }
     this.#branches.refuseNameInUse(branch.project_id, name);
-    state.update('branches', id, {
+    metadata.update('branches', id, {
       ...this.#backupRow(current, name),
       id,
       timeline_id: hidden.timeline_id,
@@ -160,25 +160,25 @@ export class Restores {
       disabled_subscriptions: hidden.disabled_subscriptions,
     });
     for (const table of ['roles', 'databases'] as const) {
-      state.run(db.deleteFrom(table).where('branch_id', '=', id));
+      metadata.run(db.deleteFrom(table).where('branch_id', '=', id));
     }
     const restore = { backup_id: id, branch_id: branch.id, shared_until_us: sharedUntilUs };
-    state.insert('restores', { ...restore, restored_at: null });
-    this.#exchange(current, state.byId('branches', id)!);
+    metadata.insert('restores', { ...restore, restored_at: null });
+    this.#exchange(current, metadata.byId('branches', id)!);
   }
 
   /** Returns the unfinished restore for which the given backup branch is being created, if any. */
   underWay(backupId: string): RestoreRow | undefined {
-    return this.#context.state.get(
+    return this.#context.metadata.get(
       db.selectFrom('restores').selectAll().where('backup_id', '=', backupId).where('restored_at', 'is', null),
     );
   }
 
   async finish(operationId: string, restore: RestoreRow): Promise<void> {
-    const { state, operations, storage } = this.#context;
-    const row = (id: string) => state.byId('branches', id)!;
+    const { metadata, operations, storage } = this.#context;
+    const row = (id: string) => metadata.byId('branches', id)!;
     const backup = row(restore.backup_id);
-    const project = state.byId('projects', backup.project_id)!;
+    const project = metadata.byId('projects', backup.project_id)!;
     const work = async (): Promise<void> => {
       await storage.createTimeline({
         tenantId: project.tenant_id,
@@ -195,7 +195,7 @@ export class Restores {
         () => this.#branches.shardCopies.endWrites(row(branchId)),
         // Swap the timelines here rather than in `onFinished`, so that no client can wake the branch in between.
         () =>
-          state.transaction(() => {
+          metadata.transaction(() => {
             this.#branches.shardCopies.setReady(backup);
             this.#exchange(row(branchId), row(backup.id));
             operations.finish(operationId);
@@ -203,7 +203,7 @@ export class Restores {
       );
     };
     const onFailed = (): void => {
-      state.run(db.deleteFrom('restores').where('backup_id', '=', backup.id));
+      metadata.run(db.deleteFrom('restores').where('backup_id', '=', backup.id));
       this.#branches.remove(backup, ', the backup of a failed restore,');
     };
     await operations.run(operationId, work, { onFailed });
@@ -231,7 +231,7 @@ export class Restores {
   }
 
   #exchange(branch: BranchRow, backup: BranchRow): void {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const at = now();
     const historyOf = (row: BranchRow) => ({
       timeline_id: row.timeline_id,
@@ -249,32 +249,32 @@ export class Restores {
       // would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    state.update('branches', backup.id, { timeline_id: '' }); // Timeline IDs must be unique at every step of the swap.
-    state.update('branches', branch.id, {
+    metadata.update('branches', backup.id, { timeline_id: '' }); // Timeline IDs must be unique at every step of the swap.
+    metadata.update('branches', branch.id, {
       ...historyOf(backup),
       disabled_subscriptions: backup.disabled_subscriptions,
-      ...renewedExpiry(state, branch, at),
+      ...renewedExpiry(metadata, branch, at),
       catalog_is_seen: 0,
       last_reset_at: at,
     });
-    state.update('branches', backup.id, {
+    metadata.update('branches', backup.id, {
       ...historyOf(branch),
       disabled_subscriptions: this.#endpoints.records.subscriptionsOf(branch.id),
       catalog_is_seen: branch.catalog_is_seen,
       state: 'ready',
     });
-    state.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
-    updateProjectVersion(state, branch.id);
+    metadata.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
+    updateProjectVersion(metadata, branch.id);
     this.#catalog.copy(branch.id, backup.id, true);
     this.#catalog.markPasswordsPending(branch.id);
     this.#branches.shardCopies.afterExchange(branch.id, backup.id);
-    state.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
+    metadata.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
   }
 
   /** Returns the latest time up to which the branch's old and new histories are identical. */
   async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
-    const { storage, state } = this.#context;
-    const createdUs = state.byId('projects', branch.project_id)!.created_at * 1000;
+    const { storage, metadata } = this.#context;
+    const createdUs = metadata.byId('projects', branch.project_id)!.created_at * 1000;
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
@@ -290,12 +290,12 @@ export class Restores {
  * Returns the default name of a backup branch, in Neon's format. A number is appended if two are created in the same
  * second.
  */
-export function backupName({ state, now }: ControlContext, { project_id: projectId, name }: BranchRow): string {
+export function backupName({ metadata, now }: ControlContext, { project_id: projectId, name }: BranchRow): string {
   const time = `_old_${new Date(now()).toISOString().slice(0, 19)}Z`;
   for (let number = 1; ; number++) {
     const suffix = number === 1 ? time : `${time}_${number}`;
     const free = `${name.slice(0, NAME_LENGTH_MAX - suffix.length)}${suffix}`;
-    if (!state.has(branchNamed(projectId, free))) return free;
+    if (!metadata.has(branchNamed(projectId, free))) return free;
   }
 }
 

@@ -67,7 +67,7 @@ export class Snapshots {
 
   /** Returns the project's snapshots, newest first. */
   list(projectId: string): BranchRow[] {
-    return this.#context.state.all(
+    return this.#context.metadata.all(
       READY_SNAPSHOTS.where('project_id', '=', projectId).orderBy('created_at', 'desc').orderBy('id'),
     );
   }
@@ -84,7 +84,7 @@ export class Snapshots {
     options: SnapshotOptions,
     source = 'console',
   ): Promise<SnapshotChange> {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const branch = this.#branches.ready(projectId, branchId);
     await this.#endpoints.catalogSync.look(branch.id);
     const { points, shardCuts, shardCopies } = this.#branches;
@@ -92,7 +92,7 @@ export class Snapshots {
     const at = now();
     const timestampUs = point.timestampUs ?? (point.isHead ? at * 1000 : await points.timestampUs(point));
     const id = newBranchId();
-    const operationId = state.transaction(() => {
+    const operationId = metadata.transaction(() => {
       this.#branches.refuseReplaced(branch);
       const snapshotId = newSnapshotId();
       const row = newBranchRow({
@@ -107,14 +107,14 @@ export class Snapshots {
         name: this.#nameFor(branch, options.name, snapshotId),
         catalog_is_seen: point.isHead && this.#catalog.isInSync(branch) ? 1 : 0,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(branch.id),
-        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
         creation_source: source,
         kept_for: snapshotId,
         ...expiryAt(options.expires_at, at),
         deleted_at: at,
         created_at: at,
       });
-      state.insert('branches', row);
+      metadata.insert('branches', row);
       this.#catalog.copy(branch.id, id, point.isHead);
       shardCopies.insert(id, point.cut);
       return operations.begin('create_branch', { projectId, branchId: id });
@@ -124,21 +124,21 @@ export class Snapshots {
   }
 
   update(projectId: string, snapshotId: string, options: SnapshotUpdateOptions): BranchRow {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const expiry = expiryAt(options.expires_at, now());
-    return state.transaction(() => {
+    return metadata.transaction(() => {
       const row = this.get(projectId, snapshotId);
       const { name = row.name } = options;
       if (name !== row.name) this.#refuseNameInUse(projectId, name);
-      state.update('branches', row.id, { name, ...expiry, updated_at: now() });
+      metadata.update('branches', row.id, { name, ...expiry, updated_at: now() });
       return this.#row(row.id);
     });
   }
 
   /** Deletes a snapshot. Branches that were restored from it are not affected. */
   delete(projectId: string, snapshotId: string): SnapshotChange {
-    const { state, operations } = this.#context;
-    const { row, operationId } = state.transaction(() => {
+    const { metadata, operations } = this.#context;
+    const { row, operationId } = metadata.transaction(() => {
       const row = this.get(projectId, snapshotId);
       return { row, operationId: this.#branches.hide(row) };
     });
@@ -148,7 +148,7 @@ export class Snapshots {
 
   /** Restores a snapshot into a new branch. With `finalize_restore`, that branch then replaces the target. */
   async restore(project: ProjectRow, snapshotId: string, options: SnapshotRestoreOptions): Promise<BranchChange> {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const snapshot = this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
     const targetId = options.target_branch_id ?? this.#currentBranchOf(snapshot);
@@ -162,10 +162,10 @@ export class Snapshots {
     }
     const id = newBranchId();
     const at = now();
-    const begun = state.transaction(() => {
+    const begun = metadata.transaction(() => {
       this.get(project.id, snapshotId);
       this.#branches.refuseNameInUse(project.id, options.name);
-      state.insert(
+      metadata.insert(
         'branches',
         newBranchRow({
           id,
@@ -201,7 +201,7 @@ export class Snapshots {
    * Makes a restored branch replace its target. `name` is the target's new name. Resolves to the IDs of the operations.
    */
   async finalize(project: ProjectRow, branchId: string, name: string | undefined): Promise<readonly string[]> {
-    const { state, operations } = this.#context;
+    const { metadata, operations } = this.#context;
     const both = () => {
       const restored = this.#branches.ready(project.id, branchId);
       if (restored.restore_status !== 'restored') {
@@ -222,12 +222,12 @@ export class Snapshots {
         for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
       },
       () =>
-        state.transaction(() => {
+        metadata.transaction(() => {
           const pair = both();
           this.#branches.refuseNameInUse(project.id, name);
           const oldName = name ?? backupName(this.#context, pair.replaced);
           this.#exchange(project, pair.restored, pair.replaced, oldName);
-          updateProjectVersion(state, branchId);
+          updateProjectVersion(metadata, branchId);
           operationId = operations.begin('apply_config', { projectId: project.id, branchId }, 'finished');
         }),
     );
@@ -244,18 +244,18 @@ export class Snapshots {
 
   setSchedule(projectId: string, branchId: string, schedule: readonly ScheduleItem[]): void {
     assertSchedule(schedule);
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const { id } = this.#branches.get(projectId, branchId);
-    state.update('branches', id, { backup_schedule: JSON.stringify(schedule), backed_up_at: now() });
+    metadata.update('branches', id, { backup_schedule: JSON.stringify(schedule), backed_up_at: now() });
   }
 
   /** Takes the scheduled snapshots that are due. After downtime, a branch gets one snapshot, however many it missed. */
   takeDue(): void {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const at = now();
     const scheduled = db.selectFrom('branches').selectAll().where('backup_schedule', '<>', lit('[]')).where(IS_VISIBLE);
     for (const [id, untilMs] of this.#pausedUntilMs) if (untilMs <= at) this.#pausedUntilMs.delete(id);
-    for (const branch of state.all(scheduled)) {
+    for (const branch of metadata.all(scheduled)) {
       const schedule = JSON.parse(branch.backup_schedule) as ScheduleItem[];
       const due = schedule.filter((item) => lastDueMs(item, at) > branch.backed_up_at!);
       if (due.length === 0 || this.#pausedUntilMs.has(branch.id)) continue;
@@ -270,12 +270,12 @@ export class Snapshots {
    * missing snapshot.
    */
   async #takeScheduled(branch: BranchRow, options: SnapshotOptions, at: number): Promise<void> {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     this.#pausedUntilMs.set(branch.id, Infinity);
     try {
       const { snapshot } = await this.create(branch.project_id, branch.id, options, SCHEDULED);
       auditAutomaticChange(this.#context, 'schedule', snapshotTaking(branch, snapshot));
-      state.run(
+      metadata.run(
         db.updateTable('branches').set({ backed_up_at: at }).where('id', '=', branch.id).where('backed_up_at', '<', at),
       );
       this.#pausedUntilMs.delete(branch.id);
@@ -287,9 +287,9 @@ export class Snapshots {
   }
 
   deleteExpired(): void {
-    const { state, now, log } = this.#context;
+    const { metadata, now, log } = this.#context;
     const expired = READY_SNAPSHOTS.where('expires_at', '<=', now()).where(IS_IN_LIVE_PROJECT);
-    for (const { project_id: projectId, kept_for: id, name } of state.all(expired)) {
+    for (const { project_id: projectId, kept_for: id, name } of metadata.all(expired)) {
       log.info({ projectId, snapshotId: id, name }, 'deleting an expired snapshot');
       auditAutomaticChange(this.#context, 'expiry', snapshotDeletion(this.delete(projectId, id!).snapshot));
     }
@@ -310,14 +310,14 @@ export class Snapshots {
       .where('deleted_at', 'is', null);
     let id = snapshot.parent_id!;
     for (;;) {
-      const heir = this.#context.state.get(heirs.where('backup_id', '=', id));
+      const heir = this.#context.metadata.get(heirs.where('backup_id', '=', id));
       if (heir === undefined) return id;
       ({ id } = heir);
     }
   }
 
   #row(id: string): BranchRow {
-    return this.#context.state.byId('branches', id)!;
+    return this.#context.metadata.byId('branches', id)!;
   }
 
   #nameFor(branch: BranchRow, wanted: string | undefined, snapshotId: string): string {
@@ -334,12 +334,12 @@ export class Snapshots {
 
   /** Makes `restored` take the place of `replaced`. Call it in a transaction. */
   #exchange(project: ProjectRow, restored: BranchRow, replaced: BranchRow, oldName: string): void {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const at = now();
     const changed = { state_changed_at: at, updated_at: at };
-    const snapshot = state.get(db.selectFrom('branches').selectAll().where('kept_for', '=', restored.restored_from));
+    const snapshot = metadata.get(db.selectFrom('branches').selectAll().where('kept_for', '=', restored.restored_from));
     const ownSnapshot = snapshot?.parent_id === replaced.id ? snapshot : undefined;
-    state.update('branches', replaced.id, {
+    metadata.update('branches', replaced.id, {
       name: oldName,
       is_default: 0,
       protected: 0,
@@ -349,7 +349,7 @@ export class Snapshots {
       disabled_subscriptions: this.#endpoints.records.subscriptionsOf(replaced.id),
       ...changed,
     });
-    state.update('branches', restored.id, {
+    metadata.update('branches', restored.id, {
       name: replaced.name,
       is_default: Math.max(replaced.is_default, restored.is_default),
       protected: Math.max(replaced.protected, restored.protected),
@@ -371,30 +371,32 @@ export class Snapshots {
       ...changed,
     });
     this.#moveReferences(replaced, restored);
-    assertMayExpire(state, this.#row(restored.id));
+    assertMayExpire(metadata, this.#row(restored.id));
     // Hide the restored branch's endpoints during the swap, because a branch may never have two read-write endpoints.
     const previews = this.#endpoints.records.allOfBranch(restored.id);
-    for (const { id } of previews) state.update('endpoints', id, { deleted_at: at });
+    for (const { id } of previews) metadata.update('endpoints', id, { deleted_at: at });
     for (const { id } of this.#endpoints.records.allOfBranch(replaced.id)) {
-      state.update('endpoints', id, { branch_id: restored.id, subscriptions: '[]' });
+      metadata.update('endpoints', id, { branch_id: restored.id, subscriptions: '[]' });
     }
     for (const { id } of previews) {
-      state.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
+      metadata.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
     this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
     // The restored branch has the snapshot's roles, but gets the current passwords.
     for (const table of ['roles', 'databases'] as const) {
-      state.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
+      metadata.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
     }
     this.#catalog.copy(replaced.id, restored.id, true);
     this.#catalog.markPasswordsPending(restored.id);
     // Record the restore, so that a time after `sharedUntilUs` and before now resolves to the replaced branch.
-    const earlier = state.all(db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id));
+    const earlier = metadata.all(
+      db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id),
+    );
     const sharedUntilUs = Math.min(
       ownSnapshot?.parent_timestamp_us ?? project.created_at * 1000,
       ...earlier.map((restore) => restore.shared_until_us),
     );
-    state.run(
+    metadata.run(
       db
         .insertInto('restores')
         .values({ backup_id: replaced.id, branch_id: restored.id, shared_until_us: sharedUntilUs, restored_at: at })
@@ -407,15 +409,15 @@ export class Snapshots {
    * restore in place.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const branches = db.updateTable('branches');
-    state.run(
+    metadata.run(
       branches
         .set({ parent_id: restored.id })
         .where('parent_id', '=', replaced.id)
         .where((eb) => eb('kept_for', 'is', null).or('kept_for', 'like', lit('snap-%'))),
     );
-    state.run(
+    metadata.run(
       branches
         .set({ restored_as: restored.id })
         .where('restored_as', '=', replaced.id)

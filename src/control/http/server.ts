@@ -167,7 +167,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerShards(api, control);
       registerStorage(api, control);
       registerRowComparison(api, control);
-      registerEvents(api, [control.context.state, options.databaseImports], options.history);
+      registerEvents(api, [control.context.metadata, options.databaseImports], options.history);
       if (options.history !== undefined) registerMonitoring(api, control, options.history, options.consumption);
       if (options.logs !== undefined) registerLogs(api, options.logs);
       if (consoleLinks !== undefined) {

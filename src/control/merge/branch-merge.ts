@@ -72,7 +72,7 @@ export async function mergeBranch(
   if (options.undo === true && options.pick !== undefined) {
     throw new StrataError('bad-request', 'cannot undo part of a merge: omit cherry_pick');
   }
-  if (options.settle !== undefined) resolveConflicts(parts.context.state, pair, options.settle);
+  if (options.settle !== undefined) resolveConflicts(parts.context.metadata, pair, options.settle);
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations } = parts.context;
   const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
@@ -124,7 +124,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
     [pair.source, 'merge from'],
     [pair.branch, 'merge into'],
   ] as const) {
-    rejectSharded(parts.context.state, each, action, 'apply the changes with SQL instead');
+    rejectSharded(parts.context.metadata, each, action, 'apply the changes with SQL instead');
     parts.branches.shardLanes.rejectBusy(each);
   }
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
@@ -133,7 +133,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
     for (const each of [pair.source, pair.branch]) await recordStarted(parts, each);
   }
   const { wakes } = parts.endpoints.lifecycle;
-  const undone = isUndo ? undoableFastForward(parts.context.state, pair) : undefined;
+  const undone = isUndo ? undoableFastForward(parts.context.metadata, pair) : undefined;
   if (undone !== undefined) return wakes.together(() => undoFastForward(parts, pair, undone, options));
   if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
   const isWhole = !isUndo && options.pick === undefined;
@@ -180,7 +180,7 @@ async function merge(
   options: MergeOptions,
   willCommit?: () => void,
 ): Promise<BranchMerge> {
-  const { state, storage, merger, now } = parts.context;
+  const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false } = options;
   const { names, isOneOfSeveral } = await mergedDatabases(parts, pair, options);
@@ -192,7 +192,7 @@ async function merge(
       : undone.map((each) => undoingPoints(parts, pair, each));
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const common = {
-    ...{ prefer, pick, isOneOfSeveral, settled: resolvedConflicts(state, pair), listedRows: options.rows },
+    ...{ prefer, pick, isOneOfSeveral, settled: resolvedConflicts(metadata, pair), listedRows: options.rows },
     ...rulesOf(options),
   };
   const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
@@ -241,7 +241,7 @@ async function merge(
         refuseRestored(parts, pair);
         willCommit?.();
         startedXid = xid;
-        noteStarted(state, xid, { ...record(all), commitsLsn });
+        noteStarted(metadata, xid, { ...record(all), commitsLsn });
       },
     };
     const run = (some: typeof merges) => merger.mergeRows(endpointId, some, end);
@@ -251,9 +251,9 @@ async function merge(
     const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, hasMaxWait, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
       const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
-      state.transaction(() => {
-        if (startedXid !== undefined) forgetStarted(state, branch, startedXid);
-        recordMerge(state, record(outcomes), new Map(commits));
+      metadata.transaction(() => {
+        if (startedXid !== undefined) forgetStarted(metadata, branch, startedXid);
+        recordMerge(metadata, record(outcomes), new Map(commits));
       });
     }
     const baseLsns = compared.flatMap(({ group, compared: { baseLsn } }) => group.map(() => baseLsn));
@@ -300,16 +300,16 @@ function withGroups<T>(
 
 /** Resolves the merges whose commit a crash interrupted: records each one that committed, and discards the others. */
 async function recordStarted({ endpoints, context }: MergeParts, branch: BranchRow): Promise<void> {
-  const { state, merger } = context;
-  const started = startedMerges(state, branch);
+  const { metadata, merger } = context;
+  const started = startedMerges(metadata, branch);
   if (started.length === 0) return;
   await endpoints.lifecycle.withCompute(branch, async ({ id }) => {
     for (const { xid, record: text } of started) {
       const record = JSON.parse(text) as MergeRecord;
       const commits = (await merger.isCommitted(id, xid)) ? await commitsOf(context, record) : undefined;
-      state.transaction(() => {
-        if (commits !== undefined) recordMerge(state, record, commits);
-        forgetStarted(state, branch, xid);
+      metadata.transaction(() => {
+        if (commits !== undefined) recordMerge(metadata, record, commits);
+        forgetStarted(metadata, branch, xid);
       });
     }
   });
@@ -360,11 +360,11 @@ async function pointsOf({ context }: MergeParts, pair: MergedPair, database: str
 }
 
 function findUndoable(
-  { context: { state } }: MergeParts,
+  { context: { metadata } }: MergeParts,
   pair: MergedPair,
   database: string | undefined,
 ): readonly UndoableMerge[] {
-  const found = undoableMerges(state, pair, database);
+  const found = undoableMerges(metadata, pair, database);
   const { source, branch } = pair;
   const unknown = found.find(({ after_lsn: lsn }) => lsn === UNKNOWN_LSN);
   if (unknown !== undefined) {
@@ -379,11 +379,11 @@ function findUndoable(
 }
 
 /** Expresses an undo as a merge. The base is the target's state after the merge, and the source is its state before. */
-function undoingPoints({ context: { state } }: MergeParts, pair: MergedPair, merge: UndoableMerge): MergePoints {
+function undoingPoints({ context: { metadata } }: MergeParts, pair: MergedPair, merge: UndoableMerge): MergePoints {
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
-  const graph = new MergeGraph(state, pair, merge.db_name);
-  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(state, graph, pair, merge) };
+  const graph = new MergeGraph(metadata, pair, merge.db_name);
+  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(metadata, graph, pair, merge) };
   return { database: merge.db_name, points: { base, changed }, history };
 }

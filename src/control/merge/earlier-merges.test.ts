@@ -12,7 +12,7 @@ import { earlierMerges } from './earlier-merges.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { headOf, MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from '../branches/merge-records.ts';
-import { type BranchRow, State } from '../state/state.ts';
+import { type BranchRow, Metadata } from '../state/state.ts';
 
 /**
  * Creates the metadata of a release whose `merges` table lacks `column`, runs the SQL in `merges`, and opens it with
@@ -31,25 +31,26 @@ function upgraded(context: TestContext, column: string, merges: string) {
       VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
     ${merges}`);
   database.close();
-  const state = State.open(path);
+  const metadata = Metadata.open(path);
   const create = (id: string, ancestor: string, lsn: number) => {
     const names = { id, name: id, timeline_id: id, project_id: 'shop', pg_version: 17, created_at: 0 };
     const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn as Lsn });
-    state.insert('branches', row);
+    metadata.insert('branches', row);
     return row;
   };
-  return { state, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
+  return { metadata, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
 }
 
 test('a cherry-pick by an earlier release makes the merge base uncertain until a full merge', (context) => {
-  const { state, pair } = upgraded(
+  const { metadata, pair } = upgraded(
     context,
     'remembered',
     `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, is_partial)
       VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 1)`,
   );
   const isUnsure = (lsn: number): boolean =>
-    earlierMerges(state, new MergeGraph(state, pair, 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn }).isBaseUnsure;
+    earlierMerges(metadata, new MergeGraph(metadata, pair, 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn })
+      .isBaseUnsure;
   assert.equal(isUnsure(200), true);
   const merge = {
     from_timeline_id: 'dev',
@@ -58,47 +59,47 @@ test('a cherry-pick by an earlier release makes the merge base uncertain until a
     databases: ['db'],
     isPartial: false,
   };
-  recordMerge(state, { ...merge, from_lsn: 500 as Lsn, into_lsn: 600 as Lsn, remembered: [[]] }, new Map());
+  recordMerge(metadata, { ...merge, from_lsn: 500 as Lsn, into_lsn: 600 as Lsn, remembered: [[]] }, new Map());
   assert.equal(isUnsure(500), false);
   assert.equal(isUnsure(200), true, 'and again when that is no longer kept');
-  state.close();
+  metadata.close();
 });
 
 test('a reverse merge is a base only if it followed an undo by an earlier release', (context) => {
-  const { state, pair } = upgraded(
+  const { metadata, pair } = upgraded(
     context,
     'undone_lsn',
     `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at)
       VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500, 'dev', 4, 'db', 330, 340, NULL)`,
   );
-  const graph = new MergeGraph(state, pair, 'db');
+  const graph = new MergeGraph(metadata, pair, 'db');
   assert.deepEqual(graph.merges.slice(1).map(graph.isWhole), [false, true]);
   assert.equal(graph.contentsOf(headOf(pair.branch)).has('dev'), false);
-  state.close();
+  metadata.close();
 });
 
 test('merge records of removed branches are retained only if changes passed through them', async () => {
   await using world = new World();
-  const { state, control } = world;
+  const { metadata, control } = world;
   const { project, branch: main } = await control.projects.create({});
   const create = async (name: string) => (await control.branches.create(project, { name }, [])).branch;
   let lsn = 0x2000000;
   const merge = (from: BranchRow, into: BranchRow): void => {
     const timelines = { from_timeline_id: from.timeline_id, into_timeline_id: into.timeline_id };
     const lsns = { from_lsn: ++lsn as Lsn, into_lsn: ++lsn as Lsn };
-    recordMerge(state, { ...timelines, ...lsns, merged_at: 1, databases: ['db'], isPartial: false }, new Map());
+    recordMerge(metadata, { ...timelines, ...lsns, merged_at: 1, databases: ['db'], isPartial: false }, new Map());
   };
   const remove = async ({ id }: BranchRow): Promise<void> => {
     control.deletedBranches.remove(project.id, id);
     await control.operations.idle();
-    assert.equal(state.get(rawSql('SELECT 1 FROM branches WHERE id = ?', id)), undefined);
+    assert.equal(metadata.get(rawSql('SELECT 1 FROM branches WHERE id = ?', id)), undefined);
   };
   const dev = await create('dev');
   const base = { timelineId: dev.timeline_id, lsn: dev.ancestor_lsn as Lsn };
   const isUnsure = (): boolean =>
     earlierMerges(
-      state,
-      new MergeGraph(state, { source: dev, branch: main }, 'db'),
+      metadata,
+      new MergeGraph(metadata, { source: dev, branch: main }, 'db'),
       { source: dev, branch: main },
       base,
     ).isBaseUnsure;
@@ -107,7 +108,7 @@ test('merge records of removed branches are retained only if changes passed thro
   merge(main, feature);
   merge(feature, main);
   await remove(feature);
-  assert.deepEqual([isUnsure(), state.all(rawSql('SELECT 1 FROM merges'))], [false, []]);
+  assert.deepEqual([isUnsure(), metadata.all(rawSql('SELECT 1 FROM merges'))], [false, []]);
 
   const [first, second] = [await create('first'), await create('second')];
   merge(dev, first);
@@ -119,10 +120,10 @@ test('merge records of removed branches are retained only if changes passed thro
     assert.equal(isUnsure(), true);
   }
 
-  forgetUnreachedMerges(state);
+  forgetUnreachedMerges(metadata);
   assert.equal(isUnsure(), true);
-  state.run(rawSql('DELETE FROM endpoints'));
-  for (const each of [dev, main]) state.run(rawSql('DELETE FROM branches WHERE id = ?', each.id));
-  forgetUnreachedMerges(state);
-  assert.deepEqual(state.all(rawSql('SELECT 1 FROM merges')), []);
+  metadata.run(rawSql('DELETE FROM endpoints'));
+  for (const each of [dev, main]) metadata.run(rawSql('DELETE FROM branches WHERE id = ?', each.id));
+  forgetUnreachedMerges(metadata);
+  assert.deepEqual(metadata.all(rawSql('SELECT 1 FROM merges')), []);
 });

@@ -3,7 +3,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { EarlierTable } from '../../api/row-comparison.ts';
 import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
 import { type MergedPair, rememberedOf } from '../branches/merge-records.ts';
-import type { MergeRow, State } from '../state/state.ts';
+import type { MergeRow, Metadata } from '../state/state.ts';
 
 export interface EarlierMerges {
   readonly isBaseUnsure: boolean;
@@ -15,14 +15,22 @@ export interface EarlierMerge extends Pick<EarlierTable, 'side' | 'isOfOthers' |
   readonly merge: Merge;
 }
 
-export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair, base: BranchPoint): EarlierMerges {
+export function earlierMerges(
+  metadata: Metadata,
+  graph: MergeGraph,
+  pair: MergedPair,
+  base: BranchPoint,
+): EarlierMerges {
   const inBase = graph.contentsOf(base);
   const known = cherryPicksOf(graph, pair).filter(({ merge }) => merge.isRemembered && !graph.hasUndone(merge));
   const picks = known.filter(({ merge: { from, into } }) => !isIn(inBase, from) && !isIn(inBase, into));
   const isBaseUnsure = haveMoreInCommon(graph, pair, base, new Set(known.map(({ merge }) => merge.sequence)));
   return {
     ...{ isBaseUnsure, hasPartlyCome: isBaseUnsure || picks.length > 0 },
-    earlier: [...tablesOf(state, picks, 'picked'), ...tablesOf(state, renumberingsOf(graph, pair, base), 'renumbered')],
+    earlier: [
+      ...tablesOf(metadata, picks, 'picked'),
+      ...tablesOf(metadata, renumberingsOf(graph, pair, base), 'renumbered'),
+    ],
   };
 }
 
@@ -30,10 +38,15 @@ export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair,
  * Returns the rows that earlier merges into the source had renumbered before the merge `undone`. That merge gave the
  * target's rows the source's IDs, so its undo needs this mapping to restore the target's own IDs.
  */
-export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPair, undone: MergeRow): EarlierTable[] {
+export function renumberedAgain(
+  metadata: Metadata,
+  graph: MergeGraph,
+  pair: MergedPair,
+  undone: MergeRow,
+): EarlierTable[] {
   if (undone.is_partial === 1) return [];
   const before = renumberingsOf(graph, pair, undefined, undone.sequence).filter(({ side }) => side === 'theirs');
-  return tablesOf(state, before, 'renumbered');
+  return tablesOf(metadata, before, 'renumbered');
 }
 
 /**
@@ -77,9 +90,11 @@ export function renumberingsOf(
   });
 }
 
-function tablesOf(state: State, merges: readonly EarlierMerge[], part: 'picked' | 'renumbered'): EarlierTable[] {
+function tablesOf(metadata: Metadata, merges: readonly EarlierMerge[], part: 'picked' | 'renumbered'): EarlierTable[] {
   return merges.flatMap(({ merge, ...how }) =>
-    rememberedOf(state, merge.sequence).flatMap((table) => (table[part] === undefined ? [] : [{ ...table, ...how }])),
+    rememberedOf(metadata, merge.sequence).flatMap((table) =>
+      table[part] === undefined ? [] : [{ ...table, ...how }],
+    ),
   );
 }
 

@@ -50,7 +50,7 @@ export async function switchContents(
   options: Switch,
 ): Promise<BranchRow> {
   const { branches, restores, endpoints, context } = parts;
-  const { state, storage } = context;
+  const { metadata, storage } = context;
   const { branch, contents } = replacement;
   const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
   const staged = await branches.createAt(contents, { kept_for: PAST_BRANCH }, endpoint);
@@ -67,12 +67,12 @@ export async function switchContents(
       backupName: options.backupName,
       check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
       onReplaced: () => {
-        state.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
+        metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
         options.record({ end, counterparts });
       },
     });
   } catch (error) {
-    const row = state.byId('branches', staged.id);
+    const row = metadata.byId('branches', staged.id);
     if (row?.kept_for === PAST_BRANCH) branches.remove(row);
     throw error;
   }
@@ -86,9 +86,9 @@ async function prepare(
   { trustsPasswords }: Switch,
 ): Promise<Pick<PreparedTimeline, 'counterparts'> & { readonly idsAhead: number }> {
   const { catalog, context } = parts;
-  const { state, computeAdmin, merger } = context;
+  const { metadata, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
-  const owner = state.byId('branches', staged.parent_id)!;
+  const owner = metadata.byId('branches', staged.parent_id)!;
   // Note which roles can log in before the internal branch first starts, because that start revokes LOGIN from roles
   // without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
@@ -97,12 +97,12 @@ async function prepare(
     await parts.endpoints.catalogSync.look(branch.id);
     await computeAdmin.applyCatalog(endpointId, ownPasswords(catalog.roles(branch.id), roles, logins, trustsPasswords));
 
-    const copiedAhead = sequenceOffsetAt(state, owner, contents.lsn);
+    const copiedAhead = sequenceOffsetAt(metadata, owner, contents.lsn);
     const isDisjoint = copiedAhead !== branch.ids_ahead || branch.ids_apart !== 0;
-    const idsAhead = isDisjoint ? allocateSequenceOffset(state, branch.project_id) : copiedAhead;
+    const idsAhead = isDisjoint ? allocateSequenceOffset(metadata, branch.project_id) : copiedAhead;
     if (isDisjoint) {
       await computeAdmin.moveSequences(endpointId, idsAhead - copiedAhead);
-      state.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
+      metadata.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
     // Merge the branch into its new contents. The branch has no changes of its own, so this copies only the sequence

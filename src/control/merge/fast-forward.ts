@@ -78,7 +78,7 @@ export async function undoFastForward(
     baseOf: () => Promise.resolve({ base: pointOf(branch, end), history: { isTargetOfBase: false } }),
     isUndo: true,
     refusal: [what, nextStep],
-    record: () => markUndone(context.state, sequence, context.now()),
+    record: () => markUndone(context.metadata, sequence, context.now()),
   };
   return replace(parts, pair, plan, options);
 }
@@ -96,14 +96,14 @@ function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: Merg
 }
 
 async function planOf({ context, branches, endpoints }: MergeParts, { source, branch }: MergedPair): Promise<Plan> {
-  const { state, storage, now } = context;
+  const { metadata, storage, now } = context;
   const what = `cannot fast-forward ${branch.name} to ${source.name}`;
   if (!branches.points.areRelated(source, branch)) {
     throw new StrataError('conflict', `${what}: a schema-only branch shares no history with the other branch`);
   }
   await Promise.all([source, branch].map((each) => endpoints.catalogSync.refreshOrWake(each)));
   const contents = { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) };
-  const graph = new MergeGraph(state, { source, branch }, '');
+  const graph = new MergeGraph(metadata, { source, branch }, '');
   const sourcePast = graph.pastOf(contents);
   const [timelineId, lsn] = [...graph.pastOf(headOf(branch))].find(([id]) => sourcePast.has(id))!;
   return {
@@ -114,7 +114,7 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
     isUndo: false,
     refusal: [what, `merge ${branch.name} into ${source.name} first, or merge without a fast-forward`],
     record: ({ head }, { end, counterparts }) =>
-      recordFastForward(state, { source: contents, previous: head, end, counterparts, mergedAt: now() }),
+      recordFastForward(metadata, { source: contents, previous: head, end, counterparts, mergedAt: now() }),
   };
 }
 
@@ -123,13 +123,13 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
  * target's compute then needs no restart.
  */
 async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): Promise<BranchMerge | undefined> {
-  const { state, storage } = parts.context;
+  const { metadata, storage } = parts.context;
   const { contents } = plan;
   const databases: MergedDatabase[] = [];
   for (const { name: database } of parts.catalog.databases(pair.source.id)) {
     const { base } = await plan.baseOf(database);
     const point: BranchPoint = { timelineId: base.timelineId ?? contents.timelineId, lsn: parseLsn(base.lsn!) };
-    if (!isIn(new MergeGraph(state, pair, database).pastOf(contents), point)) return undefined;
+    if (!isIn(new MergeGraph(metadata, pair, database).pastOf(contents), point)) return undefined;
     if (await hasTransactionEnded(storage, { ...contents, lsn: point.lsn }, contents.lsn)) return undefined;
     databases.push({ database, baseLsn: point.lsn, statements: [], tables: [], conflicts: [], notes: [] });
   }

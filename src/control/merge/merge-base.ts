@@ -13,7 +13,7 @@ import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import { counterpartsOf, type MergedPair } from '../branches/merge-records.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
-import type { BranchRow, State } from '../state/state.ts';
+import type { BranchRow, Metadata } from '../state/state.ts';
 
 export type History = Pick<RowMerge, 'isTargetOfBase' | 'hasPartlyCome' | 'isBaseUnsure' | 'earlier' | 'counterparts'>;
 
@@ -28,8 +28,8 @@ export async function findBase(
   pair: MergedPair,
   database: string,
 ): Promise<{ readonly base: PointOfBranch; readonly history: History }> {
-  const { state } = context;
-  const graph = new MergeGraph(state, pair, database);
+  const { metadata } = context;
+  const graph = new MergeGraph(metadata, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
   // A point cannot be the merge base if a merge renumbered its rows on one side and no record translates the IDs.
@@ -51,9 +51,9 @@ export async function findBase(
       ...(found && { timelineId: point.timelineId }),
     },
     history: {
-      ...earlierMerges(state, graph, pair, point),
+      ...earlierMerges(metadata, graph, pair, point),
       isTargetOfBase: ours.length === 0,
-      counterparts: { theirs: counterpartsBy(state, theirs), ours: counterpartsBy(state, ours) },
+      counterparts: { theirs: counterpartsBy(metadata, theirs), ours: counterpartsBy(metadata, ours) },
     },
   };
 }
@@ -88,10 +88,12 @@ async function newestRetained(
  * branch pins.
  */
 export async function lastRetained(
-  { state, storage }: ControlContext,
+  { metadata, storage }: ControlContext,
   { timelineId, lsn }: BranchPoint,
 ): Promise<Candidate | undefined> {
-  const owner = state.get(db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED));
+  const owner = metadata.get(
+    db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
+  );
   if (owner === undefined) return undefined;
   const held = db
     .selectFrom('branches')
@@ -99,7 +101,7 @@ export async function lastRetained(
     .where('ancestor_timeline_id', '=', timelineId)
     .where('ancestor_lsn', '<=', lsn)
     .where(IS_STORED);
-  const heldLsn = state.get(held)!.lsn;
+  const heldLsn = metadata.get(held)!.lsn;
   const keptLsn = heldLsn === lsn || (await storage.status(timelineId)).oldestLsn > lsn ? heldLsn : lsn;
   return keptLsn === null ? undefined : { owner, point: { timelineId, lsn: keptLsn } };
 }
@@ -122,7 +124,7 @@ function isSamePair(a: Merge, b: Merge): boolean {
 }
 
 /** Returns the object mappings of the merges on a route. Undefined if the route is empty or any mapping is missing. */
-function counterpartsBy(state: State, route: readonly Merge[]): Counterparts[] | undefined {
-  const all = route.map(({ sequence }) => counterpartsOf(state, sequence));
+function counterpartsBy(metadata: Metadata, route: readonly Merge[]): Counterparts[] | undefined {
+  const all = route.map(({ sequence }) => counterpartsOf(metadata, sequence));
   return all.length > 0 && all.every((each) => each !== undefined) ? all : undefined;
 }

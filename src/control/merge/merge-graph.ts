@@ -6,7 +6,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { HAS_RENUMBERED, type MergedPair, UNKNOWN_LSN, reachedTimelines } from '../branches/merge-records.ts';
 import { db, lit } from '../state/query.ts';
-import type { BranchRow, MergeRow, State } from '../state/state.ts';
+import type { BranchRow, MergeRow, Metadata } from '../state/state.ts';
 
 export interface Merge {
   readonly sequence: number;
@@ -75,16 +75,16 @@ export class MergeGraph {
    */
   readonly #withUndone = new Set<Merge>();
 
-  constructor(state: State, { source, branch }: MergedPair, database: string) {
+  constructor(metadata: Metadata, { source, branch }: MergedPair, database: string) {
     const origins = db
       .selectFrom('branches')
       .select(['timeline_id', 'ancestor_timeline_id', 'ancestor_lsn'])
       .where('project_id', '=', branch.project_id);
-    for (const row of state.all(origins)) {
+    for (const row of metadata.all(origins)) {
       this.#origins.set(row.timeline_id, { timelineId: row.ancestor_timeline_id, lsn: row.ancestor_lsn });
     }
     const merges: Merge[] = [];
-    for (const row of state.all(mergesOf(branch.project_id, database))) {
+    for (const row of metadata.all(mergesOf(branch.project_id, database))) {
       const { sequence, into_timeline_id: timelineId, undone_lsn: undoneLsn } = row;
       const from = { timelineId: row.from_timeline_id, lsn: row.from_lsn };
       // A row with a `before_lsn` of 0 is not a merge. It records the branch point of a removed branch (see

@@ -5,11 +5,11 @@ import { isFastForward, reachedTimelines, UNKNOWN_LSN } from '../branches/merge-
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { db } from '../state/query.ts';
-import type { BranchRow, ProjectRow, State } from '../state/state.ts';
+import type { BranchRow, ProjectRow, Metadata } from '../state/state.ts';
 
 /** Returns the project's merges, newest first. Merges into deleted branches are omitted. */
-export function pastMerges({ state, now }: ControlContext, project: ProjectRow): PastMerge[] {
-  const rows = state.all(
+export function pastMerges({ metadata, now }: ControlContext, project: ProjectRow): PastMerge[] {
+  const rows = metadata.all(
     db
       .selectFrom('merges')
       .select(['sequence', 'from_timeline_id', 'from_lsn', 'into_timeline_id', 'merged_at', 'db_name'])
@@ -22,7 +22,7 @@ export function pastMerges({ state, now }: ControlContext, project: ProjectRow):
     rows.filter((row) => row.before_lsn !== 0),
     (row) => `${row.into_timeline_id} ${row.merged_at}`,
   );
-  const branchOf = timelineOwners(state, project);
+  const branchOf = timelineOwners(metadata, project);
   const oldestUndoableMs = now() - project.history_retention_seconds * 1000;
   const pairsWithUndo = new Set<string>();
   return [...merges.values()].flatMap((parts): PastMerge[] => {
@@ -63,13 +63,13 @@ export function pastMerges({ state, now }: ControlContext, project: ProjectRow):
  * restore moves a timeline to a backup branch.
  */
 function timelineOwners(
-  state: State,
+  metadata: Metadata,
   project: ProjectRow,
 ): (timelineId: string, atMs: number) => BranchRow | undefined {
-  const branches = state.all(db.selectFrom('branches').selectAll().where('project_id', '=', project.id));
+  const branches = metadata.all(db.selectFrom('branches').selectAll().where('project_id', '=', project.id));
   const byId = new Map(branches.map((branch) => [branch.id, branch]));
   const byTimeline = new Map(branches.map((branch) => [branch.timeline_id, branch]));
-  const restores = state.all(
+  const restores = metadata.all(
     db
       .selectFrom('restores')
       .innerJoin('branches', 'branches.id', 'backup_id')

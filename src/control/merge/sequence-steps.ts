@@ -13,7 +13,7 @@ import { db } from '../state/query.ts';
 export async function sequenceStepsOf(
   {
     branches,
-    context: { state, storage, computeAdmin },
+    context: { metadata, storage, computeAdmin },
   }: { readonly branches: Branches; readonly context: ControlContext },
   pair: MergedPair,
   endpointId: string | undefined,
@@ -23,11 +23,13 @@ export async function sequenceStepsOf(
   let idsAhead = branch.ids_ahead;
   if (endpointId !== undefined && branch.ids_apart === 0 && source.ids_ahead > idsAhead) {
     const lsn = await storage.headLsn(branch.timeline_id);
-    idsAhead = allocateSequenceOffset(state, branch.project_id);
+    idsAhead = allocateSequenceOffset(metadata, branch.project_id);
     await computeAdmin.moveSequences(endpointId, idsAhead - branch.ids_ahead);
-    state.transaction(() => {
-      state.insert('ids_moves', { timeline_id: branch.timeline_id, lsn, ids_ahead: branch.ids_ahead });
-      state.run(db.updateTable('branches').set({ ids_ahead: idsAhead }).where('timeline_id', '=', branch.timeline_id));
+    metadata.transaction(() => {
+      metadata.insert('ids_moves', { timeline_id: branch.timeline_id, lsn, ids_ahead: branch.ids_ahead });
+      metadata.run(
+        db.updateTable('branches').set({ ids_ahead: idsAhead }).where('timeline_id', '=', branch.timeline_id),
+      );
     });
   }
   return idsAhead === source.ids_ahead ? undefined : idsAhead - source.ids_ahead;

@@ -33,7 +33,7 @@ test('a deleted project is hidden, its computes stop, and its name can be reused
     () => control.projects.get(project.id),
     () => control.branches.get(project.id, branch.id),
     () => control.endpoints.records.get(project.id, endpoint.id),
-    () => endpointForClient(control.context.state, { ...client, endpointId: endpoint.id }),
+    () => endpointForClient(control.context.metadata, { ...client, endpointId: endpoint.id }),
     () => control.deletedProjects.recover('other'),
   ]) {
     assert.throws(look, isNotFound);
@@ -74,7 +74,7 @@ test('a deleted project is purged with all its data after seven days', async () 
   await world.control.operations.idle();
   assert.equal(world.storage.timelines.size, 1, 'only the template is left');
   for (const table of ['projects', 'branches', 'endpoints', 'roles', 'databases', 'operations']) {
-    assert.deepEqual(world.control.context.state.all(rawSql(`SELECT * FROM ${table}`)), [], table);
+    assert.deepEqual(world.control.context.metadata.all(rawSql(`SELECT * FROM ${table}`)), [], table);
   }
 });
 
@@ -95,7 +95,7 @@ test('a deleted project can be purged early, and a restart resumes the purge', a
   await world.restart();
   await world.control.operations.idle();
   assert.equal(world.storage.timelines.size, 1, 'only the template is left');
-  assert.deepEqual(world.control.context.state.all(rawSql('SELECT * FROM projects')), []);
+  assert.deepEqual(world.control.context.metadata.all(rawSql('SELECT * FROM projects')), []);
 });
 
 test('purging a project while one of its internal branches is in use leaves nothing behind', async () => {

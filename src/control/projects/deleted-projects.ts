@@ -53,13 +53,13 @@ export class DeletedProjects {
   }
 
   recover(projectId: string): ProjectRow {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const recoverable = db
       .selectFrom('projects')
       .select('id')
       .where('id', '=', projectId)
       .where('recoverable_until', '>', now());
-    if (!state.has(recoverable)) {
+    if (!metadata.has(recoverable)) {
       throw new StrataError('not-found', `there is no deleted project ${projectId} that can be recovered`);
     }
     return this.#change(projectId, { deleted_at: null, recoverable_until: null });
@@ -70,8 +70,8 @@ export class DeletedProjects {
    * background.
    */
   remove(projectId: string): ProjectRow {
-    const { state, operations, now } = this.#context;
-    const { row, removals } = state.transaction(() => {
+    const { metadata, operations, now } = this.#context;
+    const { row, removals } = metadata.transaction(() => {
       const row = this.#change(projectId, { deleted_at: now(), recoverable_until: null });
       // Delete the newest branches first, so that children precede their parents.
       const branches = this.#branches.kept(projectId).toReversed();
@@ -84,25 +84,25 @@ export class DeletedProjects {
   }
 
   removeExpired(): void {
-    const { state, now, log } = this.#context;
+    const { metadata, now, log } = this.#context;
     const expired = db.selectFrom('projects').selectAll().where('recoverable_until', '<=', now());
-    for (const { id, name } of state.all(expired)) {
+    for (const { id, name } of metadata.all(expired)) {
       log.info({ projectId: id, name }, 'permanently removing a deleted project: its recovery period has ended');
       auditAutomaticChange(this.#context, 'end of recovery', projectRemoval(this.remove(id)));
     }
   }
 
   #change(projectId: string, change: Pick<ProjectRow, 'deleted_at' | 'recoverable_until'>): ProjectRow {
-    const { state } = this.#context;
-    return state.transaction(() => {
+    const { metadata } = this.#context;
+    return metadata.transaction(() => {
       const unready = this.#branches
         .kept(projectId)
         .find((branch) => branch.deleted_at === null && branch.state !== 'ready');
       if (unready !== undefined) {
         throw new StrataError('locked', `branch ${unready.name} of project ${projectId} is still being created`);
       }
-      state.update('projects', projectId, change);
-      return state.byId('projects', projectId)!;
+      metadata.update('projects', projectId, change);
+      return metadata.byId('projects', projectId)!;
     });
   }
 }

@@ -81,8 +81,8 @@ test('a restart abandons an import that is reading, and resumes one that is star
 
   const read = await world.control.imports.begin(DIRECTORY);
   await world.control.operations.idle();
-  world.control.context.state.run(rawSql(`UPDATE imports SET state = 'starting' WHERE id = ?`, read.row.id));
-  world.control.context.state.run(rawSql('UPDATE branches SET catalog_is_seen = 0'));
+  world.control.context.metadata.run(rawSql(`UPDATE imports SET state = 'starting' WHERE id = ?`, read.row.id));
+  world.control.context.metadata.run(rawSql('UPDATE branches SET catalog_is_seen = 0'));
   await world.restart();
   await world.control.operations.idle();
   assert.equal(world.control.imports.get(read.row.id).state, 'finished');

@@ -55,7 +55,7 @@ export class Imports {
   }
 
   get(id: string): ImportRow {
-    const row = this.#context.state.byId('imports', id);
+    const row = this.#context.metadata.byId('imports', id);
     if (row === undefined) throw new StrataError('not-found', `import ${id} does not exist`);
     return row;
   }
@@ -72,7 +72,7 @@ export class Imports {
    * `bad-request` if the directory cannot be imported.
    */
   async begin(options: DataImportOptions): Promise<BegunImport> {
-    const { storage, operations, state, now } = this.#context;
+    const { storage, operations, metadata, now } = this.#context;
     const { pgVersion, notes } = await storage.inspectImport(options.data_directory);
     const id = newImportId();
     const inserted = await this.#projects.insertImported(
@@ -82,7 +82,7 @@ export class Imports {
         ...(options.role_name === undefined ? {} : { branch: { role_name: options.role_name } }),
       },
       ({ branch, ownerName }) =>
-        state.insert('imports', {
+        metadata.insert('imports', {
           id,
           project_id: branch.project_id,
           branch_id: branch.id,
@@ -131,14 +131,14 @@ export class Imports {
    * that were still reading.
    */
   resume(): void {
-    const { state, operations, now } = this.#context;
-    state.run(
+    const { metadata, operations, now } = this.#context;
+    metadata.run(
       db
         .deleteFrom('imports')
         .where('state', '=', lit('failed'))
         .where('updated_at', '<', now() - FAILED_RETENTION_MS),
     );
-    for (const row of state.all(db.selectFrom('imports').selectAll().where('state', '=', lit('starting')))) {
+    for (const row of metadata.all(db.selectFrom('imports').selectAll().where('state', '=', lit('starting')))) {
       if (!this.#projects.has(row.project_id)) continue;
       operations.inBackground(`import ${row.id}`, this.#adopt(row.id));
     }
@@ -146,7 +146,7 @@ export class Imports {
 
   /** Runs the compute's first start, which adopts the cluster. adoption-notes.ts stores the resulting report. */
   async #adopt(id: string): Promise<void> {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const row = this.get(id);
     const { records, lifecycle } = this.#endpoints;
     const [endpoint] = records.ofBranch(row.branch_id);
@@ -160,7 +160,7 @@ export class Imports {
       if (lifecycle.isClosed) return;
       if (code === 'out-of-memory') return this.#adopt(id);
       const reason = `the cluster was read, but could not be started: ${message}`;
-      state.run(
+      metadata.run(
         db.updateTable('imports').set({ state: 'failed', error: reason, updated_at: now() }).where('id', '=', id),
       );
       // If a user deleted the project meanwhile, leave it recoverable.

@@ -30,9 +30,9 @@ export async function updateProject(
   const isSwitchedOn =
     options.settings?.['enable_logical_replication'] === true && !hasLogicalReplication(projects.get(projectId));
   const rejectShards = (action: string): void => {
-    const sharded = branches.kept(projectId).find((branch) => currentLayout(context.state, branch) !== undefined);
+    const sharded = branches.kept(projectId).find((branch) => currentLayout(context.metadata, branch) !== undefined);
     if (sharded === undefined) return;
-    const name = sharded.kept_for === null ? `branch ${sharded.name}` : labelOf(context.state, sharded);
+    const name = sharded.kept_for === null ? `branch ${sharded.name}` : labelOf(context.metadata, sharded);
     throw new StrataError(
       'conflict',
       `cannot ${action} because ${name} is sharded: use another project, or remove its shards first`,
@@ -54,7 +54,7 @@ export async function updateProject(
       rejectShards('enable logical replication');
       projects.update(projectId, options);
       // Mark the catalogs as unread, so that the next starts grant the replication privilege to owners.
-      context.state.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
+      context.metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
     },
   );
   return projects.get(projectId);

@@ -104,13 +104,13 @@ export class Projects {
 
   /** Like `get()`, but also returns a deleted project that can still be recovered. */
   kept(projectId: string): ProjectRow {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const recoverable = db
       .selectFrom('projects')
       .selectAll()
       .where('id', '=', projectId)
       .where('recoverable_until', '>', now());
-    return state.get(recoverable) ?? this.get(projectId);
+    return metadata.get(recoverable) ?? this.get(projectId);
   }
 
   count(): number {
@@ -118,7 +118,7 @@ export class Projects {
       .selectFrom('projects')
       .select((eb) => eb.fn.countAll<number>().as('count'))
       .where('deleted_at', 'is', null);
-    return this.#context.state.get(query)!.count;
+    return this.#context.metadata.get(query)!.count;
   }
 
   /**
@@ -132,9 +132,9 @@ export class Projects {
     if (after.length !== 2 || typeof after[0] !== 'number') {
       throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(page.cursor)}`);
     }
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     const [createdAt, id] = after as readonly [number, string];
-    const items = state.all(
+    const items = metadata.all(
       db
         .selectFrom('projects')
         .selectAll()
@@ -160,7 +160,7 @@ export class Projects {
     assertRoleName(roleName);
     assertDatabaseName(databaseName);
     const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion), prepareRole(roleName)]);
-    const begun = this.#context.state.transaction(() => {
+    const begun = this.#context.metadata.transaction(() => {
       const inserted = this.#insert(options, pgVersion, role, 'create_timeline', template);
       this.#catalog.insertDatabase(inserted.branch.id, databaseName, role.name);
       return inserted;
@@ -189,7 +189,7 @@ export class Projects {
     const roleName = options.branch?.role_name ?? DEFAULT_ROLE_NAME;
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
-    return this.#context.state.transaction(() => {
+    return this.#context.metadata.transaction(() => {
       const inserted = this.#insert(options, options.pg_version, role, 'import_data', undefined);
       also({ ...inserted, ownerName: role.name });
       return inserted;
@@ -207,7 +207,7 @@ export class Projects {
     action: OperationAction,
     ancestor: BranchPoint | undefined,
   ): InsertedProject {
-    const { state, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#context;
     const projectId = newProjectId();
     const branchId = newBranchId();
     const timelineId = newTimelineId();
@@ -253,20 +253,20 @@ export class Projects {
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
       created_at: createdAt,
     });
-    state.insert('projects', project);
-    state.insert('branches', branch);
+    metadata.insert('projects', project);
+    metadata.insert('branches', branch);
     this.#catalog.insertRole(branch, role);
     const endpoint = this.#endpoints.records.insert(project, branchId, {});
     return { project, branch, endpoint, operationId: operations.begin(action, { projectId, branchId }) };
   }
 
   update(projectId: string, options: ProjectUpdateOptions): ProjectRow {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     assertAllowedIps(options.settings?.['allowed_ips']);
-    return state.transaction(() => {
+    return metadata.transaction(() => {
       const project = this.get(projectId);
       const defaults = JSON.parse(project.default_endpoint_settings) as EndpointOptions;
-      state.update('projects', projectId, {
+      metadata.update('projects', projectId, {
         ...(options.name === undefined ? {} : { name: options.name }),
         ...(options.history_retention_seconds === undefined
           ? {}
@@ -281,14 +281,17 @@ export class Projects {
   }
 
   #find(projectId: string): ProjectRow | undefined {
-    const row = this.#context.state.byId('projects', projectId);
+    const row = this.#context.metadata.byId('projects', projectId);
     return row?.deleted_at === null ? row : undefined;
   }
 }
 
-export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' | 'config'>, version: number): void {
+export function refusePgVersion(
+  { metadata, config }: Pick<ControlContext, 'metadata' | 'config'>,
+  version: number,
+): void {
   // Storage nodes of an earlier cluster version cannot read the WAL of Postgres 19.
-  const obstacle = version === 19 ? clusterVersionObstacle(state, 6) : undefined;
+  const obstacle = version === 19 ? clusterVersionObstacle(metadata, 6) : undefined;
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
   const available = config.availablePgVersions;
   if (available.includes(version)) return;

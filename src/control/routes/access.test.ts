@@ -110,7 +110,7 @@ test("a project's API key can neither read nor change another project through an
     ['projects', 'branches', 'endpoints', 'operations', 'roles', 'databases', 'passwords'].map((table) => {
       const column = ['roles', 'databases'].includes(table) ? 'branch_id' : table === 'projects' ? 'id' : 'project_id';
       const id = column === 'branch_id' ? other.branch : other.project;
-      return control.context.state.all(rawSql(`SELECT * FROM ${table} WHERE ${column} = ?`, id));
+      return control.context.metadata.all(rawSql(`SELECT * FROM ${table} WHERE ${column} = ?`, id));
     });
   const before = stored();
 

@@ -152,10 +152,10 @@ function timeframe(rows: readonly ConsumptionRow[]): TimeframeUsage {
  */
 function metricsOf(
   query: ConsumptionQuery,
-  { context: { state } }: Control,
+  { context: { metadata } }: Control,
 ): (rows: readonly ConsumptionRow[]) => TimeframeUsage {
   assertOrganization(query.org_id ?? ORGANIZATION_ID);
-  const isRoot = (id: string): boolean => state.byId('branches', id)?.parent_id === null;
+  const isRoot = (id: string): boolean => metadata.byId('branches', id)?.parent_id === null;
   const stored = (rows: readonly ConsumptionRow[]): number => Math.round(sumOf(rows).stored_byte_hours);
   const known: Readonly<Record<string, (rows: readonly ConsumptionRow[]) => number>> = {
     compute_unit_seconds: (rows) => Math.round(sumOf(rows).compute_ms / 1000),

@@ -12,7 +12,7 @@ import { IS_NOT_SHARD } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { admit } from './access.ts';
 import type { Control } from '../control.ts';
-import type { State } from '../state/state.ts';
+import type { Metadata } from '../state/state.ts';
 import { branchesWithLayouts, currentLayout } from '../state/shard-layouts.ts';
 
 /** Collects the metrics of all processes. The `endpoint` label holds an endpoint ID. */
@@ -27,11 +27,11 @@ interface Owner {
 }
 
 export function registerMetrics(server: FastifyInstance, control: Control, read: ReadMetrics): void {
-  const { state } = control.context;
+  const { metadata } = control.context;
   const onRequest = async (request: FastifyRequest) => admit(request, control.apiKeys);
   server.get('/metrics', { onRequest, config: { scope: 'metrics', reach: 'own' } }, async (request, reply) => {
     const { project_id: projectId } = request.apiKey!;
-    const metrics = [...counts(state), ...withOwners(await read(), state)];
+    const metrics = [...counts(metadata), ...withOwners(await read(), metadata)];
     return reply
       .type(METRICS_CONTENT_TYPE)
       .send(formatMetrics(projectId === null ? metrics : metrics.flatMap((metric) => partOf(metric, projectId))));
@@ -43,16 +43,16 @@ function partOf(metric: Metric, projectId: string): Metric[] {
   return samples.length === 0 ? [] : [{ ...metric, samples }];
 }
 
-function counts(state: State): Metric[] {
+function counts(metadata: Metadata): Metric[] {
   const count = (table: 'projects' | 'branches'): readonly Sample[] => {
     const query = db
       .selectFrom(table)
       .select((eb) => eb.fn.countAll<number>().as('count'))
       .where('deleted_at', 'is', null)
       .$if(table === 'branches', (all) => all.where(IS_NOT_SHARD));
-    return [{ labels: {}, value: state.get(query)!.count }];
+    return [{ labels: {}, value: metadata.get(query)!.count }];
   };
-  const endpoints = state.get(
+  const endpoints = metadata.get(
     db
       .selectFrom('endpoints')
       .select(({ fn }) => {
@@ -69,7 +69,7 @@ function counts(state: State): Metric[] {
   return [
     gauge('strata_projects', 'Number of projects', count('projects')),
     gauge('strata_branches', 'Number of branches', count('branches')),
-    gauge('strata_shards', 'Number of shards of each sharded branch', shardCounts(state)),
+    gauge('strata_shards', 'Number of shards of each sharded branch', shardCounts(metadata)),
     gauge(
       'strata_endpoints',
       'Number of endpoints by compute state',
@@ -78,18 +78,18 @@ function counts(state: State): Metric[] {
   ];
 }
 
-function shardCounts(state: State): Sample[] {
-  return branchesWithLayouts(state).flatMap((home) => {
-    const layout = home.deleted_at === null ? currentLayout(state, home) : undefined;
+function shardCounts(metadata: Metadata): Sample[] {
+  return branchesWithLayouts(metadata).flatMap((home) => {
+    const layout = home.deleted_at === null ? currentLayout(metadata, home) : undefined;
     return layout ? { labels: { project: home.project_id, branch: home.id }, value: layout.shards.length } : [];
   });
 }
 
 /** Adds the project and branch labels to endpoint samples, and drops the samples of endpoints that no longer exist. */
-function withOwners(metrics: readonly Metric[], state: State): Metric[] {
+function withOwners(metrics: readonly Metric[], metadata: Metadata): Metric[] {
   const owners = new Map<string, Owner | undefined>();
   const ownerOf = (endpoint: string): Owner | undefined => {
-    if (!owners.has(endpoint)) owners.set(endpoint, state.get(ownerOfEndpoint(endpoint)));
+    if (!owners.has(endpoint)) owners.set(endpoint, metadata.get(ownerOfEndpoint(endpoint)));
     return owners.get(endpoint);
   };
   const owned = metrics.map((metric) => ({

@@ -388,7 +388,7 @@ test('a project that stores no passwords shows each password only when it is gen
   assert.equal(at(created, 'project', 'store_passwords'), false);
   const password = String(at(created, 'roles', 0, 'password'));
   assert.match(String(at(created, 'connection_uris', 0, 'connection_uri')), new RegExp(`:${password}@`));
-  assert.deepEqual(api.world.control.context.state.all(rawSql('SELECT * FROM passwords')), []);
+  assert.deepEqual(api.world.control.context.metadata.all(rawSql('SELECT * FROM passwords')), []);
   const project = `/projects/${String(at(created, 'project', 'id'))}`;
   const role = `${project}/branches/${String(at(created, 'branch', 'id'))}/roles/stratadb_owner`;
   const uri = `${project}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;

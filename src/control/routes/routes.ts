@@ -21,7 +21,7 @@ import { rejectUnsupportedFields, withFormerNames } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 import { registerSnapshots } from './snapshot-routes.ts';
-import type { BranchRow, EndpointRow, ProjectRow, RoleRow, State } from '../state/state.ts';
+import type { BranchRow, EndpointRow, ProjectRow, RoleRow, Metadata } from '../state/state.ts';
 import { registerUpgrades } from './upgrade-routes.ts';
 import { registerUser } from './user-routes.ts';
 import { branchesWithLayouts, hasShardHistory, retainedShards, shardNameOf } from '../state/shard-layouts.ts';
@@ -240,7 +240,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /projects/:project/branches/:branch/point', async (request) => {
     const { project, branch } = request.params;
     const point = await branches.point(project, branch, request.query);
-    const isSharded = hasShardHistory(context.state, point.keeper.timeline_id);
+    const isSharded = hasShardHistory(context.metadata, point.keeper.timeline_id);
     return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
   });
 
@@ -307,7 +307,11 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
         `moving endpoint ${endpoint} to branch ${branchId} is not supported yet`,
       );
     }
-    const checked = await withPgSettings(context, context.state.byId('branches', row.branch_id)!.pg_version, options);
+    const checked = await withPgSettings(
+      context,
+      context.metadata.byId('branches', row.branch_id)!.pg_version,
+      options,
+    );
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);
@@ -325,7 +329,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
     if (endpoint?.project_id !== project.id) return reply.code(204).send();
     endpoints.shards.rejectNeeded(endpoint);
     const change = changed(endpoints.lifecycle.remove(endpoint));
-    await control.shards.matchEndpoints(context.state.byId('branches', endpoint.branch_id)!);
+    await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
     return change;
   });
   serve(api, 'POST /projects/:project/endpoints/:endpoint/start', (request) =>
@@ -370,7 +374,7 @@ function operationsOf(control: Control, ids: readonly string[]) {
 /** Converts endpoint rows for the API, with the replication lag of read replicas. */
 function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]): Promise<Endpoint[]> {
   const sizeRefusal = endpoints.lifecycle.sizes?.refusal;
-  const shards = shardsByBranch(context.state, rows[0]?.project_id);
+  const shards = shardsByBranch(context.metadata, rows[0]?.project_id);
   const show = async (row: EndpointRow): Promise<Endpoint> => ({
     ...shapes.endpoint(row, context.config, { lagBytes: await endpoints.lifecycle.lagBytes(row), sizeRefusal }),
     ...(shards.has(row.branch_id) && { shard: shards.get(row.branch_id)! }),
@@ -378,11 +382,14 @@ function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]):
   return Promise.all(rows.map(show));
 }
 
-function shardsByBranch(state: State, projectId: string | undefined): Map<string, NonNullable<Endpoint['shard']>> {
-  const homes = projectId === undefined ? [] : branchesWithLayouts(state, projectId);
+function shardsByBranch(
+  metadata: Metadata,
+  projectId: string | undefined,
+): Map<string, NonNullable<Endpoint['shard']>> {
+  const homes = projectId === undefined ? [] : branchesWithLayouts(metadata, projectId);
   return new Map(
     homes.flatMap((home) =>
-      retainedShards(state, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
+      retainedShards(metadata, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
     ),
   );
 }
@@ -427,7 +434,7 @@ function lastActive(control: Control, projectId: string): number | undefined {
     .selectFrom('endpoints')
     .select((eb) => eb.fn.max('last_active').as('last_active'))
     .where('project_id', '=', projectId);
-  return control.context.state.get(query)?.last_active ?? undefined;
+  return control.context.metadata.get(query)?.last_active ?? undefined;
 }
 
 /**

@@ -30,7 +30,9 @@ export function registerShards(api: FastifyInstance, control: Control): void {
     await endpoints.catalogSync.refreshOrFail(home);
     const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
     const database =
-      body.database ?? currentLayout(control.context.state, home)?.database.name ?? catalog.databases(home.id)[0]?.name;
+      body.database ??
+      currentLayout(control.context.metadata, home)?.database.name ??
+      catalog.databases(home.id)[0]?.name;
     if (database === undefined)
       throw new StrataError('not-found', `branch ${home.name} has no database: create one first`);
     if (control.merges.isBusy(home.project_id)) {
@@ -60,7 +62,7 @@ export function registerShards(api: FastifyInstance, control: Control): void {
 }
 
 async function listShards(control: Control, home: BranchRow, hasSizes: boolean): Promise<ShardList> {
-  const layout = currentLayout(control.context.state, home);
+  const layout = currentLayout(control.context.metadata, home);
   if (layout === undefined) return { shards: [] };
   const shards = await Promise.all(layout.shards.map((shard) => summaryOf(control, home, shard, hasSizes)));
   return { database: layout.database.name, version: layout.version, shards };
@@ -73,8 +75,8 @@ async function summaryOf(
   shard: Shard,
   hasSize: boolean,
 ): Promise<ShardSummary> {
-  const { state, storage, computes, computeShards } = context;
-  const branch = branchOfShard(state, home, shard);
+  const { metadata, storage, computes, computeShards } = context;
+  const branch = branchOfShard(metadata, home, shard);
   const [writer, reader] = [
     endpoints.shards.find(branch.id, 'read_write'),
     endpoints.shards.find(branch.id, 'read_only'),

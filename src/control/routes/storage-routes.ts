@@ -9,7 +9,7 @@ import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 
 export function registerStorage(api: FastifyInstance, control: Control): void {
-  const { state, storage, computeFiles } = control.context;
+  const { metadata, storage, computeFiles } = control.context;
 
   serve(api, 'GET /projects/:project/storage', async (request) => {
     const projectId = control.projects.kept(request.params.project).id;
@@ -17,14 +17,14 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
     const sizes = await storage.sizes(rows.map((row) => row.timeline_id));
     const byTimeline = new Map(sizes.map((each) => [each.timelineId, each]));
     const endpoints = db.selectFrom('endpoints').select(['id', 'branch_id']).where('project_id', '=', projectId);
-    const byBranch = Map.groupBy(state.all(endpoints), (endpoint) => endpoint.branch_id);
+    const byBranch = Map.groupBy(metadata.all(endpoints), (endpoint) => endpoint.branch_id);
     const branches: BranchStorage[] = [];
     for (const row of rows) {
       const each = byTimeline.get(row.timeline_id);
       if (each === undefined) continue;
       let cacheBytes = 0;
       for (const { id } of byBranch.get(row.id) ?? []) cacheBytes += await computeFiles.cacheBytes(id);
-      branches.push(shapes.branchStorage(row, labelOf(state, row), each, cacheBytes));
+      branches.push(shapes.branchStorage(row, labelOf(metadata, row), each, cacheBytes));
     }
     return { branches };
   });
@@ -32,7 +32,7 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /compute_resources', () => readResources(control.context, control.endpoints.lifecycle.wakes));
 
   serve(api, 'GET /timelines', () => {
-    const rows = state.all(
+    const rows = metadata.all(
       db
         .selectFrom('branches')
         .innerJoin('projects', 'projects.id', 'branches.project_id')
@@ -42,7 +42,7 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
     return {
       timelines: rows.map((row) => {
         const isDeleted = row.deleted_at !== null && row.kept_for === null;
-        const label = `${labelOf(state, row)}${isDeleted ? ' (deleted)' : ''}`;
+        const label = `${labelOf(metadata, row)}${isDeleted ? ' (deleted)' : ''}`;
         return { timeline_id: row.timeline_id, project_name: row.project_name, label };
       }),
     };

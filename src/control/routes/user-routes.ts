@@ -14,14 +14,14 @@ import { formatTimestampMs } from '../core/timestamps.ts';
 const EMAIL = 'strata@localhost.localdomain';
 const MEMBER = { id: USER_ID, user_id: USER_ID, org_id: ORGANIZATION_ID, role: 'admin' } as const;
 
-export function registerUser(api: FastifyInstance, { context: { state } }: Control): void {
+export function registerUser(api: FastifyInstance, { context: { metadata } }: Control): void {
   const organization = () => {
     // The organization's creation time is that of the oldest remaining project or API key.
     const created = db
       .selectFrom('projects')
       .select('created_at')
       .unionAll(db.selectFrom('api_keys').select('created_at'));
-    const { createdAt } = state.get(
+    const { createdAt } = metadata.get(
       db.selectFrom(created.as('created')).select((eb) => eb.fn.min('created_at').as('createdAt')),
     )!;
     const at = formatTimestampMs(createdAt);

@@ -119,7 +119,7 @@ export class IdleMonitor {
   }
 
   async #decide(endpoint: EndpointRow): Promise<SuspendDecision & { readonly lsn: string | undefined }> {
-    const { computes, config, now, log, state } = this.#context;
+    const { computes, config, now, log, metadata } = this.#context;
     const timeoutSeconds = effectiveSuspendTimeout(endpoint.suspend_timeout_seconds, config.suspendTimeoutSeconds);
     // The cached activity time may belong to an earlier compute, if the endpoint was suspended and woken between two
     // polls.
@@ -132,7 +132,7 @@ export class IdleMonitor {
     this.#endpoints.nodes.saw(endpoint.id, sample?.lsn);
     if (sample !== undefined) {
       const subscriptions = JSON.stringify(sample.subscriptionNames);
-      if (subscriptions !== endpoint.subscriptions) state.update('endpoints', endpoint.id, { subscriptions });
+      if (subscriptions !== endpoint.subscriptions) metadata.update('endpoints', endpoint.id, { subscriptions });
     }
     if (timeoutSeconds === NEVER_SUSPEND) return { kind: 'stay', lastActiveMs, lsn: sample?.lsn };
     const decision: SuspendDecision = this.#endpoints.lifecycle.isKeptAwake(endpoint.id)
@@ -141,7 +141,7 @@ export class IdleMonitor {
     this.#lastActiveMs.set(endpoint.id, decision.lastActiveMs);
     this.#endpoints.lifecycle.wakes.noteUse(endpoint.id, decision.lastActiveMs);
     if (decision.lastActiveMs - (endpoint.last_active ?? 0) >= LAST_ACTIVE_STEP_MS) {
-      state.update('endpoints', endpoint.id, { last_active: decision.lastActiveMs });
+      metadata.update('endpoints', endpoint.id, { last_active: decision.lastActiveMs });
     }
     return { ...decision, lsn: sample?.lsn };
   }

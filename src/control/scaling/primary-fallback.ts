@@ -49,7 +49,7 @@ export class PrimaryFallback {
   /** Returns the primary to fall back to. Undefined if fallback is disabled or the branch has no enabled primary. */
   #primaryFor(endpoint: EndpointRow): EndpointRow | undefined {
     if (endpoint.type !== 'read_only') return undefined;
-    const project = this.#context.state.byId('projects', endpoint.project_id)!;
+    const project = this.#context.metadata.byId('projects', endpoint.project_id)!;
     if (pgSettingsOf(project, endpoint)[FALL_BACK] !== 'on') return undefined;
     return this.#endpoints.records
       .ofBranch(endpoint.branch_id)

@@ -40,8 +40,8 @@ export class ReplicaScaler {
 
   /** Returns the read-only endpoints that have or may have more than one compute. Also deletes orphaned replicas. */
   endpoints(): EndpointRow[] {
-    const { state } = this.#context;
-    const rows = state.all(
+    const { metadata } = this.#context;
+    const rows = metadata.all(
       db.selectFrom('endpoints').selectAll().where('type', '=', lit('read_only')).where(IS_VISIBLE_ENDPOINT),
     );
     const ids = new Set(rows.map(({ id }) => id));
@@ -50,13 +50,13 @@ export class ReplicaScaler {
       const of = replicaOf(row);
       if (of !== undefined && !ids.has(of)) this.#endpoints.lifecycle.delete(row.project_id, row.id);
     }
-    return rows.filter((row) => replicaLimits(state, row).greatest > 1 || replicasOf(state, row).length > 0);
+    return rows.filter((row) => replicaLimits(metadata, row).greatest > 1 || replicasOf(metadata, row).length > 0);
   }
 
   async check(endpoint: EndpointRow): Promise<void> {
-    const { state } = this.#context;
-    const limits = replicaLimits(state, endpoint);
-    const replicas = replicasOf(state, endpoint);
+    const { metadata } = this.#context;
+    const limits = replicaLimits(metadata, endpoint);
+    const replicas = replicasOf(metadata, endpoint);
     for (let count = replicas.length + 1; count < limits.greatest; count++) this.#make(endpoint);
     const [kept, surplus] = [replicas.slice(0, limits.greatest - 1), replicas.slice(limits.greatest - 1)];
     await Promise.all([
@@ -68,14 +68,14 @@ export class ReplicaScaler {
   }
 
   #make(endpoint: EndpointRow): void {
-    const { state } = this.#context;
-    const project = state.byId('projects', endpoint.project_id)!;
-    state.transaction(() => {
+    const { metadata } = this.#context;
+    const project = metadata.byId('projects', endpoint.project_id)!;
+    metadata.transaction(() => {
       const { id } = this.#endpoints.records.insert(project, endpoint.branch_id, {
         type: 'read_only',
         ...inheritedOptionsOf(endpoint),
       });
-      state.update('endpoints', id, madeBy(endpoint.id));
+      metadata.update('endpoints', id, madeBy(endpoint.id));
     });
   }
 
@@ -97,7 +97,7 @@ export class ReplicaScaler {
 
   /** Starts draining a replica: it receives no new clients. */
   #drain({ id, suspended_by_user: isToLeave }: EndpointRow, reason: string): void {
-    if (isToLeave === 0) this.#context.state.update('endpoints', id, { suspended_by_user: 1, size_reason: reason });
+    if (isToLeave === 0) this.#context.metadata.update('endpoints', id, { suspended_by_user: 1, size_reason: reason });
   }
 
   /** Suspends a replica if it has no clients left. */
@@ -115,7 +115,7 @@ export class ReplicaScaler {
   }
 
   async #scale(endpoint: EndpointRow, replicas: readonly EndpointRow[], limits: ReplicaLimits): Promise<void> {
-    const { state, log } = this.#context;
+    const { metadata, log } = this.#context;
     const running = [endpoint, ...replicas].filter(acceptsNewClients);
     const load = await this.#load(running);
     if (load === undefined) return void this.#seen.delete(endpoint.id);
@@ -123,7 +123,7 @@ export class ReplicaScaler {
     const earlier = known?.count === running.length ? known.loads : [];
     const loads = withLoad(earlier, load);
     this.#seen.set(endpoint.id, { count: running.length, loads });
-    const project = state.byId('projects', endpoint.project_id)!;
+    const project = metadata.byId('projects', endpoint.project_id)!;
     const maxConnections = Math.max(Number(pgSettingsOf(project, endpoint)['max_connections'] ?? 0), MAX_CONNECTIONS);
     const decision = decideReplicas(loads, limits, running.length, maxConnections);
     if (decision === undefined) return;
@@ -136,7 +136,7 @@ export class ReplicaScaler {
       'changing the number of computes of a read replica',
     );
     if (!isMore) return this.#drain(replica, decision.reason);
-    state.update('endpoints', replica.id, { suspended_by_user: 0, size_reason: decision.reason });
+    metadata.update('endpoints', replica.id, { suspended_by_user: 0, size_reason: decision.reason });
     this.#endpoints.lifecycle.start(replica.project_id, replica.id);
   }
 

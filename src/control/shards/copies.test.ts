@@ -39,7 +39,7 @@ test("branching at the head holds two-phase commits and reads the home shard's L
   const { endpoint } = world.control.endpoints.records.create(shop.project, branch, {});
   await world.control.endpoints.lifecycle.wake(endpoint.id);
   const { writerId } = world.computes.specs.get(endpoint.id)!.shard!.shards![1]!;
-  assert.equal(world.state.byId('endpoints', writerId!)!.branch_id, copy.id);
+  assert.equal(world.metadata.byId('endpoints', writerId!)!.branch_id, copy.id);
 });
 
 test('branching a suspended home shard wakes nothing, and retries if it wrote meanwhile', async () => {
@@ -182,7 +182,7 @@ test('a split rejects restores and deletions, and delays copies and roles only i
   await using world = new World();
   const shop = await shardedShop(world);
   const { restores, branches, catalogChanges, deletedBranches } = world.control;
-  world.state.update('branches', shop.branchId, { is_default: 0 });
+  world.metadata.update('branches', shop.branchId, { is_default: 0 });
   const waiting: Promise<unknown>[] = [];
   world.shards.before = async (name) => {
     if (name !== 'adopt') return;
@@ -209,7 +209,7 @@ test('a backup pauses the two-phase commits of a sharded branch only if it is ru
   const [first, second] = [await shardedShop(world, 's1'), await shardedShop(world, 's1')];
   world.computes.crash(second.homeId);
   const hold = ({ branchId }: typeof first) =>
-    world.control.shards.holding(world.state.byId('branches', branchId)!.timeline_id, async (others) => [
+    world.control.shards.holding(world.metadata.byId('branches', branchId)!.timeline_id, async (others) => [
       others.length,
       ...world.shards.calls,
     ]);

@@ -27,8 +27,8 @@ export async function initShards(
   declaration: Declaration,
 ): Promise<void> {
   const { context, catalog, endpoints } = parts;
-  const { state, computes, computeShards, now } = context;
-  const current = currentLayout(state, home);
+  const { metadata, computes, computeShards, now } = context;
+  const current = currentLayout(metadata, home);
   if (current !== undefined) rejectRedeclaration(home, current, database);
   rejectUnsupported(parts, home);
   const oid = await endpoints.lifecycle.withAwakeCompute(home, async ({ id }) => {
@@ -45,7 +45,7 @@ export async function initShards(
     rejectUnsupported(parts, home);
     const none = { timelineId: home.timeline_id, version: 0, sinceUs: 0, sourceTimelineId: null, nextNumber: 2 };
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
-    return nextLayout(lastLayout(state, home.timeline_id) ?? { ...none, ...own }, now(), own);
+    return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
   // Install the sharding declaration a second time, because clients could change the schema until the computes stopped.
   await endpoints.lifecycle
@@ -62,8 +62,8 @@ export async function initShards(
 
 /** Makes the branch unsharded. Idempotent, because the platform may have stopped before the database was changed. */
 export async function removeShards(parts: ShardParts, home: BranchRow): Promise<void> {
-  const { state, computeShards, now } = parts.context;
-  const layout = lastLayout(state, home.timeline_id);
+  const { metadata, computeShards, now } = parts.context;
+  const layout = lastLayout(metadata, home.timeline_id);
   if (layout === undefined) throw new StrataError('conflict', `branch ${home.name} is not sharded`);
   rejectSeveralShards(home, layout, 'remove the sharding of');
   if (layout.shards.length > 0) await storeStopped(parts, home, () => nextLayout(layout, now(), { shards: [] }));
@@ -75,26 +75,26 @@ export async function removeShards(parts: ShardParts, home: BranchRow): Promise<
  * come from the dump of another sharded branch.
  */
 async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: string): Promise<void> {
-  const { state, computeShards, now } = parts.context;
+  const { metadata, computeShards, now } = parts.context;
   const nextNumber = await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) =>
     computeShards.firstFreeNumber(id, database),
   );
-  const layout = currentLayout(state, home)!;
+  const layout = currentLayout(metadata, home)!;
   if (nextNumber > layout.nextNumber) await storeStopped(parts, home, () => nextLayout(layout, now(), { nextNumber }));
 }
 
 /** Stores the layout while the branch is stopped, because a compute learns whether it is a shard only at its start. */
 function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
-  const { state, storage } = parts.context;
+  const { metadata, storage } = parts.context;
   const store = (): void => {
     rejectReplaced(parts, home);
-    insertLayout(state, layout());
+    insertLayout(metadata, layout());
   };
   return parts.branches.shardLanes.holdingLayout(home.id, () =>
     parts.endpoints.lifecycle.changeStopped(
       [home.id],
       () => storage.endWrites(home.timeline_id),
-      () => state.transaction(store),
+      () => metadata.transaction(store),
     ),
   );
 }
@@ -116,13 +116,13 @@ function rejectSeveralShards(home: BranchRow, { shards }: Layout, action: string
   throw new StrataError('conflict', message);
 }
 
-function rejectUnsupported({ context: { state } }: ShardParts, home: BranchRow): void {
+function rejectUnsupported({ context: { metadata } }: ShardParts, home: BranchRow): void {
   const reject = (reason: string): never => {
     throw new StrataError('conflict', `cannot shard branch ${home.name} because ${reason}`);
   };
-  const obstacle = clusterVersionObstacle(state, CLUSTER_VERSION);
+  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
   if (obstacle !== undefined) reject(obstacle);
-  const project = state.byId('projects', home.project_id)!;
+  const project = metadata.byId('projects', home.project_id)!;
   if (hasLogicalReplication(project)) {
     reject('its project has logical replication enabled: copy the database into a project without it');
   }

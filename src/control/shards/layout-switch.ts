@@ -61,7 +61,7 @@ export async function announce(parts: ShardParts, home: BranchRow, ownerId: stri
   const homeId = endpoints.records.writerOf(home.id)?.id;
   if (homeId !== undefined && homeId !== ownerId) await tryAssign(parts, homeId);
   const atMs = performance.now();
-  const others = [home, ...servingShards(context.state, home)]
+  const others = [home, ...servingShards(context.metadata, home)]
     .flatMap((branch) => runningEndpoints(parts, branch))
     .filter(({ id }) => id !== ownerId && id !== homeId);
   await Promise.all(

@@ -7,13 +7,13 @@ import { Settings } from '../state/settings.ts';
 
 test('the agents get the messages of cluster version 7 only after the upgrade is finalized', async () => {
   await using world = new World();
-  new Settings(world.state).set('cluster-version', '6');
+  new Settings(world.metadata).set('cluster-version', '6');
   const shop = await shardedShop(world, 's1');
   await examine(world.control, false);
   assert.deepEqual([...world.shards.callsOfVersion7], []);
   assert.match(unexamined(world.control).join(), /not all copies .* "strata cluster finalize"/);
 
-  new Settings(world.state).set('cluster-version', '7');
+  new Settings(world.metadata).set('cluster-version', '7');
   await world.control.endpoints.lifecycle.destroyCompute(shop.homeId);
   await world.control.endpoints.lifecycle.wake(shop.homeId);
   await examine(world.control, false);

@@ -15,8 +15,8 @@ const ATTEMPTS = 3;
 
 export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {
   const findings: Finding[] = [];
-  if (clusterVersionObstacle(parts.context.state, SHARD_GUARDS_VERSION) !== undefined) return findings;
-  for (const home of branchesWithLayouts(parts.context.state)) {
+  if (clusterVersionObstacle(parts.context.metadata, SHARD_GUARDS_VERSION) !== undefined) return findings;
+  for (const home of branchesWithLayouts(parts.context.metadata)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
       // Report only errors with the code `conflict`. Other errors come from a compute that has stopped meanwhile, or
       // from a running migration.
@@ -30,9 +30,9 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
 
 /** Says which shards `examineReferenceCopies` leaves out. */
 export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => string): string[] {
-  const { state } = parts.context;
-  const obstacle = clusterVersionObstacle(state, SHARD_GUARDS_VERSION);
-  return branchesWithLayouts(state).flatMap((home) => {
+  const { metadata } = parts.context;
+  const obstacle = clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION);
+  return branchesWithLayouts(metadata).flatMap((home) => {
     const shards = writersOf(parts, home);
     const suspended = shards.filter(({ id }) => id === undefined).map(({ name }) => name);
     if (shards.length < 2 || (obstacle === undefined && suspended.length === 0)) return [];
@@ -42,9 +42,9 @@ export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => strin
 }
 
 /** The ID of the endpoint is undefined unless its compute is running. */
-function writersOf({ context: { state, computes }, endpoints }: Parts, home: BranchRow) {
-  return (currentLayout(state, home)?.shards ?? []).map((shard) => {
-    const id = endpoints.records.writerOf(branchOfShard(state, home, shard).id)?.id;
+function writersOf({ context: { metadata, computes }, endpoints }: Parts, home: BranchRow) {
+  return (currentLayout(metadata, home)?.shards ?? []).map((shard) => {
+    const id = endpoints.records.writerOf(branchOfShard(metadata, home, shard).id)?.id;
     return { name: shard.name, id: id !== undefined && computes.running(id) !== undefined ? id : undefined };
   });
 }

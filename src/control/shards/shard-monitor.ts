@@ -72,11 +72,11 @@ export class ShardMonitor {
 
   async poll(): Promise<void> {
     const { context, branches, endpoints } = this.#parts;
-    const { state, computes } = context;
-    if (!state.has(anyLayout())) return;
+    const { metadata, computes } = context;
+    if (!metadata.has(anyLayout())) return;
     for (const id of this.#endedMoves.keys()) if (computes.running(id) === undefined) this.#endedMoves.delete(id);
-    const work = state.all(awakeBranches()).flatMap((branch) => {
-      const home = homeOf(state, branch);
+    const work = metadata.all(awakeBranches()).flatMap((branch) => {
+      const home = homeOf(metadata, branch);
       if (home === undefined || this.#layoutOf(home, branch) === undefined) return [];
       const writerId = endpoints.records.writerOf(branch.id)?.id;
       const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
@@ -157,9 +157,9 @@ export class ShardMonitor {
   }
 
   #layoutOf(home: BranchRow, shard: BranchRow): Layout | undefined {
-    const { state } = this.#parts.context;
-    if (state.byId('branches', home.id)?.timeline_id !== home.timeline_id) return undefined;
-    const layout = currentLayout(state, home);
+    const { metadata } = this.#parts.context;
+    if (metadata.byId('branches', home.id)?.timeline_id !== home.timeline_id) return undefined;
+    const layout = currentLayout(metadata, home);
     return !isShard(shard) || layout?.shards.some(({ branchId }) => branchId === shard.id) ? layout : undefined;
   }
 

@@ -37,7 +37,7 @@ export function changeableBranch({ branches, endpoints }: ShardParts, projectId:
 
 export function shardedBranch(parts: ShardParts, projectId: string, branchId: string): ShardedBranch {
   const home = changeableBranch(parts, projectId, branchId);
-  const layout = currentLayout(parts.context.state, home);
+  const layout = currentLayout(parts.context.metadata, home);
   if (layout !== undefined) return { home, layout };
   throw new StrataError('conflict', `branch ${home.name} is not sharded: run "strata shards init" first`);
 }
@@ -83,7 +83,7 @@ export function runningEndpoints({ context, endpoints }: ShardParts, branch: Bra
 
 /** Gives the endpoint's compute the current layout, which opens its buckets. */
 export async function assign({ context, endpoints }: ShardParts, endpointId: string): Promise<void> {
-  const branch = context.state.byId('branches', endpoints.records.row(endpointId)?.branch_id ?? null);
+  const branch = context.metadata.byId('branches', endpoints.records.row(endpointId)?.branch_id ?? null);
   const spec = branch && endpoints.shards.specOf(branch);
   if (spec !== undefined) await context.computeShards.assign(endpointId, spec);
 }
@@ -97,6 +97,6 @@ export function tryAssign(parts: ShardParts, endpointId: string): Promise<void> 
 
 /** Gives the current layout to all running computes of the branch and its shards. */
 export function assignAll(parts: ShardParts, home: BranchRow): Promise<void> {
-  const branches = [home, ...servingShards(parts.context.state, home)];
+  const branches = [home, ...servingShards(parts.context.metadata, home)];
   return allDone(branches.flatMap((branch) => runningEndpoints(parts, branch)).map(({ id }) => assign(parts, id)));
 }

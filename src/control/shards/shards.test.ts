@@ -61,7 +61,7 @@ test('shards init is rejected with an unfinalized cluster, pg_cron or logical re
     fails('conflict', 'logical replication'),
   );
   await assert.rejects(init({}, ['orders']), fails('conflict', 'subscription orders'));
-  new Settings(world.state).set('cluster-version', '4');
+  new Settings(world.metadata).set('cluster-version', '4');
   await assert.rejects(init({}), fails('conflict', 'strata cluster finalize'));
   assert.deepEqual(world.shards.calls, []);
 });
@@ -89,7 +89,7 @@ test('a blocked split reopens the buckets between attempts and names the blocker
   await assert.rejects(shop.split('s1', 0), fails('locked', 'split shard s1', 'process 7'));
   await world.control.operations.idle();
   assert.deepEqual(
-    [shop.ranges(), retainedShards(world.state, shop.row()), world.shards.isClosed(shop.homeId)],
+    [shop.ranges(), retainedShards(world.metadata, shop.row()), world.shards.isClosed(shop.homeId)],
     [WHOLE, [], false],
   );
 
@@ -99,7 +99,7 @@ test('a blocked split reopens the buckets between attempts and names the blocker
   await shop.split('s1');
   await world.control.operations.idle();
   assert.deepEqual(
-    retainedShards(world.state, shop.row()).map((shard) => shard.ancestor_lsn),
+    retainedShards(world.metadata, shop.row()).map((shard) => shard.ancestor_lsn),
     [lsn],
   );
   assert.deepEqual([shop.ranges(), world.storage.timelines.size], [HALVES, 3]);
@@ -162,7 +162,7 @@ test('a crash at any step of a split or an undo leaves exactly the old or the ne
       const hasHalves = isStored === (kind === 'split');
       assert.deepEqual(shop.ranges(), hasHalves ? HALVES : WHOLE, names.join());
       assert.equal(world.storage.timelines.size, hasHalves || kind === 'undo' ? 3 : 2);
-      assert.equal(world.state.all(ENDPOINTS).length, hasHalves ? 2 : 1, names.join());
+      assert.equal(world.metadata.all(ENDPOINTS).length, hasHalves ? 2 : 1, names.join());
     }
   }
 });
@@ -192,7 +192,7 @@ test('a shard undo applies the last changes and suspends target replicas before 
     world.nowMs += afterMs;
     world.control.shards.sweep();
     await world.control.operations.idle();
-    return [world.storage.timelines.has(shard!.timeline_id), layoutsOf(world.state, shop.row().timeline_id).length];
+    return [world.storage.timelines.has(shard!.timeline_id), layoutsOf(world.metadata, shop.row().timeline_id).length];
   };
   assert.deepEqual(await sweep(61_000), [true, 4]);
   assert.deepEqual(await sweep(31 * DAY_MS), [false, 1]);
@@ -305,14 +305,14 @@ test('shards are protected, deleted, recovered and purged together with their br
     await shop.undo('s4');
     const { branches, deletedBranches, deletedProjects, endpoints, operations } = world.control;
     const projectId = shop.project.id;
-    const template = world.state.byId('branches', shop.branchId)!;
+    const template = world.metadata.byId('branches', shop.branchId)!;
     branches.update(projectId, shop.branchId, { protected: true });
     assert.deepEqual(
       shop.shards().map((shard) => shard.protected),
       [1, 1],
     );
     branches.update(projectId, shop.branchId, { protected: false });
-    world.state.update('branches', template.id, { is_default: 0 });
+    world.metadata.update('branches', template.id, { is_default: 0 });
     const writerId = shop.writerIds()[0]!;
 
     deletedBranches.delete(projectId, shop.branchId);
@@ -327,6 +327,6 @@ test('shards are protected, deleted, recovered and purged together with their br
     else deletedProjects.remove(projectId);
     await operations.idle();
     assert.deepEqual([world.storage.timelines.size, world.computes.specs.size], [1, 0]);
-    assert.deepEqual([layoutsOf(world.state, template.timeline_id), world.state.all(ENDPOINTS)], [[], []]);
+    assert.deepEqual([layoutsOf(world.metadata, template.timeline_id), world.metadata.all(ENDPOINTS)], [[], []]);
   }
 });

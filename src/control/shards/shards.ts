@@ -65,7 +65,7 @@ export class Shards {
     await forEachLimited(layout.shards, CLEANUP_CONCURRENCY, (shard) =>
       withAwakeShard(
         this.#parts,
-        branchOfShard(this.#parts.context.state, home, shard),
+        branchOfShard(this.#parts.context.metadata, home, shard),
         async ({ branch, endpointId }) => {
           if (await this.monitor.clean(home, branch, endpointId)) return;
           throw new StrataError('unavailable', `shard ${shard.name} stopped during its cleanup: try again`);
@@ -77,7 +77,7 @@ export class Shards {
   /** Gives the branch's shards the matching endpoints, after one of its endpoints was created or deleted. */
   async matchEndpoints(home: BranchRow): Promise<void> {
     const { context, branches, endpoints } = this.#parts;
-    if (currentLayout(context.state, home) === undefined) return;
+    if (currentLayout(context.metadata, home) === undefined) return;
     endpoints.shards.createMissing(home);
     for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
     // If a shard operation is running, it updates the computes itself when it ends.
@@ -90,10 +90,10 @@ export class Shards {
   /** Implements `HoldShards` for backups: runs `work` while the branch's layout and two-phase commits are paused. */
   async holding<T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>): Promise<T> {
     const { context, branches } = this.#parts;
-    const home = branchesWithLayouts(context.state).find(({ timeline_id: id }) => id === homeTimelineId);
+    const home = branchesWithLayouts(context.metadata).find(({ timeline_id: id }) => id === homeTimelineId);
     if (home === undefined) throw new StrataError('not-found', `no sharded branch has timeline ${homeTimelineId}`);
     return branches.shardCuts.holding([home], () =>
-      work(servingShards(context.state, home).map((shard) => shard.timeline_id)),
+      work(servingShards(context.metadata, home).map((shard) => shard.timeline_id)),
     );
   }
 

@@ -58,7 +58,7 @@ export async function splitShard(
   const shard = layout.shards[index]!;
   rejectUnsplittable(sharded, shard);
   const middle = Math.floor((shard.first + shard.end) / 2);
-  return withAwakeShard(parts, branchOfShard(parts.context.state, home, shard), async (source) => {
+  return withAwakeShard(parts, branchOfShard(parts.context.metadata, home, shard), async (source) => {
     await assign(parts, source.endpointId);
     const split = { ...sharded, index, middle, source };
     let added: BranchRow | undefined;
@@ -66,7 +66,7 @@ export async function splitShard(
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, split, row));
       // Discard the new shard once it has a timeline: its branch point is stale as soon as the buckets reopen.
-      if ('blockers' in result && parts.context.state.byId('branches', row.id)?.state !== 'init') {
+      if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {
         added = undefined;
         discard(parts, row);
       }
@@ -94,18 +94,18 @@ function rejectUnsplittable({ home, layout }: ShardedBranch, { name, first, end 
 
 /** Inserts the new shard's metadata rows before writes are paused. The branch point is set during the pause. */
 function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout, source }: Split): BranchRow {
-  const { state, now } = context;
-  return state.transaction(() => {
+  const { metadata, now } = context;
+  return metadata.transaction(() => {
     const row = newBranchRow({
       ...shardColumns(home, newBranchId(), `s${layout.nextNumber}`),
       ancestor_timeline_id: source.branch.timeline_id,
       ancestor_lsn: 0,
       pg_version: home.pg_version,
       parent_id: source.branch.id,
-      catalog_is_seen: state.byId('branches', source.branch.id)!.catalog_is_seen,
+      catalog_is_seen: metadata.byId('branches', source.branch.id)!.catalog_is_seen,
       created_at: now(),
     });
-    state.insert('branches', row);
+    metadata.insert('branches', row);
     catalog.copy(source.branch.id, row.id, true);
     endpoints.shards.createMissing(home, [row]);
     return row;
@@ -114,7 +114,7 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
 
 /** Makes one attempt to move the buckets to the new shard. Writes to those buckets are blocked while this runs. */
 async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): Promise<Switched | Blocked> {
-  const { state, storage, computeShards, now } = parts.context;
+  const { metadata, storage, computeShards, now } = parts.context;
   const { home, layout, source, middle: first } = split;
   const drain = (allowsReads: boolean) =>
     computeShards.drain(source.endpointId, layout.version, { first, allowsReads, timeoutMs: DRAIN_TIMEOUT_MS });
@@ -122,19 +122,19 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   const writers = await drain(true);
   if (writers.length > 0) return { blockers: writers };
   const ancestor = { timelineId: source.branch.timeline_id, lsn: await storage.headLsn(source.branch.timeline_id) };
-  const { tenant_id: tenantId } = state.byId('projects', home.project_id)!;
+  const { tenant_id: tenantId } = metadata.byId('projects', home.project_id)!;
   await storage.createTimeline({ tenantId, timelineId: added.timeline_id, pgVersion: added.pg_version, ancestor });
-  state.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
+  metadata.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
   const switchTo = async (target: AwakeShard): Promise<Switched | Blocked> => {
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
     const readers = await drain(false);
     if (readers.length > 0) return { blockers: readers };
-    state.transaction(() => {
+    metadata.transaction(() => {
       rejectReplaced(parts, home);
       source.rejectRestarted();
       const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1 };
-      insertLayout(state, nextLayout(layout, now(), change));
-      updateShardsOf(state, home.id);
+      insertLayout(metadata, nextLayout(layout, now(), change));
+      updateShardsOf(metadata, home.id);
     });
     return { pauseMs: (await announce(parts, home, target.endpointId)) - pausedAtMs };
   };
@@ -163,8 +163,8 @@ function shardsAfter({ layout, index, middle }: Split, added: BranchRow): Shard[
 /**
  * Removes the new shard unless a layout includes it: a commit that reported an error may still have stored the layout.
  */
-function discard({ context: { state }, branches }: ShardParts, { id }: BranchRow): void {
-  const row = state.byId('branches', id);
-  if (row !== undefined && isShard(row) && !isInLayout(state, row))
+function discard({ context: { metadata }, branches }: ShardParts, { id }: BranchRow): void {
+  const row = metadata.byId('branches', id);
+  if (row !== undefined && isShard(row) && !isInLayout(metadata, row))
     branches.remove(row, ', the shard of a failed split,');
 }

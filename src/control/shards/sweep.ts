@@ -7,12 +7,12 @@ import type { ShardParts } from './shard-parts.ts';
 
 export function sweepShards(parts: ShardParts): void {
   const { context, branches, endpoints } = parts;
-  const { state } = context;
-  for (const home of branchesWithLayouts(state)) removeOldLayouts(parts, home);
-  for (const shard of state.all(db.selectFrom('branches').selectAll().where(IS_SHARD))) {
-    const home = homeOf(state, shard);
+  const { metadata } = context;
+  for (const home of branchesWithLayouts(metadata)) removeOldLayouts(parts, home);
+  for (const shard of metadata.all(db.selectFrom('branches').selectAll().where(IS_SHARD))) {
+    const home = homeOf(metadata, shard);
     if (home !== undefined && branches.shardLanes.hasOperation(home.id)) continue;
-    if (home === undefined || isRemoved(home) || !isInLayout(state, shard)) {
+    if (home === undefined || isRemoved(home) || !isInLayout(metadata, shard)) {
       branches.remove(shard, ', an unused shard,');
     } else if (shard.deleted_at !== null && home.deleted_at === null) {
       // Remove the endpoints that remain if the platform stopped at the end of an undo.
@@ -21,12 +21,12 @@ export function sweepShards(parts: ShardParts): void {
   }
 }
 
-function removeOldLayouts({ context: { state, now } }: ShardParts, home: BranchRow): void {
-  const horizonUs = now() * 1000 - state.byId('projects', home.project_id)!.history_retention_seconds * 1e6;
-  const layouts = layoutsOf(state, home.timeline_id);
+function removeOldLayouts({ context: { metadata, now } }: ShardParts, home: BranchRow): void {
+  const horizonUs = now() * 1000 - metadata.byId('projects', home.project_id)!.history_retention_seconds * 1e6;
+  const layouts = layoutsOf(metadata, home.timeline_id);
   const oldestNeeded = layouts.find(({ sinceUs }) => sinceUs <= horizonUs);
   if (oldestNeeded === undefined || oldestNeeded === layouts.at(-1)) return;
-  state.run(
+  metadata.run(
     db
       .deleteFrom('shard_layouts')
       .where('timeline_id', '=', home.timeline_id)

@@ -43,7 +43,7 @@ export async function undoShard(
       'undo the others, and then run "strata shards remove"';
     throw new StrataError('bad-request', message);
   }
-  const branchAt = (at: number) => branchOfShard(parts.context.state, home, layout.shards[at]!);
+  const branchAt = (at: number) => branchOfShard(parts.context.metadata, home, layout.shards[at]!);
   return withAwakeShard(parts, branchAt(index), (source) =>
     withAwakeShard(parts, branchAt(index - 1), async (target) => {
       const move = { ...sharded, index, source, target };
@@ -112,7 +112,7 @@ async function catchUp(parts: ShardParts, move: Move, token: string): Promise<vo
 /** Makes one attempt to move the buckets to the target. Writes to the source are blocked while this runs. */
 async function moveBuckets(parts: ShardParts, move: Move, token: string): Promise<Switched | Blocked> {
   const { context, endpoints } = parts;
-  const { state, storage, computeShards, now } = context;
+  const { metadata, storage, computeShards, now } = context;
   const { home, layout, index, source, target } = move;
   const { first, end } = layout.shards[index]!;
   const drain = (allowsReads: boolean) =>
@@ -132,11 +132,11 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   // has them.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
   await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
-  state.transaction(() => {
+  metadata.transaction(() => {
     rejectInterrupted(parts, move);
     const shards = layout.shards.toSpliced(index - 1, 2, { ...layout.shards[index - 1]!, end });
-    insertLayout(state, nextLayout(layout, now(), { shards, sinceUs }));
-    state.update('branches', source.branch.id, { deleted_at: now() });
+    insertLayout(metadata, nextLayout(layout, now(), { shards, sinceUs }));
+    metadata.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
   // Give the removed shard the new layout too. It then rejects the routers that still use it, which tells them that the

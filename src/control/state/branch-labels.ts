@@ -1,7 +1,7 @@
 /** The labels that users see instead of the names of internal branches. */
 import type { BranchKind } from '../../api/v2/storage.ts';
 import { homeOf, isShard, shardNameOf } from './shard-layouts.ts';
-import { type BranchRow, MERGE_BASE, PAST_BRANCH, type State } from './state.ts';
+import { type BranchRow, MERGE_BASE, PAST_BRANCH, type Metadata } from './state.ts';
 
 export function kindOf({ kept_for: keptFor }: BranchRow): BranchKind {
   if (keptFor === null) return 'branch';
@@ -10,14 +10,14 @@ export function kindOf({ kept_for: keptFor }: BranchRow): BranchKind {
   return keptFor.startsWith('snap-') ? 'snapshot' : 'temporary';
 }
 
-export function labelOf(state: State, branch: BranchRow): string {
+export function labelOf(metadata: Metadata, branch: BranchRow): string {
   if (kindOf(branch) === 'snapshot') return `snapshot ${branch.name}`;
   if (isShard(branch)) {
-    const home = homeOf(state, branch);
-    return `shard ${shardNameOf(branch)} of ${home === undefined ? 'a removed branch' : labelOf(state, home)}`;
+    const home = homeOf(metadata, branch);
+    return `shard ${shardNameOf(branch)} of ${home === undefined ? 'a removed branch' : labelOf(metadata, home)}`;
   }
   if (branch.kept_for !== PAST_BRANCH) return branch.name;
-  const parent = state.byId('branches', branch.parent_id);
-  const source = parent === undefined ? 'a removed branch' : labelOf(state, parent);
+  const parent = metadata.byId('branches', branch.parent_id);
+  const source = parent === undefined ? 'a removed branch' : labelOf(metadata, parent);
   return `temporary copy of ${source} (point-in-time read, diff or merge)`;
 }

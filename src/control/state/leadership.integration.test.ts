@@ -10,7 +10,7 @@ import { CommitCount } from './commit-count.ts';
 import { awaitVacancy, sendHeartbeat } from './leadership.ts';
 import { PostgresDatabase } from './postgres-database.ts';
 import { Settings } from './settings.ts';
-import { State } from './state.ts';
+import { Metadata } from './state.ts';
 
 const server = new VanillaPostgres(17);
 const directory = mkdtempSync(join(tmpdir(), 'strata-leadership-'));
@@ -24,9 +24,9 @@ const standBy = (signal: AbortSignal, platform?: string) =>
 
 function lead() {
   const database = new PostgresDatabase({ parameters: locate().parameters, onLost: () => {} });
-  const state = new State(database, join(directory, 'state.db'));
+  const metadata = new Metadata(database, join(directory, 'state.db'));
   database.updateHolder({ platform: 'ours' });
-  return { state, settings: new Settings(state), [Symbol.dispose]: () => state.close() };
+  return { metadata, settings: new Settings(metadata), [Symbol.dispose]: () => metadata.close() };
 }
 
 before(async () => {
@@ -42,7 +42,7 @@ test('a standby waits while the leader sends heartbeats, and a deposed leader ca
   using leader = lead();
   const vacancy = standBy(signal).then(() => 'vacant');
   for (let seenCount = 0; seenCount < 20;) {
-    if (sendHeartbeat(leader.state, locate())) seenCount++;
+    if (sendHeartbeat(leader.metadata, locate())) seenCount++;
     assert.equal(await Promise.race([vacancy, sleep(100, 'led')]), 'led');
   }
   await vacancy;

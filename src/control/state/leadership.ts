@@ -15,7 +15,7 @@ import { openSession } from '../../pg-tools/source/source-session.ts';
 import { CommitCount } from './commit-count.ts';
 import { queryBuilder } from './query.ts';
 import { STATE_LOCK } from './state-database.ts';
-import type { State } from './state.ts';
+import type { Metadata } from './state.ts';
 
 /** A metadata database in Postgres. */
 export interface PostgresLocation {
@@ -103,9 +103,9 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
 const catalog = queryBuilder<{ pg_stat_activity: { application_name: string } }>();
 
 /** Sends the leader's heartbeat. Returns true if a standby is watching. */
-export function sendHeartbeat(state: State, { platform }: PostgresLocation): boolean {
+export function sendHeartbeat(metadata: Metadata, { platform }: PostgresLocation): boolean {
   const sessions = catalog.selectFrom('pg_stat_activity').select('application_name');
-  return state.has(sessions.where('application_name', '=', standbyName(platform)));
+  return metadata.has(sessions.where('application_name', '=', standbyName(platform)));
 }
 
 /**

@@ -13,7 +13,7 @@ import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../../test/open-state.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { MIGRATIONS } from './migrations.ts';
-import { State } from './state.ts';
+import { Metadata } from './state.ts';
 
 /** The first schema version that was supported in Postgres. */
 const FIRST_VERSION = 26;
@@ -39,7 +39,7 @@ after(async () => {
 
 function open(schema: string, onLost?: (reason: string) => void, socketDir = server.socketDir) {
   const database = openPostgres(urlOf(socketDir), schema, onLost);
-  return { database, state: new State(database, join(folder, schema)) };
+  return { database, metadata: new Metadata(database, join(folder, schema)) };
 }
 
 /** Returns the columns, constraints and indexes of a schema, as Postgres describes them. */
@@ -54,7 +54,7 @@ async function definitionsOf(schema: string): Promise<unknown[]> {
 
 test('the metadata schema has the same tables, columns and constraints in Postgres and SQLite', async () => {
   const schema = schemas.pop()!;
-  open(schema).state.close();
+  open(schema).metadata.close();
   const sqlite = new DatabaseSync(':memory:');
   for (const migration of MIGRATIONS) sqlite.exec(migration);
   const columnsOf = `SELECT t.name || '.' || c.name AS name, CASE c.type WHEN 'TEXT' THEN 'text' WHEN 'INTEGER' THEN 'bigint' WHEN 'REAL' THEN 'double precision' ELSE 'bytea' END AS type,
@@ -91,14 +91,14 @@ test('the metadata schema has the same tables, columns and constraints in Postgr
 
 test('an old metadata schema is copied and then migrated to match a new one', async () => {
   const [earlier, fresh] = [schemas.pop()!, schemas.pop()!];
-  open(fresh).state.close();
+  open(fresh).metadata.close();
   const more =
     'ALTER TABLE settings ADD COLUMN size REAL; CREATE TABLE notes (id INTEGER PRIMARY KEY AUTOINCREMENT, text TEXT NOT NULL) STRICT;';
   const first = openPostgres(urlOf(server.socketDir), earlier);
   first.migrate(MIGRATIONS.slice(0, FIRST_VERSION));
   first.run("INSERT INTO settings VALUES ('kept', 'yes')", []);
   first.close();
-  const { database, state } = open(earlier);
+  const { database, metadata } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
   // Copy once before the migration, so that the second copy reuses statements that were prepared for the old schema.
   database.copyTo(join(folder, 'copy'), MIGRATIONS);
@@ -111,46 +111,46 @@ test('an old metadata schema is copied and then migrated to match a new one', as
   assert.deepEqual({ ...copy.prepare('SELECT * FROM settings').get() }, { name: 'kept', value: 'yes', size: null });
   assert.deepEqual({ ...copy.prepare('PRAGMA user_version').get() }, { user_version: MIGRATIONS.length + 1 });
   copy.close();
-  state.close();
+  metadata.close();
 });
 
 test('values round-trip through Postgres with the same types as in SQLite', () => {
-  const ask = (state: State) => {
-    state.run(rawSql('INSERT INTO settings (name, value) VALUES (?2, ?1)', 'it’s ?', 'a'));
+  const ask = (metadata: Metadata) => {
+    metadata.run(rawSql('INSERT INTO settings (name, value) VALUES (?2, ?1)', 'it’s ?', 'a'));
     return [
-      state.get(rawSql("SELECT name, value FROM settings WHERE value = ? AND name <> '?'", 'it’s ?')),
-      state.get(
+      metadata.get(rawSql("SELECT name, value FROM settings WHERE value = ? AND name <> '?'", 'it’s ?')),
+      metadata.get(
         rawSql(
           "SELECT count(*) AS count, sum(1) AS sum, 0.5 AS half, min(name) = 'a' AS is_a, NULL AS empty FROM settings",
         ),
       ),
-      state.get(rawSql('SELECT 1 FROM settings WHERE name = ?', 'b')),
-      state.run(rawSql("UPDATE settings SET value = 'b' WHERE name = 'a'")),
+      metadata.get(rawSql('SELECT 1 FROM settings WHERE name = ?', 'b')),
+      metadata.run(rawSql("UPDATE settings SET value = 'b' WHERE name = 'a'")),
     ];
   };
-  const { state } = open(schemas.pop()!);
-  const other = State.open(join(folder, 'values'));
+  const { metadata } = open(schemas.pop()!);
+  const other = Metadata.open(join(folder, 'values'));
   assert.deepEqual(
-    ask(state),
+    ask(metadata),
     ask(other).map((row) => (typeof row === 'object' ? { ...row } : row)),
   );
-  assert.throws(() => state.run(rawSql('INSERT INTO settings (name, value) VALUES (?, ?)', 'zero', 'a\0b')), {
+  assert.throws(() => metadata.run(rawSql('INSERT INTO settings (name, value) VALUES (?, ?)', 'zero', 'a\0b')), {
     code: 'bad-request',
   });
-  state.close();
+  metadata.close();
   other.close();
 });
 
 test('a second platform cannot open the metadata database, and the error names the first', () => {
   const schema = schemas.pop()!;
-  const { state } = open(schema);
+  const { metadata } = open(schema);
   assert.throws(() => open(schema), {
     code: 'conflict',
     message: new RegExp(`process ${process.pid}\\) since 2`),
   });
-  state.run(rawSql("INSERT INTO settings (name, value) VALUES ('a', 'b')"));
-  state.close();
-  open(schema).state.close();
+  metadata.run(rawSql("INSERT INTO settings (name, value) VALUES ('a', 'b')"));
+  metadata.close();
+  open(schema).metadata.close();
 });
 
 test('a session lost at any moment is replaced, and each transaction commits exactly once', async () => {
@@ -159,15 +159,15 @@ test('a session lost at any moment is replaced, and each transaction commits exa
     workerData: { folder, target: server.socketDir, moment } satisfies Relay,
   });
   await once(relay, 'message');
-  const { state } = open(schemas.pop()!, undefined, folder);
-  state.run(rawSql("INSERT INTO settings (name, value) VALUES ('count', '0'), ('mark', '')"));
+  const { metadata } = open(schemas.pop()!, undefined, folder);
+  metadata.run(rawSql("INSERT INTO settings (name, value) VALUES ('count', '0'), ('mark', '')"));
   const add = (): void => {
     const next = `UPDATE settings SET value = CAST(CAST(value AS INTEGER) + 1 AS TEXT) WHERE name = 'count'`;
-    state.transaction(() => {
-      state.run(rawSql(next));
-      state.run(rawSql("UPDATE settings SET value = ? WHERE name = 'mark'", MARK));
+    metadata.transaction(() => {
+      metadata.run(rawSql(next));
+      metadata.run(rawSql("UPDATE settings SET value = ? WHERE name = 'mark'", MARK));
     });
-    state.run(rawSql(next));
+    metadata.run(rawSql(next));
   };
   let added = 0;
   for (const at of Object.values(MOMENTS)) {
@@ -175,37 +175,39 @@ test('a session lost at any moment is replaced, and each transaction commits exa
     add();
     added += 2;
     assert.equal(Atomics.load(moment, 0), MOMENTS.none, 'it came to the moment');
-    assert.deepEqual(state.get(rawSql("SELECT value FROM settings WHERE name = 'count'")), { value: String(added) });
+    assert.deepEqual(metadata.get(rawSql("SELECT value FROM settings WHERE name = 'count'")), { value: String(added) });
   }
   await server.stop('immediate');
   await server.start();
   admin = await server.connect();
   add();
-  assert.deepEqual(state.get(rawSql("SELECT value FROM settings WHERE name = 'count'")), { value: String(added + 2) });
-  state.close();
+  assert.deepEqual(metadata.get(rawSql("SELECT value FROM settings WHERE name = 'count'")), {
+    value: String(added + 2),
+  });
+  metadata.close();
   await relay.terminate();
 });
 
 test('a platform that lost the metadata database to another is notified and stops writing', async () => {
   const schema = schemas.pop()!;
   const lost = Promise.withResolvers<string>();
-  const { state } = open(schema, lost.resolve);
-  state.run(rawSql("INSERT INTO settings (name, value) VALUES ('a', 'b')"));
+  const { metadata } = open(schema, lost.resolve);
+  metadata.run(rawSql("INSERT INTO settings (name, value) VALUES ('a', 'b')"));
   // Simulate another platform that used the database while this one was disconnected.
   await admin.query(`UPDATE ${schema}.state_holder SET session = 'of another'`);
   await admin.query(
     `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'`,
   );
   assert.match(await lost.promise, /another platform used the database/);
-  assert.throws(() => state.run(rawSql('DELETE FROM settings')), { code: 'unavailable' });
-  state.close();
+  assert.throws(() => metadata.run(rawSql('DELETE FROM settings')), { code: 'unavailable' });
+  metadata.close();
   const { rows } = await admin.query(`SELECT name FROM ${schema}.settings`);
   assert.deepEqual(rows, [{ name: 'a' }]);
 });
 
 test('a late notification for an earlier response does not misalign later responses', (context) => {
-  const { database, state } = open(schemas.pop()!);
-  context.after(() => state.close());
+  const { database, metadata } = open(schemas.pop()!);
+  context.after(() => metadata.close());
   context.mock.method(Atomics, 'wait').mock.mockImplementationOnce(() => 'ok' as const);
   assert.deepEqual(database.all('SELECT 1 AS n FROM pg_sleep(0.05)', []), [{ n: 1 }]);
   assert.deepEqual(database.all('SELECT 2 AS n', []), [{ n: 2 }]);

@@ -9,7 +9,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
 import { compile, queryBuilder } from './query.ts';
 import { copyDatabase } from './sqlite-database.ts';
-import type { Parameters, StateDatabase } from './state-database.ts';
+import type { Parameters, MetadataDatabase } from './state-database.ts';
 import { emptyDatabase, schemaOf, toPostgres } from './postgres-schema.ts';
 import type { Answer, Holder, Request, ThreadData } from './postgres-state-thread.ts';
 
@@ -41,7 +41,7 @@ interface Identity {
 
 const db = queryBuilder<{ state_holder: Holder }>();
 
-export class PostgresDatabase implements StateDatabase {
+export class PostgresDatabase implements MetadataDatabase {
   readonly name: string;
   readonly #worker: Worker;
   readonly #onLost: (reason: string) => void;

@@ -121,9 +121,9 @@ const types = {
 const SESSION = randomUUID();
 
 /** Thrown when this platform has permanently lost the metadata database. */
-class StateLost extends Error {}
+class MetadataLost extends Error {}
 
-class StateSession {
+class MetadataSession {
   readonly #parameters: ConnectionParameters;
   readonly #onEnd: () => void;
   #client: Client | undefined;
@@ -195,7 +195,7 @@ class StateSession {
       const holder = rows[0] ?? { schema_version: 0, platform: '', is_in_use: 0, commits: 0 };
       const [stranger] = holder.schema_version > 0 ? [] : (await client.query<{ name: string }>(FOREIGN_RELATION)).rows;
       if (stranger !== undefined) {
-        throw new StateLost(
+        throw new MetadataLost(
           `the schema must be empty, but contains ${stranger.name}: create a separate database for the metadata, ` +
             'or create a schema and select it with ?options=-csearch_path%3DNAME',
         );
@@ -324,9 +324,9 @@ class StateSession {
         return client;
       } catch (error) {
         if (client !== undefined) connectionOf(client).stream.destroy();
-        if (error instanceof StateLost) throw error;
+        if (error instanceof MetadataLost) throw error;
         const reason = error instanceof Error ? error.message : String(error);
-        if (performance.now() > deadline) throw new StateLost(`the server is unreachable: ${reason}`);
+        if (performance.now() > deadline) throw new MetadataLost(`the server is unreachable: ${reason}`);
       }
       await sleep(RETRY_MS);
     }
@@ -337,16 +337,16 @@ class StateSession {
    * has ended.
    */
   async #resume(client: Client): Promise<void> {
-    if (!this.#isTaken) throw new StateLost('the connection was lost during startup: start the platform again');
+    if (!this.#isTaken) throw new MetadataLost('the connection was lost during startup: start the platform again');
     const { rows } = await client.query({ text: 'SELECT session, commits FROM state_holder', types });
     const [row] = rows as { session: string; commits: number }[];
     if (row?.session !== SESSION)
-      throw new StateLost('another platform used the database while the connection was lost');
+      throw new MetadataLost('another platform used the database while the connection was lost');
     this.#storedCount = row.commits;
     this.#hasBegun = false;
     if (this.#isCommitting && row.commits === this.#commitCount + 1) return;
     if (row.commits !== this.#commitCount) {
-      throw new StateLost(
+      throw new MetadataLost(
         `the database has only ${row.commits} of ${this.#commitCount} commits: ` +
           'it was restored to an earlier point in time',
       );
@@ -355,7 +355,7 @@ class StateSession {
     await this.#begin(client);
     for (const { statement, answer } of this.#done) {
       if (textOf(await this.#ask(client, statement)) === textOf(answer)) continue;
-      throw new StateLost('the connection was lost during a transaction that could not be replayed');
+      throw new MetadataLost('the connection was lost during a transaction that could not be replayed');
     }
   }
 
@@ -387,7 +387,7 @@ class StateSession {
       const ours = `SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND pid = $1
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`;
       if (this.#processId !== 0) await client.query(ours, [this.#processId]);
-      if (performance.now() > deadline) throw new StateLost(await readHolder(client));
+      if (performance.now() > deadline) throw new MetadataLost(await readHolder(client));
       await sleep(RETRY_MS);
     }
   }
@@ -445,10 +445,10 @@ function textOf({ rows, count }: Answer): string {
 }
 
 const { port, answered, parameters, commitCountPath } = workerData as ThreadData;
-let lost: StateLost | undefined;
+let lost: MetadataLost | undefined;
 let turn: Promise<unknown> = Promise.resolve();
 const remembered = commitCountPath === undefined ? undefined : new CommitCount(commitCountPath);
-const session = new StateSession(parameters, remembered, () => (turn = turn.then(() => settle({ kind: 'keep' }))));
+const session = new MetadataSession(parameters, remembered, () => (turn = turn.then(() => settle({ kind: 'keep' }))));
 
 port.on('message', (request: Request) => {
   turn = turn.then(async () => {
@@ -465,9 +465,9 @@ async function settle(request: Request): Promise<Answer> {
   } catch (error) {
     const message = error instanceof Error ? error.message : String(error);
     if (request.kind === 'open' || request.kind === 'take') {
-      return { ...NOTHING, error: { message, code: error instanceof StateLost ? 'conflict' : 'unavailable' } };
+      return { ...NOTHING, error: { message, code: error instanceof MetadataLost ? 'conflict' : 'unavailable' } };
     }
-    if (error instanceof StateLost) {
+    if (error instanceof MetadataLost) {
       if (lost === undefined) parentPort!.postMessage(message);
       lost = error;
       return { ...NOTHING, error: { message, code: 'unavailable' } };

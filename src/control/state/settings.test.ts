@@ -3,15 +3,15 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, test } from 'node:test';
-import { openState } from '../../../test/open-state.ts';
+import { openMetadata } from '../../../test/open-state.ts';
 import { GenerationsClient } from '../../api/generations.ts';
 import { serveRpc } from '../../base/net/rpc.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { generationMethods, Settings } from './settings.ts';
-import { type State, STATE_FILE_NAME } from './state.ts';
+import { type Metadata, STATE_FILE_NAME } from './state.ts';
 
 let directory: string;
-let state: State;
+let metadata: Metadata;
 let settings: Settings;
 
 beforeEach(() => {
@@ -20,17 +20,17 @@ beforeEach(() => {
 });
 
 afterEach(() => {
-  state.close();
+  metadata.close();
   rmSync(directory, { recursive: true, force: true });
 });
 
 function open(): void {
-  state = openState(join(directory, STATE_FILE_NAME));
-  settings = new Settings(state);
+  metadata = openMetadata(join(directory, STATE_FILE_NAME));
+  settings = new Settings(metadata);
 }
 
 function restart(): void {
-  state.close();
+  metadata.close();
   open();
 }
 

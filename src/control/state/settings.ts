@@ -9,7 +9,7 @@ import { StrataError } from '../../base/errors.ts';
 import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import { IS_STORED } from './conditions.ts';
 import { db } from './query.ts';
-import type { State } from './state.ts';
+import type { Metadata } from './state.ts';
 
 type Configuration = SafekeeperSet['configuration'];
 
@@ -29,25 +29,25 @@ export type SettingName =
   | 'rights-revision';
 
 export class Settings implements Generations {
-  readonly #state: State;
+  readonly #metadata: Metadata;
   readonly #safekeepersName: SettingName;
 
   /**
    * `safekeeperGroup` selects the group whose safekeeper configuration is read and stored. Only a cluster has more than
    * one group.
    */
-  constructor(state: State, safekeeperGroup = 1) {
-    this.#state = state;
+  constructor(metadata: Metadata, safekeeperGroup = 1) {
+    this.#metadata = metadata;
     this.#safekeepersName = safekeeperGroup === 1 ? 'safekeepers' : `safekeepers-${safekeeperGroup}`;
   }
 
   get(name: SettingName): string | undefined {
-    return this.#state.get(db.selectFrom('settings').select('value').where('name', '=', name))?.value;
+    return this.#metadata.get(db.selectFrom('settings').select('value').where('name', '=', name))?.value;
   }
 
   /** Stores a setting. The write is durable when this returns. */
   set(name: SettingName, value: string): void {
-    this.#state.run(
+    this.#metadata.run(
       db
         .insertInto('settings')
         .values({ name, value })
@@ -67,7 +67,7 @@ export class Settings implements Generations {
         `cannot issue a generation above ${above}: expected an integer from 0 to ${GENERATION_MAX - 1}`,
       );
     }
-    return this.#state.transaction(() => {
+    return this.#metadata.transaction(() => {
       const generation = Math.max(this.#generation(), above) + 1;
       this.set('pageserver-generation', String(generation));
       return generation;
@@ -81,7 +81,7 @@ export class Settings implements Generations {
   /** The timelines that storage must have, in all projects: those of branches in use and of their ancestors. */
   get timelineIds(): readonly string[] {
     const branches = db.selectFrom('branches').select('timeline_id').where(IS_STORED);
-    return this.#state.all(branches).map((row) => row.timeline_id);
+    return this.#metadata.all(branches).map((row) => row.timeline_id);
   }
 
   /** The newest configuration of the safekeepers; undefined before the first start. */
@@ -95,7 +95,7 @@ export class Settings implements Generations {
    * none. This compare-and-swap gives each version exactly one configuration.
    */
   replaceSafekeepers(expectedVersion: number, next: Configuration): boolean {
-    return this.#state.transaction(() => {
+    return this.#metadata.transaction(() => {
       if ((this.safekeepers?.version ?? 0) !== expectedVersion) return false;
       this.set(this.#safekeepersName, JSON.stringify(next));
       this.useSafekeeperIds([...next.members, ...(next.newMembers ?? [])]);
@@ -135,8 +135,8 @@ export function generationMethods(generations: Generations): Record<string, RpcM
  * Returns why a feature that needs this cluster version cannot be used yet. Undefined if it can, which is always so on
  * a single machine.
  */
-export function clusterVersionObstacle(state: State, needed: number): string | undefined {
-  const version = Number(new Settings(state).get('cluster-version') ?? needed);
+export function clusterVersionObstacle(metadata: Metadata, needed: number): string | undefined {
+  const version = Number(new Settings(metadata).get('cluster-version') ?? needed);
   if (version >= needed) return undefined;
   return `the cluster has version ${version}: upgrade all nodes, and run "strata cluster finalize"`;
 }

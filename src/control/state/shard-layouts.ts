@@ -8,7 +8,7 @@
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
-import { type BranchRow, type Row, SHARD_OF, type State } from './state.ts';
+import { type BranchRow, type Row, SHARD_OF, type Metadata } from './state.ts';
 
 export const HOME_SHARD = 's1';
 
@@ -43,34 +43,34 @@ const keptFor = prepared((holder: Parameter<string>) =>
 );
 
 /** Returns the timeline's newest layout, which has no shards if the branch is no longer sharded. */
-export function lastLayout(state: State, timelineId: string): Layout | undefined {
-  const row = state.get(lastOfTimeline(timelineId));
+export function lastLayout(metadata: Metadata, timelineId: string): Layout | undefined {
+  const row = metadata.get(lastOfTimeline(timelineId));
   return row && toLayout(row);
 }
 
 /** Returns the branch's current layout, or undefined if it is not sharded. */
-export function currentLayout(state: State, home: BranchRow): Layout | undefined {
-  const layout = lastLayout(state, home.timeline_id);
+export function currentLayout(metadata: Metadata, home: BranchRow): Layout | undefined {
+  const layout = lastLayout(metadata, home.timeline_id);
   return layout?.shards.length === 0 ? undefined : layout;
 }
 
 /** Returns all retained layouts of the timeline, newest first. */
-export function layoutsOf(state: State, timelineId: string): Layout[] {
-  return state.all(allOfTimeline(timelineId)).map(toLayout);
+export function layoutsOf(metadata: Metadata, timelineId: string): Layout[] {
+  return metadata.all(allOfTimeline(timelineId)).map(toLayout);
 }
 
 /**
  * Returns the layout at a time, or undefined before the first `strata shards init`. Throws `history-gone` if that
  * layout was removed.
  */
-export function layoutAt(state: State, timelineId: string, timeUs: number): Layout | undefined {
-  let layouts = layoutsOf(state, timelineId);
+export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number): Layout | undefined {
+  let layouts = layoutsOf(metadata, timelineId);
   if (layouts.length === 0) return undefined;
   for (let oldest = layouts.at(-1); oldest !== undefined; oldest = layouts.at(-1)) {
     const found = layouts.find(({ sinceUs }) => sinceUs <= timeUs);
     if (found !== undefined) return found;
     if (oldest.sourceTimelineId === null && oldest.version === 1) return undefined;
-    layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(state, oldest.sourceTimelineId);
+    layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(metadata, oldest.sourceTimelineId);
   }
   throw shardsGone(timeUs);
 }
@@ -80,8 +80,8 @@ export function shardsGone(timeUs: number): StrataError {
   return new StrataError('history-gone', `the shards of ${time} are no longer kept: specify a later time`);
 }
 
-export function insertLayout(state: State, layout: Layout): void {
-  state.insert('shard_layouts', {
+export function insertLayout(metadata: Metadata, layout: Layout): void {
+  metadata.insert('shard_layouts', {
     timeline_id: layout.timelineId,
     version: layout.version,
     since_us: layout.sinceUs,
@@ -100,8 +100,8 @@ export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout
 }
 
 /** The branches that have layouts, including snapshots and deleted branches. */
-export function branchesWithLayouts(state: State, projectId?: string): BranchRow[] {
-  return state.all(
+export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
+  return metadata.all(
     db
       .selectFrom('branches')
       .selectAll()
@@ -116,30 +116,30 @@ export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): bool
 }
 
 /** Returns a shard's home branch. A branch that is not a shard is its own home. */
-export function homeOf(state: State, branch: BranchRow): BranchRow | undefined {
-  return isShard(branch) ? state.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
+export function homeOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
+  return isShard(branch) ? metadata.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
 }
 
 /** Returns true if any retained layout includes the shard. */
-export function isInLayout(state: State, shard: BranchRow): boolean {
-  const layouts = layoutsOf(state, shard.kept_for!.slice(SHARD_OF.length));
+export function isInLayout(metadata: Metadata, shard: BranchRow): boolean {
+  const layouts = layoutsOf(metadata, shard.kept_for!.slice(SHARD_OF.length));
   return layouts.some(({ shards }) => shards.some(({ branchId }) => branchId === shard.id));
 }
 
-export function branchOfShard(state: State, home: BranchRow, { branchId }: Shard): BranchRow {
-  return branchId === null ? home : state.byId('branches', branchId)!;
+export function branchOfShard(metadata: Metadata, home: BranchRow, { branchId }: Shard): BranchRow {
+  return branchId === null ? home : metadata.byId('branches', branchId)!;
 }
 
 /** The branches of the current layout, without the home branch. */
-export function servingShards(state: State, home: BranchRow): BranchRow[] {
-  return (currentLayout(state, home)?.shards.slice(1) ?? []).flatMap(
-    ({ branchId }) => state.byId('branches', branchId) ?? [],
+export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] {
+  return (currentLayout(metadata, home)?.shards.slice(1) ?? []).flatMap(
+    ({ branchId }) => metadata.byId('branches', branchId) ?? [],
   );
 }
 
 /** Returns all shard branches of the timeline, including those of earlier layouts and one that a split is creating. */
-export function retainedShards(state: State, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
-  return state.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
+export function retainedShards(metadata: Metadata, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
+  return metadata.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
 }
 
 /** The columns that make a new branch a shard. Branch names are unique, so the name includes the ID. */
@@ -157,16 +157,16 @@ export function shardNameOf({ name }: BranchRow): string {
 /**
  * Propagates the branch's deletion and protection status to its shards. Call it in the transaction that changes either.
  */
-export function updateShardsOf(state: State, homeId: string): void {
-  const home = state.byId('branches', homeId)!;
-  for (const { id } of servingShards(state, home)) {
-    state.update('branches', id, { protected: home.protected, deleted_at: home.deleted_at });
+export function updateShardsOf(metadata: Metadata, homeId: string): void {
+  const home = metadata.byId('branches', homeId)!;
+  for (const { id } of servingShards(metadata, home)) {
+    metadata.update('branches', id, { protected: home.protected, deleted_at: home.deleted_at });
   }
 }
 
 /** Returns true if the timeline is sharded now, or was sharded at some point of its history. */
-export function hasShardHistory(state: State, timelineId: string): boolean {
-  const layout = lastLayout(state, timelineId);
+export function hasShardHistory(metadata: Metadata, timelineId: string): boolean {
+  const layout = lastLayout(metadata, timelineId);
   return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
 }
 
@@ -174,9 +174,9 @@ export function hasShardHistory(state: State, timelineId: string): boolean {
  * Throws if the branch is or was sharded, for features that would see only the home shard. In the message, the branch's
  * name follows `action`.
  */
-export function rejectSharded(state: State, branch: BranchRow, action: string, nextStep: string): void {
-  if (!hasShardHistory(state, branch.timeline_id)) return;
-  const reason = currentLayout(state, branch) === undefined ? 'its history has shards' : 'it is sharded';
+export function rejectSharded(metadata: Metadata, branch: BranchRow, action: string, nextStep: string): void {
+  if (!hasShardHistory(metadata, branch.timeline_id)) return;
+  const reason = currentLayout(metadata, branch) === undefined ? 'its history has shards' : 'it is sharded';
   throw new StrataError('bad-request', `cannot ${action} branch ${branch.name} because ${reason}: ${nextStep}`);
 }
 

@@ -5,7 +5,7 @@
 import { closeSync, fsyncSync, openSync, rmSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
 import { SqliteStatements } from './sqlite-statements.ts';
-import type { Parameters, StateDatabase } from './state-database.ts';
+import type { Parameters, MetadataDatabase } from './state-database.ts';
 
 /**
  * SQLITE_FULL, SQLITE_IOERR_WRITE (a quota) and SQLITE_IOERR_SHMSIZE. After any of these, the transaction is not
@@ -14,7 +14,7 @@ import type { Parameters, StateDatabase } from './state-database.ts';
 const OUT_OF_SPACE = new Set([13, 778, 4874]);
 const MAX_RETRIES = 16;
 
-export class SqliteDatabase implements StateDatabase {
+export class SqliteDatabase implements MetadataDatabase {
   readonly name: string;
   readonly #database: DatabaseSync;
   readonly #statements: SqliteStatements;

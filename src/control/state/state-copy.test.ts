@@ -7,8 +7,8 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { newEndpointAddress } from '../endpoints/endpoint-addresses.ts';
 import { quietSample, World } from '../../../test/harness/fake-world.ts';
 import { Settings } from './settings.ts';
-import { copyState } from './state-copy.ts';
-import { State, STATE_FILE_NAME, type BranchRow } from './state.ts';
+import { copyMetadata } from './state-copy.ts';
+import { Metadata, STATE_FILE_NAME, type BranchRow } from './state.ts';
 
 test("a metadata copy is detached from the original's store, safekeepers and subscriptions", async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-copy-'));
@@ -18,7 +18,7 @@ test("a metadata copy is detached from the original's store, safekeepers and sub
   world.computes.samples.set(endpoint.id, { ...quietSample, subscriptionNames: ['news'] });
   await world.control.pollIdle();
   const { key } = world.control.apiKeys.create('deploy');
-  const settings = new Settings(world.state);
+  const settings = new Settings(world.metadata);
   settings.set('object-store-url', 's3://bucket');
   settings.set('object-store-id', 'ours');
   settings.set('pageserver-generation', '7');
@@ -28,26 +28,26 @@ test("a metadata copy is detached from the original's store, safekeepers and sub
 
   const path = join(directory, STATE_FILE_NAME);
   for (let count = 0; count < 2; count++) {
-    const timelines = copyState(world.state, path);
+    const timelines = copyMetadata(world.metadata, path);
     assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, mergedLsn: 0 }]);
   }
   assert.deepEqual(readdirSync(directory), [STATE_FILE_NAME]);
   assert.equal(statSync(path).mode & 0o777, 0o600);
   assert.equal(settings.get('object-store-id'), 'ours', 'the original is as it was');
 
-  const state = State.open(path);
-  const copied = new Settings(state);
+  const metadata = Metadata.open(path);
+  const copied = new Settings(metadata);
   assert.deepEqual(copied.safekeepers, { version: 1, members: [1, 2, 3, 4, 5] });
   assert.deepEqual(copied.newSafekeeperIds(1), [6]);
   assert.equal(copied.get('pageserver-generation'), '7');
   assert.deepEqual([copied.get('object-store-url'), copied.get('object-store-id')], [undefined, undefined]);
   for (const name of ofCluster) assert.equal(copied.get(name), undefined, name);
-  const row = state.get(rawSql<BranchRow>('SELECT * FROM branches'))!;
+  const row = metadata.get(rawSql<BranchRow>('SELECT * FROM branches'))!;
   assert.deepEqual([row.copies_subscriptions, row.disabled_subscriptions], [1, '["news"]']);
-  assert.equal(state.all(rawSql("SELECT * FROM endpoints WHERE subscriptions <> '[]'")).length, 0);
-  assert.equal(state.all(rawSql("SELECT * FROM api_keys WHERE name = 'deploy'")).length, 1);
-  assert(!JSON.stringify(state.all(rawSql('SELECT * FROM api_keys'))).includes(key));
-  assert.equal(newEndpointAddress(state), '127.17.0.2');
-  state.close();
+  assert.equal(metadata.all(rawSql("SELECT * FROM endpoints WHERE subscriptions <> '[]'")).length, 0);
+  assert.equal(metadata.all(rawSql("SELECT * FROM api_keys WHERE name = 'deploy'")).length, 1);
+  assert(!JSON.stringify(metadata.all(rawSql('SELECT * FROM api_keys'))).includes(key));
+  assert.equal(newEndpointAddress(metadata), '127.17.0.2');
+  metadata.close();
   rmSync(directory, { recursive: true });
 });

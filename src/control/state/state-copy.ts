@@ -12,7 +12,7 @@ import { DatabaseSync } from 'node:sqlite';
 import { db, lit } from './query.ts';
 import type { Shard } from './shard-layouts.ts';
 import { SqliteStatements } from './sqlite-statements.ts';
-import type { State } from './state.ts';
+import type { Metadata } from './state.ts';
 
 export interface BranchTimeline {
   readonly timelineId: string;
@@ -34,8 +34,8 @@ export interface BranchTimeline {
 const SKIPPED_ADDRESSES = 65_536;
 
 /** Writes the metadata copy durably to `path`, and returns the timelines that it refers to. */
-export function copyState(state: State, path: string): BranchTimeline[] {
-  state.copyTo(path);
+export function copyMetadata(metadata: Metadata, path: string): BranchTimeline[] {
+  metadata.copyTo(path);
   const copy = new DatabaseSync(path);
   let timelines: BranchTimeline[];
   try {

@@ -18,7 +18,7 @@ export type Parameters = readonly SQLInputValue[];
  */
 export const STATEMENTS_MAX = 500;
 
-export interface StateDatabase {
+export interface MetadataDatabase {
   /** The database's name in messages. */
   readonly name: string;
   /** The number of applied migrations. 0 means that there is no schema yet. */

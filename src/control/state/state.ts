@@ -22,7 +22,7 @@ import { StrataError } from '../../base/errors.ts';
 import { MIGRATIONS } from './migrations.ts';
 import { compile, type Query } from './query.ts';
 import { isOutOfSpace, SqliteDatabase } from './sqlite-database.ts';
-import type { Parameters, StateDatabase } from './state-database.ts';
+import type { Parameters, MetadataDatabase } from './state-database.ts';
 import type { Tables } from './tables.ts';
 
 /** The `creation_source` of a temporary endpoint that Strata creates for its own use (temporary-endpoints.ts). */
@@ -71,7 +71,7 @@ type NewRow<Table extends keyof Tables> = {
 };
 
 /** Describes a write to the metadata, for watchers. */
-export interface StateChange {
+export interface MetadataChange {
   readonly table: string;
   /** The ID of the changed row. Undefined if any rows of the table may have changed. */
   readonly id: string | number | undefined;
@@ -79,18 +79,18 @@ export interface StateChange {
 
 const WRITTEN_TABLE = /^\s*(?:insert into|update|delete from) "?(\w+)/i;
 
-export class State {
-  readonly #database: StateDatabase;
+export class Metadata {
+  readonly #database: MetadataDatabase;
   #inTransaction = false;
-  readonly #watchers = new Set<(changes: readonly StateChange[]) => void>();
+  readonly #watchers = new Set<(changes: readonly MetadataChange[]) => void>();
   /** The changes made by the open transaction. */
-  #changes: StateChange[] = [];
+  #changes: MetadataChange[] = [];
 
   /**
    * Migrates the database to this version's schema, after copying an older one to a file whose name begins with `path`.
    * Throws `conflict` for a newer schema, unless `checkVersion` is given to decide instead.
    */
-  constructor(database: StateDatabase, path: string, checkVersion?: (unmigrated: State) => void) {
+  constructor(database: MetadataDatabase, path: string, checkVersion?: (unmigrated: Metadata) => void) {
     this.#database = database;
     const { version } = database;
     if (checkVersion === undefined) this.#assertSchemaIsKnown();
@@ -100,11 +100,11 @@ export class State {
   }
 
   /** Opens or creates a SQLite metadata file. */
-  static open(path: string): State {
-    let database: StateDatabase | undefined;
+  static open(path: string): Metadata {
+    let database: MetadataDatabase | undefined;
     try {
       database = new SqliteDatabase(path);
-      return new State(database, path);
+      return new Metadata(database, path);
     } catch (error) {
       database?.close();
       if (error instanceof StrataError) throw error;
@@ -191,7 +191,7 @@ export class State {
     return this.#write(id, ...compile(query));
   }
 
-  #write(id: StateChange['id'], sql: string, parameters: Parameters): number {
+  #write(id: MetadataChange['id'], sql: string, parameters: Parameters): number {
     const count = this.#database.run(sql, parameters);
     if (count === 0) return 0;
     const table = WRITTEN_TABLE.exec(sql)?.[1];
@@ -203,12 +203,12 @@ export class State {
   }
 
   /** Calls `onChange` after each durable change. Returns a function that unsubscribes. */
-  watch(onChange: (changes: readonly StateChange[]) => void): () => void {
+  watch(onChange: (changes: readonly MetadataChange[]) => void): () => void {
     this.#watchers.add(onChange);
     return () => this.#watchers.delete(onChange);
   }
 
-  #tellWatchers(changes: readonly StateChange[]): void {
+  #tellWatchers(changes: readonly MetadataChange[]): void {
     for (const onChange of this.#watchers) onChange(changes);
   }
 

@@ -35,7 +35,7 @@ export function rejection(
 
 /** Chooses between pg_upgrade and dump and restore, from the metadata alone. */
 export function chooseMethod(
-  { state, storage, config }: ControlContext,
+  { metadata, storage, config }: ControlContext,
   asked: Omit<Upgrade, 'method'>,
   method: UpgradeMethod | undefined,
 ): Upgrade {
@@ -45,15 +45,15 @@ export function chooseMethod(
     const nextStep = 'to undo an upgrade, restore the branch from its backup branch';
     throw rejection(asked, `it has Postgres ${from}, and a downgrade is not supported; ${nextStep}`, 'bad-request');
   }
-  refusePgVersion({ state, config }, to);
-  const obstacle = clusterVersionObstacle(state, CLUSTER_VERSION);
+  refusePgVersion({ metadata, config }, to);
+  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
   if (obstacle !== undefined) throw rejection(asked, obstacle);
-  if (currentLayout(state, branch) !== undefined) {
+  if (currentLayout(metadata, branch) !== undefined) {
     throw rejection(asked, 'it is sharded; undo its splits, and run "strata shards remove"');
   }
   // A formerly sharded branch needs a dump: the new timeline must not inherit history in which other shards had some of
   // the rows.
-  const hadShards = hasShardHistory(state, branch.timeline_id);
+  const hadShards = hasShardHistory(metadata, branch.timeline_id);
   const hasPgUpgrade = !hadShards && storage.upgrades?.supports(from, to) === true;
   if (method === 'pg_upgrade' && !hasPgUpgrade) {
     const reason = hadShards ? 'its history has shards' : 'this platform has no pg_upgrade for that version';
@@ -64,13 +64,13 @@ export function chooseMethod(
 
 /** Throws a single error that lists all obstacles to the upgrade. */
 export async function rejectObstacles(
-  { state, computeAdmin, config }: ControlContext,
+  { metadata, computeAdmin, config }: ControlContext,
   upgrade: Upgrade,
   inventory: UpgradeInventory,
 ): Promise<void> {
   const { branch, from, to } = upgrade;
   const libraries = await computeAdmin.preloadLibraries(to);
-  const { preloadLibraries = [] } = preloadLibrariesOf(state.byId('projects', branch.project_id)!);
+  const { preloadLibraries = [] } = preloadLibrariesOf(metadata.byId('projects', branch.project_id)!);
   const missingExtensions = async (pgVersion: number): Promise<string[]> => {
     const available = await computeAdmin.extensions(pgVersion);
     const byAdvice = Map.groupBy(

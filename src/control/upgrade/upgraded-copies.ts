@@ -68,7 +68,7 @@ export class UpgradedCopies implements Disposable {
   }
 
   async create(point: BranchPoint): Promise<UpgradedCopy> {
-    const { state, storage, computes, computeAdmin } = this.#parts.context;
+    const { metadata, storage, computes, computeAdmin } = this.#parts.context;
     const { from, method } = this.#upgrade;
     const copy = this.#insert(point);
     const spec = this.#specOf(copy);
@@ -86,20 +86,20 @@ export class UpgradedCopies implements Disposable {
     // Record the upgrade at the last commit's LSN rather than at the head. A time resolves to the end of a commit, so
     // no time after the upgrade then resolves to an earlier LSN.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
-    state.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
+    metadata.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
     this.#logStep('switch');
     return { id: copy.id, notes };
   }
 
   [Symbol.dispose](): void {
     for (const id of this.#hiddenIds) {
-      const row = this.#parts.context.state.byId('branches', id);
+      const row = this.#parts.context.metadata.byId('branches', id);
       if (row?.kept_for === PAST_BRANCH) this.#parts.branches.remove(row);
     }
   }
 
   #insert(point: BranchPoint): BranchRow {
-    const { state, now } = this.#parts.context;
+    const { metadata, now } = this.#parts.context;
     const { branch, to, method } = this.#upgrade;
     const [id, timelineId] = [newBranchId(), newTimelineId()];
     const ancestor = method === 'dump' ? { timelineId, lsn: 0 } : point;
@@ -115,7 +115,7 @@ export class UpgradedCopies implements Disposable {
       kept_for: PAST_BRANCH,
       created_at: now(),
     });
-    state.insert('branches', row);
+    metadata.insert('branches', row);
     this.#hiddenIds.push(id);
     return row;
   }
@@ -162,7 +162,7 @@ export class UpgradedCopies implements Disposable {
 
   /** Builds a compute specification whose start leaves the roles unchanged. */
   #specOf(hidden: BranchRow): ComputeSpec {
-    const project = this.#parts.context.state.byId('projects', hidden.project_id)!;
+    const project = this.#parts.context.metadata.byId('projects', hidden.project_id)!;
     return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);
   }
 

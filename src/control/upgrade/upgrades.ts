@@ -78,7 +78,7 @@ export class Upgrades {
     endpointOptions: readonly EndpointOptions[],
   ): Promise<(BranchChange & Reported) | undefined> {
     const { context, branches, endpoints, catalog } = this.#parts;
-    const { state, operations, now } = context;
+    const { metadata, operations, now } = context;
     const { pg_version: to, upgrade_method: method } = options;
     if (to === undefined) {
       if (method === undefined) return undefined;
@@ -90,7 +90,7 @@ export class Upgrades {
     const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
     if (point.branch.pg_version === to) return undefined;
     const upgrade = chooseMethod(context, { branch: parent, from: point.branch.pg_version, to }, method);
-    if (!point.isHead) rejectSharded(state, point.keeper, 'upgrade a past state of', 'upgrade its current state');
+    if (!point.isHead) rejectSharded(metadata, point.keeper, 'upgrade a past state of', 'upgrade its current state');
     if (options.init_source === 'schema-only' || options.ids_apart === true) {
       const kind = options.ids_apart === true ? 'a branch with disjoint sequences' : 'a schema-only branch';
       throw rejection(upgrade, `${kind} has the version of its parent; create it, and then upgrade it`, 'bad-request');
@@ -103,11 +103,11 @@ export class Upgrades {
     // For an upgrade by dump and restore, `create` inspects the source compute itself.
     if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
     const { id, notes } = await copies.create(source);
-    const created = state.transaction(() => {
+    const created = metadata.transaction(() => {
       const { expires_at, ttl_seconds } = expiry ?? branches.get(project.id, parent.id);
       branches.refuseReplaced(parent);
       branches.refuseNameInUse(project.id, options.name);
-      state.update('branches', id, {
+      metadata.update('branches', id, {
         name: options.name ?? id,
         state: 'ready',
         kept_for: null,
@@ -116,14 +116,14 @@ export class Upgrades {
         protected: options.protected ? 1 : 0,
         copies_subscriptions: 0,
         disabled_subscriptions: endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: sequenceOffsetAt(state, point.branch, point.lsn),
+        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
         annotation: JSON.stringify(options.annotation ?? {}),
         expires_at,
         ttl_seconds,
       });
       catalog.copy(parent.id, id, point.isHead);
       return {
-        branch: assertMayExpire(state, branches.get(project.id, id)),
+        branch: assertMayExpire(metadata, branches.get(project.id, id)),
         endpoints: endpointOptions.map((each) => endpoints.records.insert(project, id, each)),
         operationIds: [operations.begin('create_branch', { projectId: project.id, branchId: id }, 'finished')],
       };
@@ -150,11 +150,11 @@ export class Upgrades {
    */
   async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
     const { context, endpoints } = this.#parts;
-    const { state, computeAdmin } = context;
+    const { metadata, computeAdmin } = context;
     const { branch, to } = upgrade;
     const inventory = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
     await copies.accept(inventory);
-    const project = state.byId('projects', branch.project_id)!;
+    const project = metadata.byId('projects', branch.project_id)!;
     for (const endpoint of endpoints.records.ofBranch(branch.id)) {
       await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint));
     }
@@ -168,7 +168,7 @@ export class Upgrades {
     backupName: string | undefined,
   ): Promise<UpgradedCopy & { readonly operationId: string }> {
     const { context, branches, endpoints, restores } = this.#parts;
-    const { state, storage, operations, now } = context;
+    const { metadata, storage, operations, now } = context;
     const { branch, to, method } = upgrade;
     const rejectChanged = (): BranchRow => {
       const current = branches.refuseReplaced(branch);
@@ -189,10 +189,10 @@ export class Upgrades {
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
       // After an upgrade by dump and restore, only the backup branch has the earlier history.
       restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
-      state.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
+      metadata.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
       operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');
     };
-    await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, () => state.transaction(exchange));
+    await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, () => metadata.transaction(exchange));
     return { ...copy!, operationId: operationId! };
   }
 

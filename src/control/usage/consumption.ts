@@ -17,7 +17,7 @@ import type { ControlContext } from '../core/context.ts';
 import { SideFile, type SideFileKind } from '../core/side-file.ts';
 import { IS_STORED } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared, type Query, queryBuilder } from '../state/query.ts';
-import type { BranchRow, EndpointRow, StateChange } from '../state/state.ts';
+import type { BranchRow, EndpointRow, MetadataChange } from '../state/state.ts';
 import { startLsnOf } from '../state/branch-versions.ts';
 
 const AWAKE_INTERVAL_MS = 60_000;
@@ -184,7 +184,7 @@ export class Consumption {
     if (beginning === undefined) file.run(fileDb.insertInto('beginning').values({ at: this.#openedAtMs }));
     this.#begunAtMs = beginning?.at ?? this.#openedAtMs;
     for (const { id } of this.#endpoints()) this.#running.set(id, undefined);
-    this.#stopWatching = context.state.watch((changes) => this.#noteChanges(changes));
+    this.#stopWatching = context.metadata.watch((changes) => this.#noteChanges(changes));
   }
 
   /** Opens the consumption file. Call it before any compute starts. */
@@ -241,9 +241,9 @@ export class Consumption {
    * expired rows.
    */
   async measure(projectId?: string): Promise<void> {
-    const { state } = this.#context;
+    const { metadata } = this.#context;
     const stored = db.selectFrom('branches').selectAll().where(IS_STORED);
-    const branches = state.all(projectId === undefined ? stored : stored.where('project_id', '=', projectId));
+    const branches = metadata.all(projectId === undefined ? stored : stored.where('project_id', '=', projectId));
     // Measure in batches: each shares one transaction, but is short enough not to block other work.
     for (let first = 0; first < branches.length; first += BATCH_SIZE) {
       const batch = branches.slice(first, first + BATCH_SIZE);
@@ -302,11 +302,11 @@ export class Consumption {
   }
 
   /** Returns the endpoint with the given ID, or all active endpoints if `id` is undefined. */
-  #endpoints(id?: StateChange['id']): ComputeRow[] {
-    return this.#context.state.all(id === undefined ? ACTIVE_COMPUTES : computeOf(String(id)));
+  #endpoints(id?: MetadataChange['id']): ComputeRow[] {
+    return this.#context.metadata.all(id === undefined ? ACTIVE_COMPUTES : computeOf(String(id)));
   }
 
-  #noteChanges(changes: readonly StateChange[]): void {
+  #noteChanges(changes: readonly MetadataChange[]): void {
     const ids = new Set(changes.flatMap(({ table, id }) => (table === 'endpoints' ? [id] : [])));
     if (!ids.has(undefined)) {
       for (const id of ids) for (const row of this.#endpoints(id)) this.#noteCompute(row);
@@ -388,10 +388,10 @@ export class Consumption {
   }
 
   #forget(stored: ReadonlySet<string>): void {
-    const { state, now } = this.#context;
+    const { metadata, now } = this.#context;
     for (const id of this.#seenAtMs.keys()) if (!stored.has(id)) this.#seenAtMs.delete(id);
     const idsOf = (query: Query<{ id: string }>) =>
-      sql<string>`(select value from json_each(${JSON.stringify(state.all(query).map((row) => row.id))}))`;
+      sql<string>`(select value from json_each(${JSON.stringify(metadata.all(query).map((row) => row.id))}))`;
     const projects = idsOf(db.selectFrom('projects').select('id'));
     const timelines = idsOf(db.selectFrom('branches').select('timeline_id as id'));
     this.#file.transaction(() => {

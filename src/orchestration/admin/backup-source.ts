@@ -5,8 +5,8 @@ import type { HoldShards, TimelineRange } from '../../api/backups.ts';
 import type { Storage } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type BranchTimeline, copyState } from '../../control/state/state-copy.ts';
-import type { State } from '../../control/state/state.ts';
+import { type BranchTimeline, copyMetadata } from '../../control/state/state-copy.ts';
+import type { Metadata } from '../../control/state/state.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
@@ -26,7 +26,7 @@ export interface BackupSource {
 }
 
 export interface BackupSourceOptions {
-  readonly state: State;
+  readonly metadata: Metadata;
   readonly dataDirectory: string;
   readonly store: ObjectStore;
   readonly pageserver: Pick<PageserverClient, 'flush' | 'waitStored' | 'timelineStatus'>;
@@ -43,10 +43,10 @@ export const KEY_FILES = [...REQUIRED_FILES, 'api-key', 'tls/cert.pem', 'tls/key
 
 /** Creates a backup source that runs in the control plane's process. */
 export function backupSource(options: BackupSourceOptions): BackupSource {
-  const { state, dataDirectory, store, pageserver, storage } = options;
+  const { metadata, dataDirectory, store, pageserver, storage } = options;
   return {
     store,
-    copyState: async (path) => copyState(state, path),
+    copyState: async (path) => copyMetadata(metadata, path),
     storeHead: async (timelineId) => {
       const lsn = await storage.headLsn(timelineId);
       await pageserver.flush(timelineId, { isStored: true });

@@ -3,7 +3,7 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { State } from '../../control/state/state.ts';
+import { Metadata } from '../../control/state/state.ts';
 import { loadOrCreateSecrets, openPlatformDirectory, explainDiskFull } from './platform-directory.ts';
 
 test('a Postgres data directory is rejected as a platform directory and left unchanged', (context) => {
@@ -21,7 +21,7 @@ test('missing or corrupt secrets are not regenerated, and corrupt metadata is re
   context.after(() => {
     for (const each of [path, directory.runDir]) rmSync(each, { recursive: true });
   });
-  State.open(join(path, 'state.db')).close();
+  Metadata.open(join(path, 'state.db')).close();
   assert.throws(() => loadOrCreateSecrets(directory), {
     code: 'conflict',
     message: /secrets\.json is missing: restore it/,
@@ -33,7 +33,7 @@ test('missing or corrupt secrets are not regenerated, and corrupt metadata is re
     });
   }
   writeFileSync(join(path, 'state.db'), 'x'.repeat(5_000));
-  assert.throws(() => State.open(join(path, 'state.db')), {
+  assert.throws(() => Metadata.open(join(path, 'state.db')), {
     code: 'conflict',
     message: /could not open .*state\.db: .*backup/,
   });

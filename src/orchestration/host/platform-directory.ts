@@ -38,7 +38,7 @@ import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
 import { STATE_FILE_NAME } from '../../control/state/state.ts';
-import { STATE_LOCATION_FILE_NAME } from './state-location.ts';
+import { METADATA_LOCATION_FILE_NAME } from './state-location.ts';
 import { assertWritable, isReachableBy, type UnixUser } from '../../compute/process/installation.ts';
 
 export interface Secrets {
@@ -125,7 +125,9 @@ export function loadOrCreateSecrets(
 ): Secrets {
   const file = join(directory.path, SECRETS_FILE_NAME);
   if (!existsSync(file)) {
-    const hasState = [STATE_FILE_NAME, STATE_LOCATION_FILE_NAME].some((name) => existsSync(join(directory.path, name)));
+    const hasState = [STATE_FILE_NAME, METADATA_LOCATION_FILE_NAME].some((name) =>
+      existsSync(join(directory.path, name)),
+    );
     if (hasState) throw secretsError(file, 'is missing');
     const made = {
       version: 1,

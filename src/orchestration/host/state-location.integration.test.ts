@@ -9,7 +9,7 @@ import type { Client } from 'pg';
 import { oneSafekeeperCheck } from '../../platform/safekeepers.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { Settings } from '../../control/state/settings.ts';
-import { openState } from './state-location.ts';
+import { openMetadata } from './state-location.ts';
 
 let server: VanillaPostgres;
 let admin: Client;
@@ -60,11 +60,11 @@ function visit(
   const platformSecret = Buffer.from(secret);
   const postgresCheck = oneSafekeeperCheck(directory, safekeeperCount);
   const options = { dataDirectory: directory, place, platformSecret, postgresCheck, progress: () => {}, onLost };
-  const state = openState(options);
-  const settings = new Settings(state);
+  const metadata = openMetadata(options);
+  const settings = new Settings(metadata);
   const found = settings.get('object-store-id');
   settings.set('object-store-id', next);
-  state.close();
+  metadata.close();
   return found;
 }
 

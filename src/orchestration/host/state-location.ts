@@ -20,12 +20,12 @@ import { withDefaults } from '../../pg-tools/source/connection-defaults.ts';
 import { readConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { parameterForLibpq } from '../../pg-tools/source/libpq.ts';
 import { Settings } from '../../control/state/settings.ts';
-import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
 import { CommitCount } from '../../control/state/commit-count.ts';
 import { PostgresDatabase } from '../../control/state/postgres-database.ts';
 import type { Holder } from '../../control/state/postgres-state-thread.ts';
 
-export const STATE_LOCATION_FILE_NAME = 'state.json';
+export const METADATA_LOCATION_FILE_NAME = 'state.json';
 export const COMMIT_COUNT_FILE_NAME = 'state-commits';
 /** The value of `--state` that selects the SQLite file instead of a Postgres connection string. */
 const IN_FILE = 'file';
@@ -40,13 +40,13 @@ export interface PostgresCheck {
   assertSettings(settings: Settings): void;
 }
 
-export interface StateOptions {
+export interface MetadataOptions {
   readonly dataDirectory: string;
   /** Where to store the metadata: a connection string, `file`, or undefined for its current location. */
   readonly place: string | undefined;
   readonly postgresCheck: PostgresCheck;
   /** Replaces the default check that rejects a newer schema in Postgres, so that a cluster can roll back an upgrade. */
-  readonly checkVersion?: (unmigrated: State) => void;
+  readonly checkVersion?: (unmigrated: Metadata) => void;
   readonly platformSecret: Buffer;
   readonly progress: (text: string) => void;
   /** Called when the metadata becomes unusable: another platform has taken it over, or its Postgres is unreachable. */
@@ -54,23 +54,23 @@ export interface StateOptions {
 }
 
 /** Opens the metadata database, first moving it to `options.place` if it is elsewhere. */
-export function openState(options: StateOptions): State {
+export function openMetadata(options: MetadataOptions): Metadata {
   const { dataDirectory, place } = options;
   const path = join(dataDirectory, STATE_FILE_NAME);
   const before = readLocation(dataDirectory);
-  if (place !== undefined && place !== IN_FILE) return openPostgres(options, place, before).state;
-  if (before === undefined) return State.open(path);
-  const { state, database } = openPostgres(options, before, before);
-  if (place === undefined) return state;
+  if (place !== undefined && place !== IN_FILE) return openPostgres(options, place, before).metadata;
+  if (before === undefined) return Metadata.open(path);
+  const { metadata, database } = openPostgres(options, before, before);
+  if (place === undefined) return metadata;
   options.progress(`moving the metadata database to ${path}`);
-  state.copyTo(`${path}.partial`);
+  metadata.copyTo(`${path}.partial`);
   renameSync(`${path}.partial`, path);
   fsyncDirectory(dataDirectory);
   database.updateHolder({ is_in_use: 0 });
-  rmSync(join(dataDirectory, STATE_LOCATION_FILE_NAME));
+  rmSync(join(dataDirectory, METADATA_LOCATION_FILE_NAME));
   fsyncDirectory(dataDirectory);
-  state.close();
-  return State.open(path);
+  metadata.close();
+  return Metadata.open(path);
 }
 
 /** Returns the location of the metadata in Postgres, or undefined if the metadata is in a file. */
@@ -78,7 +78,7 @@ export function postgresLocation({
   dataDirectory,
   place = readLocation(dataDirectory),
   platformSecret,
-}: Pick<StateOptions, 'dataDirectory' | 'place' | 'platformSecret'>): PostgresLocation | undefined {
+}: Pick<MetadataOptions, 'dataDirectory' | 'place' | 'platformSecret'>): PostgresLocation | undefined {
   if (place === undefined || place === IN_FILE) return undefined;
   return {
     parameters: parametersOf(place),
@@ -88,10 +88,10 @@ export function postgresLocation({
 }
 
 function openPostgres(
-  options: StateOptions,
+  options: MetadataOptions,
   place: string,
   before: string | undefined,
-): { readonly state: State; readonly database: PostgresDatabase } {
+): { readonly metadata: Metadata; readonly database: PostgresDatabase } {
   const { dataDirectory, progress, onLost, postgresCheck } = options;
   const isLeaving = options.place === IN_FILE;
   if (!isLeaving) postgresCheck.assertOptions();
@@ -111,16 +111,16 @@ function openPostgres(
   try {
     if (isMove) {
       progress(`moving the metadata database to ${database.name}`);
-      State.open(path).close();
+      Metadata.open(path).close();
       database.updateHolder({ platform });
       database.fill(path, MIGRATIONS);
     }
-    const state = new State(database, path, options.checkVersion);
-    if (!isLeaving) postgresCheck.assertSettings(new Settings(state));
+    const metadata = new Metadata(database, path, options.checkVersion);
+    if (!isLeaving) postgresCheck.assertSettings(new Settings(metadata));
     if (place !== before) writeLocation(dataDirectory, place);
     database.updateHolder({ platform, is_in_use: 1 });
     if (existsSync(path)) renameSync(path, `${path}.before-postgres`);
-    return { state, database };
+    return { metadata, database };
   } catch (error) {
     database.close();
     throw error;
@@ -172,11 +172,11 @@ function parametersOf(place: string): Readonly<Record<string, string>> {
 }
 
 export function isInPostgres(dataDirectory: string): boolean {
-  return existsSync(join(dataDirectory, STATE_LOCATION_FILE_NAME));
+  return existsSync(join(dataDirectory, METADATA_LOCATION_FILE_NAME));
 }
 
 function readLocation(dataDirectory: string): string | undefined {
-  const file = join(dataDirectory, STATE_LOCATION_FILE_NAME);
+  const file = join(dataDirectory, METADATA_LOCATION_FILE_NAME);
   if (!existsSync(file)) return undefined;
   try {
     const { version, postgres } = JSON.parse(readFileSync(file, 'utf8')) as { version: number; postgres: unknown };
@@ -192,6 +192,6 @@ function readLocation(dataDirectory: string): string | undefined {
 
 /** Writes `state.json` with mode 0600, because the connection string may contain a password. */
 function writeLocation(dataDirectory: string, postgres: string): void {
-  const file = join(dataDirectory, STATE_LOCATION_FILE_NAME);
+  const file = join(dataDirectory, METADATA_LOCATION_FILE_NAME);
   writeFileDurably(file, `${JSON.stringify({ version: 1, postgres }, undefined, 2)}\n`, 0o600);
 }

@@ -110,12 +110,12 @@ export class WalRepairer {
     this.#closing.abort();
     await this.#healing;
     for (const client of this.#clients) client.close();
-    await this.#mending;
+    await this.#corruptionRepairs;
   }
 
   /** Resolves when the WAL verification that a pass started has finished. */
   async mended(): Promise<void> {
-    await this.#mending;
+    await this.#corruptionRepairs;
   }
 
   async #heal(): Promise<void> {

@@ -8,27 +8,27 @@ import { noGit, noMinio } from '../../../test/clients/programs.ts';
 import { startMinio } from '../../../test/object-store/s3-servers.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { Settings } from '../../control/state/settings.ts';
-import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
 import { chooseObjectStore } from './object-store.ts';
 
 let directory: string;
-let state: State;
+let metadata: Metadata;
 let settings: Settings;
 
 beforeEach(() => {
   directory = mkdtempSync(join(tmpdir(), 'strata-store-'));
-  state = State.open(join(directory, STATE_FILE_NAME));
-  settings = new Settings(state);
+  metadata = Metadata.open(join(directory, STATE_FILE_NAME));
+  settings = new Settings(metadata);
 });
 
 afterEach(() => {
-  state.close();
+  metadata.close();
   rmSync(directory, { recursive: true, force: true });
 });
 
 /** Inserts a project and its branches into the metadata database. */
 function addBranches(timelineIds: readonly string[]): void {
-  state.run(
+  metadata.run(
     rawSql(`INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords,
     history_retention_seconds, created_at, updated_at) VALUES ('p', 't', 'p', 17, '{}', '{}', 1, 0, 0, 0)`),
   );
@@ -36,7 +36,7 @@ function addBranches(timelineIds: readonly string[]): void {
     const columns = `id, project_id, timeline_id, ancestor_timeline_id, ancestor_lsn, name, state, is_default, protected,
       catalog_is_seen, creation_source, state_changed_at, created_at, updated_at`;
     const row = "?1, 'p', ?1, '', 0, ?1, 'ready', 0, 0, 0, '', 0, 0, 0";
-    state.run(rawSql(`INSERT INTO branches (${columns}) VALUES (${row})`, id));
+    metadata.run(rawSql(`INSERT INTO branches (${columns}) VALUES (${row})`, id));
   }
 }
 
@@ -147,7 +147,7 @@ test('an object store that belongs to another platform is rejected', async () =>
   const shared = join(directory, 'shared');
   await chooseObjectStore(shared, directory, settings);
   const other = mkdtempSync(join(tmpdir(), 'strata-store-'));
-  const otherState = State.open(join(other, STATE_FILE_NAME));
+  const otherState = Metadata.open(join(other, STATE_FILE_NAME));
   try {
     await assert.rejects(chooseObjectStore(shared, other, new Settings(otherState)), {
       message: /belongs to another platform .*state\.db was lost or emptied/,

@@ -14,7 +14,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
 import { runSafekeeper } from '../../safekeeper/main.ts';
-import { ClusterStorage } from './storage.ts';
+import { StorageAdmin } from './storage.ts';
 
 const SECRET = randomBytes(32);
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
@@ -37,7 +37,7 @@ test('a primary unknown to the control plane can commit until endWrites, but not
     timelineIdentity: async () => ({ ...timeline, hasWal: false }),
     waitLsn: async (_timelineId: string, lsn: Lsn) => void (awaitedLsn = lsn),
   } as unknown as PageserverClient;
-  const storage = new ClusterStorage({
+  const storage = new StorageAdmin({
     ...{ pageserver, token, log, safekeepers: oneGroup(fixedSafekeepers(addresses)), reserve: new DiskReserve(root) },
     provideTemplate: () => assert.fail(),
     rebuiltLogs: () => [],

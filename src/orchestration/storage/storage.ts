@@ -36,7 +36,7 @@ import { toPgVersion } from '../../postgres/version.ts';
 import { readRanges } from './branch-wal.ts';
 import { storedTimelines } from './stored-timelines.ts';
 
-export interface ClusterStorageOptions {
+export interface StorageAdminOptions {
   readonly pageserver: PageserverClient;
   readonly safekeepers: SafekeeperGroups;
   readonly token: Token;
@@ -58,13 +58,13 @@ const ELECTION_TIMEOUT_MS = 30_000;
 const LEADER_WAIT_MS = 10;
 const STRAGGLER_WAIT_MS = 1_000;
 
-export class ClusterStorage implements Storage {
-  readonly #options: ClusterStorageOptions;
+export class StorageAdmin implements Storage {
+  readonly #options: StorageAdminOptions;
   /** Safekeeper clients by node ID. */
   readonly #safekeepers = new Map<number, SafekeeperClient>();
   readonly #templates = new Map<number, Promise<BranchPoint>>();
 
-  constructor(options: ClusterStorageOptions) {
+  constructor(options: StorageAdminOptions) {
     this.#options = options;
   }
 

@@ -16,7 +16,7 @@ import { FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
 import { remoteStore, TestNode } from '../../../test/pageserver/node.ts';
 import { runUntilKilled } from '../../../test/pageserver/run-until-killed.ts';
 import { Settings } from '../../control/state/settings.ts';
-import { State, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { ALL_KEYS, KEY_KIND } from '../key.ts';
 import type { KeyImage } from '../timeline/read.ts';
@@ -104,7 +104,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   /** Opens a pageserver on `disk`, which becomes the current disk, and verifies all its data. */
   async function check(disk: string, what: string): Promise<void> {
     if (disk !== disks.at(-1)) use(disk);
-    const state = State.open(join(directory, STATE_FILE_NAME));
+    const state = Metadata.open(join(directory, STATE_FILE_NAME));
     const store = remoteStore(await FileSystemStore.open(join(directory, 'store')));
     const node = await TestNode.open({ directory: disk, store, generations: new Settings(state) });
     try {

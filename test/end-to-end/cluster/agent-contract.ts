@@ -45,10 +45,10 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
 
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
-    const { server: link, state, log } = pair;
+    const { server: link, metadata, log } = pair;
     // A no-op WAL sealer is enough, because the contract tests start no replica.
     const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
-    const table = new ComputeTable({ link, state, sealer, complete: async (spec) => spec, log });
+    const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);
     const own = await pair.dial('agent');
     const service = new AgentService({ agent, directory, isDiskFull: () => false, notify: () => own.sendHeartbeat() });

@@ -238,7 +238,7 @@ describe('agent gateways', () => {
       const { cable } = network.agents.find(({ name }) => name === network.placement)!;
       if (cause === 'moves') {
         network.placement = 'agent-2';
-        network.world.state.update('endpoints', endpointId, { started_at: 1 });
+        network.world.metadata.update('endpoints', endpointId, { started_at: 1 });
       } else {
         cable.mode = 'silent';
       }

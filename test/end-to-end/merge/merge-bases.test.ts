@@ -8,7 +8,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { State, STATE_FILE_NAME } from '../../../src/control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../../src/control/state/state.ts';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
 import { rounds, unlessAll } from '../../extent.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
@@ -258,9 +258,9 @@ test('branches merge after their branch point and last merge have left retention
   await branches.run('aging', 'DELETE FROM aged WHERE id = 2; INSERT INTO aged VALUES (3)');
   await branches.run('unmerged', 'INSERT INTO aged VALUES (4)');
   await platform.stop();
-  const state = State.open(join(platform.dataDir, STATE_FILE_NAME));
-  state.run(rawSql('UPDATE merges SET merged_at = merged_at - ?', AGE_SECONDS * 1000));
-  state.close();
+  const metadata = Metadata.open(join(platform.dataDir, STATE_FILE_NAME));
+  metadata.run(rawSql('UPDATE merges SET merged_at = merged_at - ?', AGE_SECONDS * 1000));
+  metadata.close();
   disk.setClockAhead(AGE_SECONDS);
   await platform.start();
   const storage = (...args: string[]) =>
