@@ -21,7 +21,7 @@ import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { Control } from './control.ts';
 import { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig } from './core/context.ts';
-import { Doors, type DoorsOptions } from './doors/doors.ts';
+import { Gateways, type GatewaysOptions } from './doors/doors.ts';
 import { sizeMetric } from './endpoints/compute-size.ts';
 import { ConsoleLinks } from './http/console-files.ts';
 import { createApiServer } from './http/server.ts';
@@ -65,7 +65,7 @@ export class ControlRole {
   readonly #consumption: Consumption;
   readonly #consoleLinks: ConsoleLinks;
   #history: MetricHistory | undefined;
-  #doors: Doors | undefined;
+  #gateways: Gateways | undefined;
   #isReady = false;
 
   constructor({ sizes, ...options }: ControlRoleConfig, cleanup: Cleanup) {
@@ -109,7 +109,7 @@ export class ControlRole {
       metrics,
       history,
       isReady: () => this.#isReady,
-      published: () => this.#doors?.settled(),
+      published: () => this.#gateways?.settled(),
     });
     this.#cleanup.add(async () => {
       await api.close();
@@ -134,12 +134,12 @@ export class ControlRole {
   }
 
   /** Starts serving a cluster's proxies and agent gateways. Call it after `recover`. */
-  startDoors(options: DoorsOptions): Doors {
+  startGateways(options: GatewaysOptions): Gateways {
     const control = this.#control;
-    const doors = new Doors(control.context, control, options);
-    this.#doors = control.endpoints.lifecycle.doors = doors;
-    this.#cleanup.add(() => doors.close());
-    return doors;
+    const gateways = new Gateways(control.context, control, options);
+    this.#gateways = control.endpoints.lifecycle.gateways = gateways;
+    this.#cleanup.add(() => gateways.close());
+    return gateways;
   }
 
   /** Starts the background jobs and reports readiness. */

@@ -3,7 +3,7 @@
  * peer without a ticket gets no TLS handshake, and is disconnected after 33 bytes or a few seconds.
  */
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
-import { CONNECTION_KIND, DOOR_KEEP_ALIVE_MS, TICKET_BYTES } from '../../api/door/door-protocol.ts';
+import { CONNECTION_KIND, GATEWAY_KEEP_ALIVE_MS, TICKET_BYTES } from '../../api/door/door-protocol.ts';
 import type { SocketHandoff } from '../../api/door/handoff.ts';
 import type { Logger } from '../../base/log.ts';
 import { readBytes } from '../../base/net/read-bytes.ts';
@@ -11,29 +11,29 @@ import { listen } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { serveSplice } from './splice.ts';
 import { serveTunnel } from './tunnel.ts';
-import type { Visit, Visits } from './visits.ts';
+import type { Ticket, Tickets } from './visits.ts';
 
 const OPENING_TIMEOUT_MS = 10_000;
 const STRANGERS_MAX = 512;
 
-export interface DoorServerOptions {
-  readonly visits: Visits;
+export interface GatewayServerOptions {
+  readonly visits: Tickets;
   readonly identity: Identity;
   readonly sockets: SocketHandoff;
   readonly log: Logger;
 }
 
-export class DoorServer {
-  readonly #options: DoorServerOptions;
+export class GatewayServer {
+  readonly #options: GatewayServerOptions;
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
   /** Connections that have not presented a ticket yet, by peer address, oldest first. */
   readonly #strangers = new Map<string, Set<Socket>>();
   #strangerCount = 0;
 
-  constructor(options: DoorServerOptions) {
+  constructor(options: GatewayServerOptions) {
     this.#options = options;
-    const keepAlive = { keepAlive: true, keepAliveInitialDelay: DOOR_KEEP_ALIVE_MS };
+    const keepAlive = { keepAlive: true, keepAliveInitialDelay: GATEWAY_KEEP_ALIVE_MS };
     this.#server = createServer({ noDelay: true, allowHalfOpen: true, ...keepAlive }, (socket) => {
       this.#sockets.add(socket);
       socket.once('close', () => this.#sockets.delete(socket));
@@ -54,21 +54,21 @@ export class DoorServer {
   }
 
   async #serve(socket: Socket): Promise<void> {
-    const { visits, identity, sockets, log } = this.#options;
+    const { visits: tickets, identity, sockets, log } = this.#options;
     const timer = setTimeout(() => socket.destroy(), OPENING_TIMEOUT_MS);
-    let visit: Visit | undefined;
+    let ticket: Ticket | undefined;
     try {
       const opening = await this.#readOpening(socket);
-      visit = opening && visits.find(opening.toString('hex', 1));
-      if (visit?.redeem(socket) !== true) socket.destroy();
-      else if (opening![0] === CONNECTION_KIND.tunnel) await serveTunnel(socket, visit, identity);
-      else if (opening![0] === CONNECTION_KIND.splice && !visit.isReturned) await serveSplice(socket, visit, sockets);
+      ticket = opening && tickets.find(opening.toString('hex', 1));
+      if (ticket?.redeem(socket) !== true) socket.destroy();
+      else if (opening![0] === CONNECTION_KIND.tunnel) await serveTunnel(socket, ticket, identity);
+      else if (opening![0] === CONNECTION_KIND.splice && !ticket.isReturned) await serveSplice(socket, ticket, sockets);
       else throw new Error(`unexpected kind of connection ${opening![0]}`);
     } catch (error) {
-      log.debug({ err: error, endpoint: visit?.admission.endpointId }, 'could not pass a connection to a compute');
+      log.debug({ err: error, endpoint: ticket?.admission.endpointId }, 'could not pass a connection to a compute');
       socket.destroy();
-      visit?.handoff?.destroy();
-      visit?.leave();
+      ticket?.handoff?.destroy();
+      ticket?.leave();
     } finally {
       clearTimeout(timer);
     }

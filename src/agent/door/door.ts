@@ -1,10 +1,10 @@
 /** The agent's gateway, through which the proxies of a cluster reach its computes. api/door/ has the protocols. */
 import type { ComputeAdmin, ComputeLifecycle } from '../../api/agent.ts';
 import { sendCancel } from '../../api/door/cancel.ts';
-import { DOOR_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
+import { GATEWAY_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
 import type { SocketHandoff } from '../../api/door/handoff.ts';
 import { Logins } from '../../api/door/logins.ts';
-import type { GateUpdate } from '../../api/door/routes.ts';
+import type { AdmissionRuleUpdate } from '../../api/door/routes.ts';
 import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { ComputeShards } from '../../api/shards/service.ts';
 import type { RoleLogin } from '../../api/wake.ts';
@@ -13,12 +13,12 @@ import type { Logger } from '../../base/log.ts';
 import { allow, type RpcContext, type RpcMethod, serveRpc } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { decodeStartupPacket } from '../../postgres/wire.ts';
-import { DoorServer } from './door-server.ts';
-import { Gates } from './gates.ts';
+import { GatewayServer } from './door-server.ts';
+import { AdmissionRules } from './gates.ts';
 import { PoolWatchers } from './pool-watchers.ts';
-import { Visits } from './visits.ts';
+import { Tickets } from './visits.ts';
 
-export interface DoorOptions {
+export interface GatewayOptions {
   /** The agent's name in the cluster. */
   readonly name: string;
   readonly host: string;
@@ -34,7 +34,7 @@ export interface DoorOptions {
   readonly log: Logger;
 }
 
-export interface Door {
+export interface Gateway {
   readonly port: number;
   readonly rpcPort: number;
   /** The RPC methods that the control plane calls over the link. */
@@ -46,14 +46,14 @@ interface OfEndpoint {
   readonly endpointId: string;
 }
 
-export async function openDoor(options: DoorOptions): Promise<Door> {
+export async function openGateway(options: GatewayOptions): Promise<Gateway> {
   const { host, identity, agent, log } = options;
-  const gates = new Gates(agent.computes);
-  const visits = new Visits();
-  const server = new DoorServer({ visits, identity, sockets: options.sockets, log });
+  const admissionRules = new AdmissionRules(agent.computes);
+  const tickets = new Tickets();
+  const server = new GatewayServer({ visits: tickets, identity, sockets: options.sockets, log });
   const port = await server.listen(host, options.port);
-  const methods = proxyMethods(options, gates, visits);
-  const rpc = await serveRpc({ host, port: options.rpcPort, identity, methods, pings: DOOR_PINGS }).catch(
+  const methods = proxyMethods(options, admissionRules, tickets);
+  const rpc = await serveRpc({ host, port: options.rpcPort, identity, methods, pings: GATEWAY_PINGS }).catch(
     async (error: unknown) => {
       await server.close();
       throw error;
@@ -62,29 +62,33 @@ export async function openDoor(options: DoorOptions): Promise<Door> {
   return {
     port,
     rpcPort: rpc.port,
-    methods: controlMethods(gates),
+    methods: controlMethods(admissionRules),
     close: async () => void (await Promise.all([rpc.close(), server.close()])),
   };
 }
 
-function controlMethods(gates: Gates): Record<string, RpcMethod> {
+function controlMethods(admissionRules: AdmissionRules): Record<string, RpcMethod> {
   type Hold = OfEndpoint & { readonly waitsForClients: boolean };
   return {
-    updateGates: allow(['control'], (update: GateUpdate) => {
-      gates.update(update);
+    updateGates: allow(['control'], (update: AdmissionRuleUpdate) => {
+      admissionRules.update(update);
       return { result: null };
     }),
     holdDoor: allow(['control'], async ({ endpointId, waitsForClients }: Hold, { signal }) => ({
-      result: { isKeptAwake: await gates.hold(endpointId, waitsForClients, signal) },
+      result: { isKeptAwake: await admissionRules.hold(endpointId, waitsForClients, signal) },
     })),
     releaseDoor: allow(['control'], ({ endpointId }: OfEndpoint) => {
-      gates.release(endpointId);
+      admissionRules.release(endpointId);
       return { result: null };
     }),
   };
 }
 
-function proxyMethods({ name, agent }: DoorOptions, gates: Gates, visits: Visits): Record<string, RpcMethod> {
+function proxyMethods(
+  { name, agent }: GatewayOptions,
+  admissionRules: AdmissionRules,
+  tickets: Tickets,
+): Record<string, RpcMethod> {
   type OfTicket = { readonly ticketId: string };
   const logins = new Logins();
   const watchers = new PoolWatchers();
@@ -98,14 +102,14 @@ function proxyMethods({ name, agent }: DoorOptions, gates: Gates, visits: Visits
     });
   return {
     enter: method(({ endpointId, clientAddress }: OfEndpoint & { clientAddress: string }, { signal }): Entered => {
-      const admission = gates.admit(endpointId, clientAddress);
-      return { ticket: visits.begin(admission, clientAddress, signal), tlsClients: admission.tlsClients };
+      const admission = admissionRules.admit(endpointId, clientAddress);
+      return { ticket: tickets.begin(admission, clientAddress, signal), tlsClients: admission.tlsClients };
     }),
-    leave: method(({ ticketId }: OfTicket) => visits.find(ticketId)?.leave()),
-    isTaken: method(({ ticketId }: OfTicket) => visits.find(ticketId)?.isTaken.promise ?? false),
-    outcome: method(({ ticketId }: OfTicket) => visits.find(ticketId)?.outcome.promise ?? { kind: 'ended' }),
+    leave: method(({ ticketId }: OfTicket) => tickets.find(ticketId)?.leave()),
+    isTaken: method(({ ticketId }: OfTicket) => tickets.find(ticketId)?.isTaken.promise ?? false),
+    outcome: method(({ ticketId }: OfTicket) => tickets.find(ticketId)?.outcome.promise ?? { kind: 'ended' }),
     roleLogin: method(async (request: OfEndpoint & { user: string; database: string }): Promise<RoleLogin> => {
-      const { endpointId, socketPath } = gates.require(request.endpointId);
+      const { endpointId, socketPath } = admissionRules.require(request.endpointId);
       const version = readCatalogSignals(socketPath)?.version;
       const roleLogin = (user: string, database: string) => agent.computeAdmin.roleLogin(endpointId, user, database);
       logins.tend();
@@ -113,10 +117,10 @@ function proxyMethods({ name, agent }: DoorOptions, gates: Gates, visits: Visits
       return { ...login, catalogVersion: String(version) };
     }),
     poolSignals: method(({ endpointId, known }: OfEndpoint & { known: PoolSignals }, { signal }) =>
-      watchers.watch(gates.require(endpointId), known, signal),
+      watchers.watch(admissionRules.require(endpointId), known, signal),
     ),
     shardState: method(({ endpointId, knownSchemaId }: OfEndpoint & { knownSchemaId: number | null }) =>
-      agent.computeShards.state(gates.require(endpointId).endpointId, knownSchemaId),
+      agent.computeShards.state(admissionRules.require(endpointId).endpointId, knownSchemaId),
     ),
     sendWal: method(({ endpointId }: OfEndpoint) => agent.computes.sendWal(endpointId)),
     cancel: method(async ({ endpointId }: OfEndpoint, { attachment }) => {

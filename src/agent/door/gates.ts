@@ -5,14 +5,14 @@
  */
 import type { ComputeLifecycle } from '../../api/agent.ts';
 import { EnteringClients } from '../../api/door/entering-clients.ts';
-import type { Gate, GateUpdate } from '../../api/door/routes.ts';
+import type { AdmissionRule, AdmissionRuleUpdate } from '../../api/door/routes.ts';
 import { assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 
-export class Gates {
+export class AdmissionRules {
   readonly #computes: Pick<ComputeLifecycle, 'running'>;
-  readonly #gates = new Map<string, Gate>();
+  readonly #admissionRules = new Map<string, AdmissionRule>();
   /** The endpoints whose admission is blocked, each with the signal of the control plane link that blocked it. */
   readonly #holds = new Map<string, AbortSignal>();
   readonly #entering = new EnteringClients();
@@ -21,10 +21,10 @@ export class Gates {
     this.#computes = computes;
   }
 
-  update({ isComplete, gates, removedEndpointIds }: GateUpdate): void {
-    if (isComplete) this.#gates.clear();
-    for (const endpointId of removedEndpointIds) this.#gates.delete(endpointId);
-    for (const gate of gates) this.#gates.set(gate.endpointId, gate);
+  update({ isComplete, gates: admissionRules, removedEndpointIds }: AdmissionRuleUpdate): void {
+    if (isComplete) this.#admissionRules.clear();
+    for (const endpointId of removedEndpointIds) this.#admissionRules.delete(endpointId);
+    for (const admissionRule of admissionRules) this.#admissionRules.set(admissionRule.endpointId, admissionRule);
     for (const [endpointId, link] of this.#holds) if (link.aborted) this.#holds.delete(endpointId);
   }
 
@@ -34,11 +34,11 @@ export class Gates {
    */
   admit(endpointId: string, clientAddress: string): Admission {
     const compute = this.require(endpointId);
-    const gate = this.#gates.get(endpointId);
-    if (gate === undefined || this.#holds.get(endpointId)?.aborted === false) {
+    const admissionRule = this.#admissionRules.get(endpointId);
+    if (admissionRule === undefined || this.#holds.get(endpointId)?.aborted === false) {
       throw new StrataError('unavailable', `endpoint "${endpointId}" does not accept connections now`);
     }
-    assertAllowedAddress(gate, clientAddress);
+    assertAllowedAddress(admissionRule, clientAddress);
     return { ...compute, ...this.#entering.enter(endpointId) };
   }
 

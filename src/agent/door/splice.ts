@@ -7,11 +7,11 @@ import { HANDOFF_REPORT, READ_BYTES_MAX, type SocketHandoff, withOrigin } from '
 import { readBytes } from '../../base/net/read-bytes.ts';
 import { handleOf } from '../../base/net/socket-handle.ts';
 import { encodeSslRequest } from '../../postgres/wire.ts';
-import type { Visit } from './visits.ts';
+import type { Ticket } from './visits.ts';
 
 /** Resolves when Postgres has the socket. Throws if Postgres does not accept it, or the client has not begun TLS. */
-export async function serveSplice(socket: Socket, visit: Visit, sockets: SocketHandoff): Promise<void> {
-  const { admission, clientAddress } = visit;
+export async function serveSplice(socket: Socket, ticket: Ticket, sockets: SocketHandoff): Promise<void> {
+  const { admission, clientAddress } = ticket;
   if (admission.tlsClients !== 'all') throw new Error('this build of Postgres must not serve TLS on a network');
   const header = await readBytes(socket, 4);
   const length = header?.readUInt16BE(2) ?? Infinity;
@@ -24,19 +24,19 @@ export async function serveSplice(socket: Socket, visit: Visit, sockets: SocketH
   const fd = sockets.handOver(admission.socketPath, handle.fd, ...message);
   socket.destroy(); // Closes only this process's descriptor.
   if (fd < 0) throw new Error(`the handoff failed with error number ${-fd}`);
-  const handoff = (visit.handoff = new Socket({ fd, readable: true, writable: true }));
+  const handoff = (ticket.handoff = new Socket({ fd, readable: true, writable: true }));
   handoff.on('error', () => handoff.destroy());
   handoff.once('close', () => admission.settled());
   if ((await readBytes(handoff, 1)) === undefined) throw new Error('Postgres did not take the socket');
-  visit.isTaken.resolve(true);
-  void follow(handoff, visit);
+  ticket.isTaken.resolve(true);
+  void follow(handoff, ticket);
 }
 
-async function follow(handoff: Socket, visit: Visit): Promise<void> {
+async function follow(handoff: Socket, ticket: Ticket): Promise<void> {
   const outcome = await readOutcome(handoff);
-  if (outcome.kind === 'returned') visit.noteReturned();
+  if (outcome.kind === 'returned') ticket.noteReturned();
   else handoff.resume();
-  visit.outcome.resolve(outcome);
+  ticket.outcome.resolve(outcome);
 }
 
 async function readOutcome(handoff: Socket): Promise<HandoffOutcome> {

@@ -6,18 +6,18 @@ import { acceptTls } from '../../base/net/tls-upgrade.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
-import type { Visit } from './visits.ts';
+import type { Ticket } from './visits.ts';
 
 /** The byte that precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
 const POOL_MARKER = 0xff;
 const REFUSED_MS = 1000;
 
 /** Resolves once relaying has begun. Throws if the proxy violates the protocol or disconnects. */
-export async function serveTunnel(socket: Socket, visit: Visit, identity: Identity): Promise<void> {
+export async function serveTunnel(socket: Socket, ticket: Ticket, identity: Identity): Promise<void> {
   const tunnel = acceptTls(socket, identity);
   tunnel.on('error', () => tunnel.destroy());
-  if (ticketIdOf(await read(tunnel, TICKET_BYTES)) !== visit.id) throw new Error('the ticket does not match its ID');
-  if (visit.isReturned) return relay(tunnel, visit.handoff!);
+  if (ticketIdOf(await read(tunnel, TICKET_BYTES)) !== ticket.id) throw new Error('the ticket does not match its ID');
+  if (ticket.isReturned) return relay(tunnel, ticket.handoff!);
   const first = await read(tunnel, 1);
   const marker = first[0] === POOL_MARKER ? first : Buffer.alloc(0);
   if (marker.length === 0) tunnel.unshift(first);
@@ -33,7 +33,7 @@ export async function serveTunnel(socket: Socket, visit: Visit, identity: Identi
     setTimeout(() => tunnel.destroy(), REFUSED_MS).unref();
     return;
   }
-  const postgres = connect(visit.admission.socketPath);
+  const postgres = connect(ticket.admission.socketPath);
   postgres.on('error', () => postgres.destroy());
   postgres.write(Buffer.concat([marker, packet]));
   relay(tunnel, postgres);

@@ -8,32 +8,32 @@ const TICKET_LIFETIME_MS = 10_000;
 
 /** The state that belongs to one RPC connection of a proxy, and ends with that connection. */
 interface ProxyState {
-  readonly visits: Set<Visit>;
+  readonly visits: Set<Ticket>;
   readonly sockets: Set<Socket>;
 }
 
-export class Visits {
+export class Tickets {
   /** The active tickets, by ID. */
-  readonly #visits = new Map<string, Visit>();
+  readonly #tickets = new Map<string, Ticket>();
   readonly #proxies = new WeakMap<AbortSignal, ProxyState>();
 
   /** Issues a ticket, and returns it in hex. `proxySignal` is aborted when the proxy's connection is lost. */
   begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
-    const ticket = randomBytes(TICKET_BYTES);
-    const id = ticketIdOf(ticket);
+    const secret = randomBytes(TICKET_BYTES);
+    const id = ticketIdOf(secret);
     const proxy = this.#proxyOf(proxySignal);
-    const visit: Visit = new Visit(id, admission, clientAddress, proxy.sockets, () => {
-      this.#visits.delete(id);
-      proxy.visits.delete(visit);
+    const ticket: Ticket = new Ticket(id, admission, clientAddress, proxy.sockets, () => {
+      this.#tickets.delete(id);
+      proxy.visits.delete(ticket);
     });
-    this.#visits.set(id, visit);
-    proxy.visits.add(visit);
-    if (proxySignal.aborted) visit.leave();
-    return ticket.toString('hex');
+    this.#tickets.set(id, ticket);
+    proxy.visits.add(ticket);
+    if (proxySignal.aborted) ticket.leave();
+    return secret.toString('hex');
   }
 
-  find(ticketId: string): Visit | undefined {
-    return this.#visits.get(ticketId);
+  find(ticketId: string): Ticket | undefined {
+    return this.#tickets.get(ticketId);
   }
 
   #proxyOf(signal: AbortSignal): ProxyState {
@@ -42,7 +42,7 @@ export class Visits {
     const proxy: ProxyState = { visits: new Set(), sockets: new Set() };
     this.#proxies.set(signal, proxy);
     signal.addEventListener('abort', () => {
-      for (const visit of proxy.visits) visit.leave();
+      for (const ticket of proxy.visits) ticket.leave();
       // Close the lost proxy's connections, so that their sessions release their locks.
       for (const socket of proxy.sockets) socket.destroy();
     });
@@ -50,7 +50,7 @@ export class Visits {
   }
 }
 
-export class Visit {
+export class Ticket {
   readonly id: string;
   readonly admission: Admission;
   readonly clientAddress: string;

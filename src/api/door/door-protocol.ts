@@ -37,12 +37,12 @@ import type { TlsClients } from '../wake.ts';
 export const TICKET_BYTES = 32;
 export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
 /** Each end detects an unresponsive peer after five seconds, and then ends that peer's sessions. */
-export const DOOR_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
+export const GATEWAY_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
 /**
  * TCP keepalive detects a dead peer on a connection that Postgres holds. After this idle time, Node sends ten probes,
  * one second apart.
  */
-export const DOOR_KEEP_ALIVE_MS = 10_000;
+export const GATEWAY_KEEP_ALIVE_MS = 10_000;
 
 export interface Entered {
   /** The ticket, in hex. */

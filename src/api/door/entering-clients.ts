@@ -69,7 +69,7 @@ export class EnteringClients {
   }
 
   /** Blocks new clients, waits for those that are logging in, and runs `work`. Admits clients again afterwards. */
-  async withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
+  async withGatewayClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     this.#leaving.add(endpointId);
     try {
       await this.waitFor(endpointId);

@@ -15,7 +15,7 @@ import type { BranchAccess } from '../settings/allowed-ips.ts';
 /** One connection between a role and the control plane. Its signal is aborted when the connection is lost. */
 export type Peer = Pick<RpcConnection, 'call' | 'signal'>;
 
-export interface DoorAddress {
+export interface GatewayAddress {
   readonly host: string;
   /** The port for client connections. */
   readonly port: number;
@@ -29,7 +29,7 @@ export interface ProxyAddress {
   readonly rpcPort: number;
 }
 
-export interface AgentContact extends DoorAddress {
+export interface AgentContact extends GatewayAddress {
   readonly name: string;
   /** A token that is valid only at this agent's gateway, so the agent cannot use it elsewhere. */
   readonly token: string;
@@ -81,13 +81,13 @@ export interface Destination {
 }
 
 /** An admission rule, which lets an agent's gateway admit clients to one compute. */
-export interface Gate extends BranchAccess {
+export interface AdmissionRule extends BranchAccess {
   readonly endpointId: string;
 }
 
-export interface GateUpdate {
+export interface AdmissionRuleUpdate {
   /** If true, this update replaces all admission rules. */
   readonly isComplete: boolean;
-  readonly gates: readonly Gate[];
+  readonly gates: readonly AdmissionRule[];
   readonly removedEndpointIds: readonly string[];
 }

@@ -1,7 +1,7 @@
 /**
  * `strata run agent`. Its computes keep running, committing and reading pages while the control plane is unreachable.
  */
-import { openDoor } from '../../agent/door/door.ts';
+import { openGateway } from '../../agent/door/door.ts';
 import { type LocalAgent, startAgent } from '../../agent/main.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
@@ -39,8 +39,8 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   disk.start();
   cleanup.add(() => disk.close());
   // The gateway closes after the computes have stopped, because their last messages must still reach their clients.
-  let closeDoor: (() => Promise<void>) | undefined;
-  cleanup.add(() => closeDoor?.());
+  let closeGateway: (() => Promise<void>) | undefined;
+  cleanup.add(() => closeGateway?.());
   const relay = await startStorageRelay({ identity: link.identity, log });
   cleanup.add(() => relay.close());
   const storage = new AgentStorage(link, relay);
@@ -66,14 +66,14 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     notify: () => link.sendHeartbeat(),
     onStart: LOGS_TO_STDERR ? logCopier(directory.logsDir, stopped.signal) : undefined,
   });
-  const door = await openDoor({
+  const gateway = await openGateway({
     ...{ name, host: options.listenHost, port: options.port, rpcPort: secondAddress('agent', options).port },
     ...{ identity: link.identity, agent, log },
     sockets: await loadNativeSockets([directory.path, directory.runDir]),
   });
-  closeDoor = () => door.close();
+  closeGateway = () => gateway.close();
   node.offer({
-    methods: door.methods,
+    methods: gateway.methods,
     services: { ...service.services, storage },
     report: () => service.report(),
     metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),

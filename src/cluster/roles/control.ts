@@ -15,7 +15,7 @@ import { keepFresh } from '../../base/trust/renewal.ts';
 import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
-import type { Doors } from '../../control/doors/doors.ts';
+import type { Gateways } from '../../control/doors/doors.ts';
 import { ControlRole } from '../../control/main.ts';
 import { db, lit } from '../../control/state/query.ts';
 import { generationMethods, Settings } from '../../control/state/settings.ts';
@@ -142,9 +142,14 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   await control.recover(progress);
   context.signal.throwIfAborted();
   const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;
-  const doors = control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: provided === undefined });
-  provided?.watch(() => doors.renew());
-  serveDoors(link, doors);
+  const gateways = control.startGateways({
+    agentOf,
+    issuer: parts.issuer,
+    certificates,
+    maySplice: provided === undefined,
+  });
+  provided?.watch(() => gateways.renew());
+  serveGateways(link, gateways);
   // Close the link before the gateways and the API. Their shutdown waits for calls over the link, and would delay a
   // standby.
   cleanup.add(() => link.close());
@@ -154,14 +159,14 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   log.info({ version }, 'ready');
 }
 
-function serveDoors(link: LinkServer, doors: Doors): void {
+function serveGateways(link: LinkServer, gateways: Gateways): void {
   const add = ({ name, row: { role, host, port }, session }: ClusterNode): void => {
     if (role !== 'agent' && role !== 'proxy') return;
     const address = { host, port, rpcPort: secondAddress(role, { host, port }).port };
-    if (role === 'agent') doors.addAgent(name, address, session!.connection);
-    else doors.addProxy(name, address, session!.connection);
+    if (role === 'agent') gateways.addAgent(name, address, session!.connection);
+    else gateways.addProxy(name, address, session!.connection);
   };
-  link.serve(doors.methods);
+  link.serve(gateways.methods);
   link.on('up', add);
   for (const node of [...link.nodes('agent'), ...link.nodes('proxy')]) if (node.state === 'up') add(node);
 }

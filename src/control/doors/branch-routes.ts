@@ -2,7 +2,7 @@
  * Reads the routes and admission rules (api/door/routes.ts) of branches with an active endpoint from the metadata
  * database.
  */
-import type { Gate, Route } from '../../api/door/routes.ts';
+import type { AdmissionRule, Route } from '../../api/door/routes.ts';
 import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
 import { balancedReplicas, stickyReplicas, replicaOf } from '../endpoints/replicas.ts';
 import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
@@ -16,7 +16,7 @@ export interface RoutedEndpoint {
   readonly agent: string | undefined;
   /** The route that proxies use. Undefined for a point-in-time endpoint, which clients cannot address by name. */
   readonly route: Route | undefined;
-  readonly gate: Gate;
+  readonly gate: AdmissionRule;
 }
 
 /** Returns the routed endpoints of the given branches, or of all branches, by endpoint ID. */
@@ -46,12 +46,12 @@ export function readRoutes(
     const agent = row.state === 'active' ? agentOf(endpointId) : undefined;
     const settings = JSON.parse(row.project_settings) as { allowed_ips?: AllowedIps | null };
     const access = { allowedIps: settings.allowed_ips ?? null, isProtected: row.is_protected === 1 };
-    const gate = { endpointId, projectId: row.project_id, ...access };
+    const admissionRule = { endpointId, projectId: row.project_id, ...access };
     const route =
       row.kept_for === PAST_BRANCH
         ? undefined
         : { endpointId, agent, ...replicasOf(metadata, row, branches.get(branchId)!) };
-    found.set(endpointId, { branchId, agent, route, gate });
+    found.set(endpointId, { branchId, agent, route, gate: admissionRule });
   }
   return found;
 }

@@ -7,8 +7,8 @@ import type { CertificateSource } from '../../api/certificates.ts';
 import type {
   AgentContact,
   Destination,
-  DoorAddress,
-  GateUpdate,
+  GatewayAddress,
+  AdmissionRuleUpdate,
   Peer,
   ProxyAddress,
   RouteUpdate,
@@ -17,10 +17,10 @@ import type { EndpointRequest, WakeService } from '../../api/wake.ts';
 import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { HeldDoor, RemoteDoors } from '../endpoints/endpoint-lifecycle.ts';
+import type { HeldGateway, RemoteGateways } from '../endpoints/endpoint-lifecycle.ts';
 import { type RouteChange, RouteChanges } from './route-changes.ts';
 
-export interface DoorsOptions {
+export interface GatewaysOptions {
   /** The name of the agent that runs the endpoint's compute. */
   readonly agentOf: (endpointId: string) => string | undefined;
   readonly issuer: Pick<Issuer, 'token'>;
@@ -50,11 +50,11 @@ interface LinkedProxy {
   readonly address: ProxyAddress;
 }
 
-export class Doors implements RemoteDoors {
+export class Gateways implements RemoteGateways {
   /** The RPC methods that proxies call over their link. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   readonly #context: ControlContext;
-  readonly #options: DoorsOptions;
+  readonly #options: GatewaysOptions;
   readonly #routes: RouteChanges;
   readonly #agents = new Map<string, LinkedAgent>();
   readonly #proxies = new Map<string, LinkedProxy>();
@@ -65,7 +65,7 @@ export class Doors implements RemoteDoors {
   #publishing: NodeJS.Timeout | undefined;
   #isClosed = false;
 
-  constructor(context: ControlContext, control: Pick<WakeService, 'wake'>, options: DoorsOptions) {
+  constructor(context: ControlContext, control: Pick<WakeService, 'wake'>, options: GatewaysOptions) {
     this.#context = context;
     this.#options = options;
     this.#routes = new RouteChanges(context.metadata, options.agentOf);
@@ -83,16 +83,18 @@ export class Doors implements RemoteDoors {
    * Registers an agent's link. Call it for each new link, once `agentOf` knows the computes that the agent may keep
    * running.
    */
-  addAgent(name: string, address: DoorAddress, peer: Peer): void {
+  addAgent(name: string, address: GatewayAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
       const contact = await this.#contactOf(name, address);
       if (peer.signal.aborted) return;
       this.#routes.noteAll();
       this.#publish();
-      const gates = [...this.#routes.current.values()].flatMap(({ agent, gate }) => (agent === name ? [gate] : []));
+      const admissionRules = [...this.#routes.current.values()].flatMap(({ agent, gate: admissionRule }) =>
+        agent === name ? [admissionRule] : [],
+      );
       const agent: LinkedAgent = { peer, contact, updated: Promise.resolve() };
       this.#agents.set(name, agent);
-      this.#sendGates(agent, { isComplete: true, gates, removedEndpointIds: [] });
+      this.#sendAdmissionRules(agent, { isComplete: true, gates: admissionRules, removedEndpointIds: [] });
       this.#broadcast({ agents: [contact] });
       // Proxies retain the agent's address while any route refers to it, because they may still be able to reach the
       // agent.
@@ -138,7 +140,7 @@ export class Doors implements RemoteDoors {
     await Promise.all(this.#pending);
   }
 
-  async hold(endpointId: string, waitsForClients: boolean): Promise<HeldDoor> {
+  async hold(endpointId: string, waitsForClients: boolean): Promise<HeldGateway> {
     const peer = this.#agents.get(this.#options.agentOf(endpointId) ?? '')?.peer;
     if (peer === undefined) return { isKeptAwake: false, release: () => Promise.resolve() };
     const holding = this.#call(peer, 'holdDoor', { endpointId, waitsForClients });
@@ -204,7 +206,7 @@ export class Doors implements RemoteDoors {
     )) {
       const agent = this.#agents.get(name);
       if (agent === undefined) this.#forgetIfUnused(name);
-      else this.#sendGates(agent, gateUpdateFor(name, changes));
+      else this.#sendAdmissionRules(agent, admissionRuleUpdateFor(name, changes));
     }
     const routes = changes.flatMap(({ after }) => after?.route ?? []);
     const removedEndpointIds = changes.flatMap(({ endpointId, after }) =>
@@ -224,7 +226,7 @@ export class Doors implements RemoteDoors {
     for (const proxy of this.#proxies.values()) this.#sendRoutes(proxy, { tls: await this.#tlsOf(proxy.address) });
   }
 
-  async #contactOf(name: string, { host, port, rpcPort }: DoorAddress): Promise<AgentContact> {
+  async #contactOf(name: string, { host, port, rpcPort }: GatewayAddress): Promise<AgentContact> {
     return { name, host, port, rpcPort, token: await this.#options.issuer.token({ scope: 'door', node: name }) };
   }
 
@@ -249,7 +251,7 @@ export class Doors implements RemoteDoors {
     if (!this.#isClosed) this.#track(this.#call(peer, 'updateRoutes', update));
   }
 
-  #sendGates(agent: LinkedAgent, update: GateUpdate): void {
+  #sendAdmissionRules(agent: LinkedAgent, update: AdmissionRuleUpdate): void {
     this.#track((agent.updated = this.#call(agent.peer, 'updateGates', update)));
   }
 
@@ -275,7 +277,7 @@ export class Doors implements RemoteDoors {
   }
 }
 
-function gateUpdateFor(name: string, changes: readonly RouteChange[]): GateUpdate {
+function admissionRuleUpdateFor(name: string, changes: readonly RouteChange[]): AdmissionRuleUpdate {
   return {
     isComplete: false,
     gates: changes.flatMap(({ after }) => (after?.agent === name ? after.gate : [])),

@@ -52,12 +52,12 @@ export interface LifecycleParts {
 }
 
 /** The gateways of a cluster's agents, which admit clients without involving the control plane. */
-export interface RemoteDoors {
+export interface RemoteGateways {
   /** Stops admitting clients to the endpoint's compute. Never rejects. */
-  hold(endpointId: string, waitsForClients: boolean): Promise<HeldDoor>;
+  hold(endpointId: string, waitsForClients: boolean): Promise<HeldGateway>;
 }
 
-export interface HeldDoor {
+export interface HeldGateway {
   readonly isKeptAwake: boolean;
   /** Resumes admitting clients. Never rejects. */
   release(): Promise<void>;
@@ -89,7 +89,7 @@ export class EndpointLifecycle {
   /** The pending start that a new wake can join, by endpoint ID. A later suspend request removes the entry. */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
-  readonly #heldDoors = new Map<string, HeldDoor>();
+  readonly #heldGateways = new Map<string, HeldGateway>();
   #isClosed = false;
 
   constructor({ context, catalog, records, specs, observer, nodes, shards }: LifecycleParts) {
@@ -125,7 +125,7 @@ export class EndpointLifecycle {
 
   /** Returns true if the compute has a connection that its activity samples do not show. */
   isKeptAwake(endpointId: string): boolean {
-    return this.#entering.isKeptAwake(endpointId) || this.#heldDoors.get(endpointId)?.isKeptAwake === true;
+    return this.#entering.isKeptAwake(endpointId) || this.#heldGateways.get(endpointId)?.isKeptAwake === true;
   }
 
   /**
@@ -195,7 +195,7 @@ export class EndpointLifecycle {
     });
     this.#starting.delete(endpointId);
     const done = this.#lanes.run(endpointId, () =>
-      this.#withDoorClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
+      this.#withGatewayClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
     );
     this.#context.operations.inBackground(`suspend of endpoint ${endpointId}`, done);
     return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId] };
@@ -227,7 +227,7 @@ export class EndpointLifecycle {
    */
   suspendIf(endpointId: string, mayStill: () => Promise<boolean>): Promise<boolean> {
     const suspend = async (): Promise<boolean> => (await mayStill()) && this.#suspendActive(endpointId);
-    return this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, suspend));
+    return this.#lanes.run(endpointId, () => this.#withGatewayClosed(endpointId, suspend));
   }
 
   /**
@@ -260,7 +260,7 @@ export class EndpointLifecycle {
         stopped.add(endpointId);
         await goOn();
       };
-      await this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, stop));
+      await this.#lanes.run(endpointId, () => this.#withGatewayClosed(endpointId, stop));
     };
     return goOn();
   }
@@ -354,7 +354,7 @@ export class EndpointLifecycle {
    * Runs `work` under the endpoint's mutex, so its compute cannot start or stop. Clients that arrive meanwhile wait.
    */
   inLane<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
-    return this.#lanes.run(endpointId, () => this.#withDoorHeld(endpointId, false, work));
+    return this.#lanes.run(endpointId, () => this.#withGatewayHeld(endpointId, false, work));
   }
 
   /**
@@ -423,22 +423,22 @@ export class EndpointLifecycle {
    * Waits for the clients that are connecting, and admits no others until `work` is done. Requires the endpoint's
    * mutex.
    */
-  #withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
-    return this.#entering.withDoorClosed(endpointId, () => this.#withDoorHeld(endpointId, true, work));
+  #withGatewayClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
+    return this.#entering.withGatewayClosed(endpointId, () => this.#withGatewayHeld(endpointId, true, work));
   }
 
   /**
    * Runs `work` while the agent's gateway sends new clients to the control plane, where they wait for the endpoint's
    * mutex. Requires that mutex.
    */
-  async #withDoorHeld<T>(endpointId: string, waitsForClients: boolean, work: () => Promise<T>): Promise<T> {
-    if (this.doors === undefined) return work();
-    const held = await this.doors.hold(endpointId, waitsForClients);
-    this.#heldDoors.set(endpointId, held);
+  async #withGatewayHeld<T>(endpointId: string, waitsForClients: boolean, work: () => Promise<T>): Promise<T> {
+    if (this.gateways === undefined) return work();
+    const held = await this.gateways.hold(endpointId, waitsForClients);
+    this.#heldGateways.set(endpointId, held);
     try {
       return await work();
     } finally {
-      this.#heldDoors.delete(endpointId);
+      this.#heldGateways.delete(endpointId);
       await held.release();
     }
   }

@@ -3,7 +3,7 @@
  * is dead or unresponsive. An agent runs user code, so its responses are validated.
  */
 import type { Socket } from 'node:net';
-import { DOOR_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
+import { GATEWAY_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
 import type { AgentContact } from '../../api/door/routes.ts';
 import type { RoleLogin } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -25,7 +25,7 @@ interface Watched {
   isCalling: boolean;
 }
 
-export class DoorClient {
+export class GatewayClient {
   /** The agent's address and token. Replaced when the token is renewed. */
   contact: AgentContact;
   lastCallMs = performance.now();
@@ -88,7 +88,7 @@ export class DoorClient {
     const { name, host, rpcPort: port } = this.contact;
     const token = { token: this.contact.token, roots: this.#identity.roots };
     try {
-      const connection = await connectRpc({ host, port, node: name, token, role: 'agent', pings: DOOR_PINGS });
+      const connection = await connectRpc({ host, port, node: name, token, role: 'agent', pings: GATEWAY_PINGS });
       void connection.closed.then(() => {
         this.#connection = undefined;
         this.#onLost();

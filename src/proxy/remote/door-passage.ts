@@ -3,7 +3,7 @@
  */
 import { connect, type Socket } from 'node:net';
 import {
-  DOOR_KEEP_ALIVE_MS,
+  GATEWAY_KEEP_ALIVE_MS,
   encodeOpening,
   type Entered,
   type HandoffOutcome,
@@ -17,18 +17,18 @@ import type { ComputeHandle, Handoff, Passage } from '../session/compute-access.
 import { serveReturned } from '../session/hand-over.ts';
 import { STARTUP_TIMEOUT_MS } from '../session/packets.ts';
 import { directSessions } from '../session/session-metrics.ts';
-import type { DoorClient } from './door-client.ts';
-import type { DoorSession, DoorSessions } from './sessions.ts';
+import type { GatewayClient } from './door-client.ts';
+import type { GatewaySession, GatewaySessions } from './sessions.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
 
 export interface PassageParts {
-  readonly door: DoorClient;
-  readonly sessions: DoorSessions;
+  readonly door: GatewayClient;
+  readonly sessions: GatewaySessions;
   readonly joiner: Joiner;
 }
 
-export class DoorPassage implements Passage {
+export class GatewayPassage implements Passage {
   readonly compute: ComputeHandle;
   readonly tlsClients: TlsClients;
   readonly isStandIn: boolean;
@@ -36,7 +36,7 @@ export class DoorPassage implements Passage {
   readonly #parts: PassageParts;
   readonly #ticket: Buffer;
   readonly #ticketId: string;
-  #session: DoorSession | undefined;
+  #session: GatewaySession | undefined;
   #isSettled = false;
 
   constructor(parts: PassageParts, destination: Destination, { ticket, tlsClients }: Entered) {
@@ -62,15 +62,15 @@ export class DoorPassage implements Passage {
   }
 
   async handOver(client: Socket, handoff: Handoff): Promise<true | undefined> {
-    const { door, sessions, joiner } = this.#parts;
+    const { door: gateway, sessions, joiner } = this.#parts;
     const header = Buffer.alloc(4);
     header.writeUInt16BE(client.remotePort ?? 0);
     header.writeUInt16BE(handoff.read.length, 2);
     const socket = await this.#dial(Buffer.concat([encodeOpening('splice', this.#ticketId), header, handoff.read]));
-    const isTaken = await door.call('isTaken', { ticketId: this.#ticketId }).catch(() => false);
+    const isTaken = await gateway.call('isTaken', { ticketId: this.#ticketId }).catch(() => false);
     if (isTaken !== true || socket.destroyed) return void socket.destroy();
-    const session: DoorSession = {
-      door,
+    const session: GatewaySession = {
+      door: gateway,
       compute: this.compute,
       cut: joiner.join(client, socket, () => sessions.remove(session)),
     };
@@ -103,10 +103,16 @@ export class DoorPassage implements Passage {
 
   /** The connection is registered as a session at once, so that it can be cut even while it is being opened. */
   async #dial(opening: Buffer): Promise<Socket> {
-    const { door, sessions } = this.#parts;
-    const { name, host, port } = door.contact;
-    const socket = connect({ host, port, noDelay: true, keepAlive: true, keepAliveInitialDelay: DOOR_KEEP_ALIVE_MS });
-    const session = (this.#session = { door, compute: this.compute, cut: () => void socket.destroy() });
+    const { door: gateway, sessions } = this.#parts;
+    const { name, host, port } = gateway.contact;
+    const socket = connect({
+      host,
+      port,
+      noDelay: true,
+      keepAlive: true,
+      keepAliveInitialDelay: GATEWAY_KEEP_ALIVE_MS,
+    });
+    const session = (this.#session = { door: gateway, compute: this.compute, cut: () => void socket.destroy() });
     const timer = setTimeout(session.cut, CONNECT_TIMEOUT_MS);
     sessions.add(session);
     socket.on('error', session.cut);

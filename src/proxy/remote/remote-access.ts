@@ -6,11 +6,11 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Joiner } from '../native/joiner.ts';
 import type { ComputeAccess, Passage } from '../session/compute-access.ts';
-import { DoorClient } from './door-client.ts';
-import { DoorPassage } from './door-passage.ts';
+import { GatewayClient } from './door-client.ts';
+import { GatewayPassage } from './door-passage.ts';
 import { OtherProxies } from './other-proxies.ts';
 import { RouteTable } from './route-table.ts';
-import { DoorSessions } from './sessions.ts';
+import { GatewaySessions } from './sessions.ts';
 
 /** How long a client waits while the control plane or the compute's agent is unreachable. */
 const UNREACHABLE_FOR_MS = 30_000;
@@ -18,11 +18,11 @@ const RETRY_DELAY_MAX_MS = 250;
 /** Longer than any wake may take. The control plane itself ends wakes that take too long. */
 const WAKE_TIMEOUT_MS = 600_000;
 const ROUTE_CHECK_MS = 100;
-const DOOR_IDLE_MS = 60_000;
+const GATEWAY_IDLE_MS = 60_000;
 
 export class RemoteAccess implements ComputeAccess {
   readonly handsOver = 'tls';
-  readonly sessions = new DoorSessions();
+  readonly sessions = new GatewaySessions();
   /** The current or last link to the control plane. */
   control: Peer | undefined;
   readonly #identity: Identity;
@@ -30,8 +30,8 @@ export class RemoteAccess implements ComputeAccess {
   readonly #routes = new RouteTable();
   readonly #others: OtherProxies;
   /** Gateway clients, by agent name and address. */
-  readonly #doors = new Map<string, DoorClient>();
-  readonly #tending = setInterval(() => this.#closeIdleDoors(), DOOR_IDLE_MS).unref();
+  readonly #gateways = new Map<string, GatewayClient>();
+  readonly #tending = setInterval(() => this.#closeIdleGateways(), GATEWAY_IDLE_MS).unref();
   #maySplice = false;
 
   constructor(identity: Identity, joiner: Joiner) {
@@ -45,8 +45,8 @@ export class RemoteAccess implements ComputeAccess {
     this.#maySplice = update.tls?.maySplice ?? this.#maySplice;
     if (update.proxies !== undefined) this.#others.update(update.proxies);
     for (const contact of update.agents ?? []) {
-      const door = this.#doors.get(keyOf(contact));
-      if (door !== undefined) door.contact = contact;
+      const gateway = this.#gateways.get(keyOf(contact));
+      if (gateway !== undefined) gateway.contact = contact;
     }
     // Cut sessions only if the endpoint has a route to another agent. A missing route proves nothing, because a control
     // plane that has just started does not know all computes yet.
@@ -83,18 +83,18 @@ export class RemoteAccess implements ComputeAccess {
   async close(): Promise<void> {
     clearInterval(this.#tending);
     for (const { cut } of this.sessions.all()) cut();
-    for (const door of this.#doors.values()) door.close();
+    for (const gateway of this.#gateways.values()) gateway.close();
     await this.#others.close();
   }
 
   async #enter(destination: Destination, { clientAddress }: EndpointRequest): Promise<Passage> {
-    const door = this.#doorOf(destination.agent);
+    const gateway = this.#gatewayOf(destination.agent);
     const { ticket, tlsClients } = await this.#unlessMoved(
       destination,
-      door.enter(destination.endpointId, clientAddress),
+      gateway.enter(destination.endpointId, clientAddress),
     );
-    const parts = { door, sessions: this.sessions, joiner: this.#joiner };
-    return new DoorPassage(parts, destination, { ticket, tlsClients: this.#maySplice ? tlsClients : 'none' });
+    const parts = { door: gateway, sessions: this.sessions, joiner: this.#joiner };
+    return new GatewayPassage(parts, destination, { ticket, tlsClients: this.#maySplice ? tlsClients : 'none' });
   }
 
   /**
@@ -111,22 +111,22 @@ export class RemoteAccess implements ComputeAccess {
     return Promise.race([work, moved.promise]).finally(() => clearInterval(timer));
   }
 
-  #doorOf(contact: AgentContact): DoorClient {
-    const known = this.#doors.get(keyOf(contact));
+  #gatewayOf(contact: AgentContact): GatewayClient {
+    const known = this.#gateways.get(keyOf(contact));
     if (known !== undefined) return known;
-    const door: DoorClient = new DoorClient(contact, this.#identity, () => {
-      for (const session of this.sessions.all()) if (session.door === door) session.cut();
+    const gateway: GatewayClient = new GatewayClient(contact, this.#identity, () => {
+      for (const session of this.sessions.all()) if (session.door === gateway) session.cut();
     });
-    this.#doors.set(keyOf(contact), door);
-    return door;
+    this.#gateways.set(keyOf(contact), gateway);
+    return gateway;
   }
 
-  #closeIdleDoors(): void {
-    const used = new Set(Array.from(this.sessions.all(), ({ door }) => door));
-    for (const [key, door] of this.#doors) {
-      if (used.has(door) || performance.now() - door.lastCallMs < DOOR_IDLE_MS) continue;
-      door.close();
-      this.#doors.delete(key);
+  #closeIdleGateways(): void {
+    const used = new Set(Array.from(this.sessions.all(), ({ door: gateway }) => gateway));
+    for (const [key, gateway] of this.#gateways) {
+      if (used.has(gateway) || performance.now() - gateway.lastCallMs < GATEWAY_IDLE_MS) continue;
+      gateway.close();
+      this.#gateways.delete(key);
     }
   }
 }

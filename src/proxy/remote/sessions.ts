@@ -1,33 +1,33 @@
 /** The proxy's open connections to gateways, so that it can cut them and find the compute for a cancel request. */
 import type { ComputeHandle } from '../session/compute-access.ts';
-import type { DoorClient } from './door-client.ts';
+import type { GatewayClient } from './door-client.ts';
 
-export interface DoorSession {
-  readonly door: DoorClient;
+export interface GatewaySession {
+  readonly door: GatewayClient;
   readonly compute: ComputeHandle;
   readonly cut: () => void;
 }
 
-export class DoorSessions {
+export class GatewaySessions {
   /** The sessions of each endpoint, each with its cancel key. */
-  readonly #sessions = new Map<string, Map<DoorSession, string | undefined>>();
+  readonly #sessions = new Map<string, Map<GatewaySession, string | undefined>>();
   /** Sessions by process ID and secret, in hex. The process ID alone is not unique across hosts. */
-  readonly #byKey = new Map<string, DoorSession>();
+  readonly #byKey = new Map<string, GatewaySession>();
 
-  add(session: DoorSession): void {
+  add(session: GatewaySession): void {
     const { endpointId } = session.compute;
-    const sessions = this.#sessions.get(endpointId) ?? new Map<DoorSession, string | undefined>();
+    const sessions = this.#sessions.get(endpointId) ?? new Map<GatewaySession, string | undefined>();
     this.#sessions.set(endpointId, sessions.set(session, undefined));
   }
 
-  noteCancelKey(session: DoorSession, key: string): void {
+  noteCancelKey(session: GatewaySession, key: string): void {
     const sessions = this.#sessions.get(session.compute.endpointId);
     if (sessions?.has(session) !== true || sessions.get(session) !== undefined || this.#byKey.has(key)) return;
     sessions.set(session, key);
     this.#byKey.set(key, session);
   }
 
-  remove(session: DoorSession): void {
+  remove(session: GatewaySession): void {
     const { endpointId } = session.compute;
     const sessions = this.#sessions.get(endpointId);
     this.#byKey.delete(sessions?.get(session) ?? '');
@@ -40,7 +40,7 @@ export class DoorSessions {
     return this.#byKey.get(request.toString('hex', 8))?.compute.cancel(request) ?? false;
   }
 
-  *all(): Generator<DoorSession> {
+  *all(): Generator<GatewaySession> {
     for (const sessions of this.#sessions.values()) yield* sessions.keys();
   }
 
@@ -49,6 +49,7 @@ export class DoorSessions {
    * that yet.
    */
   cutOthers(endpointId: string, agent: string): void {
-    for (const { door, cut } of this.#sessions.get(endpointId)?.keys() ?? []) if (door.contact.name !== agent) cut();
+    for (const { door: gateway, cut } of this.#sessions.get(endpointId)?.keys() ?? [])
+      if (gateway.contact.name !== agent) cut();
   }
 }

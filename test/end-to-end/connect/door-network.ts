@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { Client, type ClientConfig } from 'pg';
-import { type Door, openDoor } from '../../../src/agent/door/door.ts';
+import { type Gateway, openGateway } from '../../../src/agent/door/door.ts';
 import type { TlsClients } from '../../../src/api/wake.ts';
 import { createLog } from '../../../src/base/log.ts';
 import { allow, connectRpc, type RpcContext, type RpcMethod, serveRpc } from '../../../src/base/net/rpc.ts';
@@ -16,7 +16,7 @@ import { Identity } from '../../../src/base/trust/identity.ts';
 import { Issuer } from '../../../src/base/trust/issuer.ts';
 import { readRoleLogin } from '../../../src/compute/admin/admin.ts';
 import { buildShim } from '../../../src/compute/shim/build.ts';
-import { Doors } from '../../../src/control/doors/doors.ts';
+import { Gateways } from '../../../src/control/doors/doors.ts';
 import { loadNativeSockets } from '../../../src/proxy/native/native.ts';
 import { type ClusterProxy, startClusterProxy } from '../../../src/proxy/remote/start.ts';
 import { CutProxy } from '../../harness/cut-proxy.ts';
@@ -30,12 +30,12 @@ const log = createLog({ name: 'test', level: 'warn' });
 
 export interface TestAgent {
   readonly name: string;
-  readonly door: Door;
+  readonly door: Gateway;
   /** A relay that carries the proxies' calls to this agent, and that tests can cut. */
   readonly cable: CutProxy;
 }
 
-export class DoorNetwork implements AsyncDisposable {
+export class GatewayNetwork implements AsyncDisposable {
   readonly world = new World({ hasEndpointAddresses: false, hasEndpointNames: true, domain: DOMAIN });
   readonly postgres = new VanillaPostgres(
     Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17),
@@ -51,15 +51,15 @@ export class DoorNetwork implements AsyncDisposable {
   tlsClients: TlsClients = 'all';
   admin!: Client;
   issuer!: Issuer;
-  doors!: Doors;
+  gateways!: Gateways;
   readonly #cleanup = new Cleanup();
   readonly #links: RpcConnection[] = [];
   readonly #clients: Client[] = [];
   #controlPort = 0;
 
   /** Starts the network, with the role and database `alice`, whose password is `secret`. */
-  static async start(settings: Readonly<Record<string, string>> = {}): Promise<DoorNetwork> {
-    const network = new DoorNetwork();
+  static async start(settings: Readonly<Record<string, string>> = {}): Promise<GatewayNetwork> {
+    const network = new GatewayNetwork();
     const certificates = await CertificateAuthority.of(await makeRoot('clients'));
     await network.#startPostgres(certificates, settings);
     await network.#startControl(certificates);
@@ -78,21 +78,21 @@ export class DoorNetwork implements AsyncDisposable {
       await link.call('join', { host: HOST, ...params });
       return link;
     };
-    for (const { name, door, cable } of this.agents) {
-      await join('agent', door.methods, { name, port: door.port, rpcPort: cable.address.port });
+    for (const { name, door: gateway, cable } of this.agents) {
+      await join('agent', gateway.methods, { name, port: gateway.port, rpcPort: cable.address.port });
     }
     for (const [index, proxy] of this.proxies.entries()) {
       proxy.linked(await join('proxy', proxy.methods, { name: `proxy-${index + 1}`, rpcPort: proxy.rpcPort }));
     }
-    await this.doors.settled();
-    await this.doors.settled(); // Wait for the route updates that the joins have caused.
+    await this.gateways.settled();
+    await this.gateways.settled(); // Wait for the route updates that the joins have caused.
   }
 
   /** Simulates a crash and restart of the control plane, which is then connected to no proxy or agent. */
   unlink(): void {
-    this.doors.close();
+    this.gateways.close();
     for (const link of this.#links.splice(0)) link.close();
-    this.doors = this.#newDoors();
+    this.gateways = this.#newGateways();
   }
 
   /** Connects as `alice`, through the first proxy unless `port` is given. */
@@ -110,13 +110,13 @@ export class DoorNetwork implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.doors.close();
+    this.gateways.close();
     await this.#cleanup.run();
     await this.world[Symbol.asyncDispose]();
     await this.postgres[Symbol.asyncDispose]();
   }
 
-  #newDoors!: () => Doors;
+  #newGateways!: () => Gateways;
 
   async #startPostgres(authority: CertificateAuthority, settings: Readonly<Record<string, string>>): Promise<void> {
     const { postgres } = this;
@@ -138,20 +138,20 @@ export class DoorNetwork implements AsyncDisposable {
       authority: await CertificateAuthority.of(await makeRoot('roles')),
     });
     this.issuer = issuer;
-    this.#newDoors = () =>
-      (control.endpoints.lifecycle.doors = new Doors(control.context, control, {
+    this.#newGateways = () =>
+      (control.endpoints.lifecycle.gateways = new Gateways(control.context, control, {
         agentOf: (endpointId) => (computes.specs.has(endpointId) ? this.placement : undefined),
         issuer,
         certificates: { for: (names) => authority.issue(names) },
         maySplice: true,
       }));
-    this.doors = this.#newDoors();
+    this.gateways = this.#newGateways();
     type Joining = { name: string; host: string; port: number; rpcPort: number };
     const methods = {
-      wake: allow(['proxy'], (request: never, context) => this.doors.methods['wake']!.handle(request, context)),
+      wake: allow(['proxy'], (request: never, context) => this.gateways.methods['wake']!.handle(request, context)),
       join: allow(['agent', 'proxy'], ({ name, ...address }: Joining, { claims, connection }: RpcContext) => {
-        if (claims.scope === 'agent') this.doors.addAgent(name, address, connection);
-        else this.doors.addProxy(name, address, connection);
+        if (claims.scope === 'agent') this.gateways.addAgent(name, address, connection);
+        else this.gateways.addProxy(name, address, connection);
         return { result: null };
       }),
     };
@@ -173,7 +173,7 @@ export class DoorNetwork implements AsyncDisposable {
       queries = login.catch(() => {});
       return login;
     };
-    const door = await openDoor({
+    const gateway = await openGateway({
       ...{ name, host: HOST, port: 0, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('agent', name)),
       agent: {
@@ -183,11 +183,11 @@ export class DoorNetwork implements AsyncDisposable {
       },
       sockets: await loadNativeSockets([this.postgres.socketDir]),
     });
-    const cable = new CutProxy(() => ({ host: HOST, port: door.rpcPort }));
+    const cable = new CutProxy(() => ({ host: HOST, port: gateway.rpcPort }));
     await cable.start();
-    this.#cleanup.add(() => door.close());
+    this.#cleanup.add(() => gateway.close());
     this.#cleanup.add(() => cable.close());
-    this.agents.push({ name, door, cable });
+    this.agents.push({ name, door: gateway, cable });
   }
 
   async #startProxy(name: string): Promise<void> {

@@ -19,17 +19,17 @@ import { Autoscaler } from '../../../src/control/scaling/autoscaler.ts';
 import { encodeCancelRequest, encodeSslRequest, encodeStartupPacket } from '../../../src/postgres/wire.ts';
 import { CONDA_BIN_DIR, noCondaPostgres } from '../../clients/programs.ts';
 import { waitUntil } from '../../harness/platform.ts';
-import { DOMAIN, DoorNetwork, HOST } from './door-network.ts';
+import { DOMAIN, GatewayNetwork, HOST } from './door-network.ts';
 
 const MAX_CONNECTIONS = 20;
 
 describe('agent gateways', () => {
-  let network: DoorNetwork;
+  let network: GatewayNetwork;
   let projectId: string;
   let endpointId: string;
 
   before(async () => {
-    network = await DoorNetwork.start({ max_connections: String(MAX_CONNECTIONS) });
+    network = await GatewayNetwork.start({ max_connections: String(MAX_CONNECTIONS) });
     const { control } = network.world;
     const { project, branch } = await control.projects.create({});
     projectId = project.id;
@@ -149,7 +149,7 @@ describe('agent gateways', () => {
     const { control } = network.world;
     const { branch } = await control.branches.create(control.projects.get(projectId), {}, [{}]);
     const asleep = control.endpoints.records.ofBranch(branch.id)[0]!.id;
-    await network.doors.hold(endpointId, true); // The control plane dies in the middle of a suspend.
+    await network.gateways.hold(endpointId, true); // The control plane dies in the middle of a suspend.
     network.unlink();
     const waking = network.connect(named(asleep));
     await assertAllWaysWork();
@@ -163,7 +163,7 @@ describe('agent gateways', () => {
     const { control } = network.world;
     const change = async (work: () => unknown): Promise<void> => {
       work();
-      await network.doors.settled();
+      await network.gateways.settled();
     };
     const allow = (ips: string[]) =>
       change(() => control.projects.update(projectId, { settings: { allowed_ips: { ips } } }));
@@ -195,7 +195,7 @@ describe('agent gateways', () => {
     };
     const computes = await reached();
     assert.equal(computes.size, 2);
-    await network.doors.settled();
+    await network.gateways.settled();
     network.unlink();
     assert.deepEqual(await reached(), computes);
     await network.link();
@@ -249,7 +249,7 @@ describe('agent gateways', () => {
     });
   }
 
-  async function callDoor(claims: Claims, index = 1) {
+  async function callGateway(claims: Claims, index = 1) {
     const token = { token: await network.issuer.token(claims), roots: network.issuer.trust.roots };
     const connection = await connectRpc({
       host: HOST,
@@ -272,15 +272,15 @@ describe('agent gateways', () => {
 
   test('a gateway requires its own token, and a stale route reaches no former compute', async () => {
     for (const claims of [{ scope: 'proxy' }, { scope: 'agent' }, { scope: 'door', node: 'agent-1' }] as const) {
-      using door = await callDoor(claims);
-      await assert.rejects(door.enter(), { code: 'forbidden' });
+      using gateway = await callGateway(claims);
+      await assert.rejects(gateway.enter(), { code: 'forbidden' });
     }
-    using former = await callDoor({ scope: 'door', node: 'agent-1' }, 0);
+    using former = await callGateway({ scope: 'door', node: 'agent-1' }, 0);
     await assert.rejects(former.enter(), { code: 'unavailable' });
   });
 
   test("a ticket allows one encrypted connection, and never as Strata's own role", async () => {
-    using door = await callDoor({ scope: 'door', node: 'agent-2' });
+    using gateway = await callGateway({ scope: 'door', node: 'agent-2' });
     const startup = encodeStartupPacket(new Map([['user', 'alice']]));
     const firstAnswer = async (ticket: Buffer, ...said: readonly Buffer[]): Promise<string | undefined> => {
       const socket = knock(encodeOpening('tunnel', ticketIdOf(ticket)));
@@ -288,15 +288,15 @@ describe('agent gateways', () => {
       tunnel.write(Buffer.concat(said));
       return (await readBytes(tunnel, 1).finally(() => tunnel.destroy()))?.toString();
     };
-    let ticket = await door.enter();
+    let ticket = await gateway.enter();
     assert.equal(await firstAnswer(ticket, ticket, startup), 'R');
     assert.equal(await firstAnswer(ticket, ticket, startup), undefined);
-    assert.equal(await firstAnswer(await door.enter(), ticket, startup), undefined, 'the ID alone is not enough');
-    ticket = await door.enter();
+    assert.equal(await firstAnswer(await gateway.enter(), ticket, startup), undefined, 'the ID alone is not enough');
+    ticket = await gateway.enter();
     assert.equal(await firstAnswer(ticket, ticket, encodeSslRequest(), startup), undefined);
     const header = Buffer.of(0, 1, 0, startup.length);
     assert.equal(
-      await readBytes(knock(encodeOpening('splice', ticketIdOf(await door.enter())), header, startup), 1),
+      await readBytes(knock(encodeOpening('splice', ticketIdOf(await gateway.enter())), header, startup), 1),
       undefined,
     );
     for (const way of [named(), { ...named(), ssl: { rejectUnauthorized: false } }]) {
