@@ -28,7 +28,7 @@ import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import type { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig, ControlContext } from './core/context.ts';
-import { Lanes } from '../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../base/concurrency/lanes.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/questions.ts';
@@ -107,9 +107,9 @@ export class Control implements WakeService {
   readonly context: ControlContext;
   readonly dueWork: ScheduledJobs;
   /** Serializes merges, keyed by target branch. */
-  readonly merges = new Lanes();
+  readonly merges = new KeyedMutex();
   /** Serializes the requests of the SQL diff functions, keyed by project. */
-  readonly questions = new Lanes();
+  readonly questions = new KeyedMutex();
   readonly pastBranches: PastBranches;
   readonly #idleMonitor: IdleMonitor;
   readonly #reclaimer: SpaceReclaimer;

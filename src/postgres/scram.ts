@@ -10,7 +10,7 @@
  */
 import { createHash, createHmac, pbkdf2, pbkdf2Sync, randomBytes, timingSafeEqual } from 'node:crypto';
 import { promisify } from 'node:util';
-import { Lanes } from '../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../base/concurrency/lanes.ts';
 import { Semaphore } from '../base/concurrency/semaphore.ts';
 import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
@@ -25,7 +25,7 @@ const ITERATIONS_MAX = 1_000_000;
  * other threads free for ordinary logins.
  */
 const QUICK_ITERATIONS_MAX = 20_000;
-const slowHashesBySalt = new Lanes();
+const slowHashesBySalt = new KeyedMutex();
 const slowHashes = new Semaphore(1);
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;

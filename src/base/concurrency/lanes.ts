@@ -2,12 +2,12 @@
  * A keyed mutex. Work with the same key runs one task at a time, in request order. Different keys do not wait for each
  * other.
  */
-export class Lanes {
+export class KeyedMutex {
   readonly #tails = new Map<string, Promise<unknown>>();
 
   /** Runs `work` once all earlier work with this key has finished, whether it succeeded or failed. */
-  run<T>(lane: string, work: () => Promise<T>): Promise<T> {
-    const before = this.#tails.get(lane) ?? Promise.resolve();
+  run<T>(key: string, work: () => Promise<T>): Promise<T> {
+    const before = this.#tails.get(key) ?? Promise.resolve();
     const result = before.then(work, work);
     const tail = result
       .then(
@@ -15,13 +15,13 @@ export class Lanes {
         () => undefined,
       )
       .then(() => {
-        if (this.#tails.get(lane) === tail) this.#tails.delete(lane);
+        if (this.#tails.get(key) === tail) this.#tails.delete(key);
       });
-    this.#tails.set(lane, tail);
+    this.#tails.set(key, tail);
     return result;
   }
 
-  isBusy(lane: string): boolean {
-    return this.#tails.has(lane);
+  isBusy(key: string): boolean {
+    return this.#tails.has(key);
   }
 }

@@ -6,7 +6,7 @@ import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { mergerService } from './remote-merger.ts';
 
 export interface ReportedCompute extends Pick<
@@ -52,7 +52,7 @@ export class AgentService {
    * Serializes calls per endpoint. After a restart or a lost call, the control plane does not know which calls are
    * still running.
    */
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   #sequence = 0;
   #exits: Record<string, string> = {};
 
@@ -113,7 +113,7 @@ export class AgentService {
   }
 
   #change<Result>(endpointId: string, work: () => Promise<Result>): Promise<Changed<Result>> {
-    return this.#lanes.run(endpointId, async () => {
+    return this.#locks.run(endpointId, async () => {
       const result = await work();
       return { result, memory: await this.#options.agent.computes.memory(), sequence: this.#sequence };
     });

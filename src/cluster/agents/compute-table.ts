@@ -14,7 +14,7 @@ import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { db } from '../../control/state/query.ts';
 import type { Metadata } from '../../control/state/state.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -83,7 +83,7 @@ export class ComputeTable {
   readonly #changes = new WatchedMap<Change>(() => this.#forgetViews());
   #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
   #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   /** Each agent's last response to a start or stop. A report numbered up to that response's `sequence` is stale. */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
@@ -179,7 +179,7 @@ export class ComputeTable {
 
   /** Starts a compute. `on` selects the agent, bypassing placement. */
   start(spec: ComputeSpec, on?: ClusterNode): Promise<StartedCompute> {
-    return this.#lanes.run(spec.endpointId, async () => {
+    return this.#locks.run(spec.endpointId, async () => {
       const known = this.running(spec.endpointId);
       if (known !== undefined) return known;
       await this.#enterSealer(spec);
@@ -203,13 +203,13 @@ export class ComputeTable {
   }
 
   suspend(endpointId: string): Promise<void> {
-    return this.#lanes.run(endpointId, () => this.#stop(endpointId, (host) => host.suspend(endpointId)));
+    return this.#locks.run(endpointId, () => this.#stop(endpointId, (host) => host.suspend(endpointId)));
   }
 
   /** Kills a compute. An unreachable agent kills it after reconnecting, and removes its files in a later cleanup. */
   kill(endpointId: string, forget: boolean): Promise<void> {
     const { link, metadata, log } = this.#options;
-    return this.#lanes.run(endpointId, async () => {
+    return this.#locks.run(endpointId, async () => {
       if (forget) metadata.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
       const owner = this.agentOf(endpointId);
       await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
@@ -226,7 +226,7 @@ export class ComputeTable {
 
   /** Moves a compute that has no clients and writes nothing, such as one side of a diff. */
   move(endpointId: string, to: ClusterNode): Promise<void> {
-    return this.#lanes.run(endpointId, async () => {
+    return this.#locks.run(endpointId, async () => {
       const entry = this.#entries.get(endpointId);
       if (entry === undefined) throw notRunning(endpointId);
       if (entry.node === to) return;
@@ -249,7 +249,7 @@ export class ComputeTable {
 
   /** Runs `call`, during which the agent stops the compute, and then records the compute as stopped. */
   stopBy<Result>(endpointId: string, call: () => Promise<Result>): Promise<Result> {
-    return this.#lanes.run(endpointId, () =>
+    return this.#locks.run(endpointId, () =>
       call().finally(() => this.#stop(endpointId, (host) => host.suspend(endpointId))),
     );
   }
@@ -350,11 +350,11 @@ export class ComputeTable {
     if (report.sequence <= (this.#lastChanges.get(node.session!)?.sequence ?? 0)) return;
     const reported = new Map(report.computes.map((compute) => [compute.running.endpointId, compute]));
     for (const endpointId of this.endpointsOf(node)) {
-      if (reported.has(endpointId) || this.#lanes.isBusy(endpointId)) continue;
+      if (reported.has(endpointId) || this.#locks.isBusy(endpointId)) continue;
       this.#exit(endpointId, report.exits[endpointId] ?? `${node.name} no longer runs it`);
     }
     for (const [endpointId, compute] of reported) {
-      if (this.agentOf(endpointId) === node || this.#lanes.isBusy(endpointId)) continue;
+      if (this.agentOf(endpointId) === node || this.#locks.isBusy(endpointId)) continue;
       const isLatest = !this.#entries.has(endpointId) && this.lastAgentOf(endpointId) === node;
       if (isLatest && adopt(endpointId, compute.timelineId)) this.#adopt(endpointId, { ...compute, node });
       else this.#killStray(endpointId, node);
@@ -371,7 +371,7 @@ export class ComputeTable {
   #killStray(endpointId: string, node: ClusterNode): void {
     const { log } = this.#options;
     log.warn({ endpointId, node: node.name }, 'stopping a compute that should no longer run');
-    this.#lanes
+    this.#locks
       .run(endpointId, async () => this.#noteChange(node, await hostOf(node).kill(endpointId, false)))
       .catch((error: unknown) => log.warn({ endpointId, node: node.name, err: error }, 'could not stop a compute'));
   }

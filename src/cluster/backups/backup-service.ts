@@ -6,7 +6,7 @@ import { gzip } from 'node:zlib';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
 import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { formatTimestampMs } from '../../control/core/timestamps.ts';
 import { STATE_FILE_NAME } from '../../control/state/state.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
@@ -45,7 +45,7 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
   const bucket = async (): Promise<ObjectStore> => (opened ??= await openBucket(objectStore));
   const source = async (): Promise<BackupSource> => backupSource({ ...options, store: await bucket() });
   const scratchPath = join(dataDirectory, `${STATE_FILE_NAME}.backup`);
-  const lanes = new Lanes();
+  const locks = new KeyedMutex();
   return {
     keys: async () => {
       const keys = await (await source()).readKeys();
@@ -53,7 +53,7 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
       return { platform: objectStore.id, strata_version: version, files };
     },
     metadata: async (knowsShards) => {
-      const metadata = await lanes.run(scratchPath, async () => readMetadata(await source(), scratchPath));
+      const metadata = await locks.run(scratchPath, async () => readMetadata(await source(), scratchPath));
       if (knowsShards || metadata.branches.every(({ layout }) => layout === undefined)) return metadata;
       const next = 'use the same release of Strata as the cluster';
       throw new StrataError('conflict', `this client cannot back up sharded branches: ${next}`);

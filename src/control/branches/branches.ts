@@ -23,7 +23,7 @@ import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { retainedShards, rejectSharded, updateShardsOf } from '../state/shard-layouts.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
-import { ShardLanes } from './shard-lanes.ts';
+import { ShardLocks } from './shard-lanes.ts';
 import { newBranchRow } from './branch-row.ts';
 import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
@@ -33,7 +33,7 @@ import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from './ids-apart.ts';
 import { newBranchId } from '../core/ids.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import {
@@ -87,18 +87,18 @@ export class Branches {
   readonly #catalog: Catalog;
   readonly #endpoints: Endpoints;
   readonly points: BranchPoints;
-  readonly shardLanes = new ShardLanes();
+  readonly shardLocks = new ShardLocks();
   readonly shardCuts: ShardCuts;
   readonly shardCopies: ShardCopies;
   /** Serializes timeline removals per project, so that a child's timeline is removed before its parent's. */
-  readonly #removals = new Lanes();
+  readonly #removals = new KeyedMutex();
 
   constructor(context: ControlContext, catalog: Catalog, endpoints: Endpoints) {
     this.#context = context;
     this.#catalog = catalog;
     this.#endpoints = endpoints;
     this.points = new BranchPoints(context);
-    this.shardCuts = new ShardCuts(context, endpoints, this.points, this.shardLanes);
+    this.shardCuts = new ShardCuts(context, endpoints, this.points, this.shardLocks);
     this.shardCopies = new ShardCopies(context, catalog, endpoints);
   }
 
@@ -396,7 +396,7 @@ export class Branches {
   deletable(projectId: string, branchId: string): BranchRow {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row);
-    this.shardLanes.rejectBusy(row);
+    this.shardLocks.rejectBusy(row);
     this.#context.metadata.run(
       db
         .updateTable('branches')

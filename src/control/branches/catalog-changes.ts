@@ -42,7 +42,7 @@ export class CatalogChanges {
   /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
   changeable(projectId: string, branchId: string): BranchRow {
     const branch = this.#branches.ready(projectId, branchId);
-    this.#endpoints.catalogSync.lanes.refuseRestored(branch);
+    this.#endpoints.catalogSync.locks.refuseRestored(branch);
     return branch;
   }
 
@@ -141,7 +141,7 @@ export class CatalogChanges {
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
     const { metadata, computeAdmin } = this.#context;
     const { catalogSync } = this.#endpoints;
-    const { shardLanes } = this.#branches;
+    const { shardLocks } = this.#branches;
     const apply = async (): Promise<string> => {
       const home = this.changeable(projectId, id);
       const [layout, others] = [currentLayout(metadata, home), servingShards(metadata, home)];
@@ -152,8 +152,8 @@ export class CatalogChanges {
           : computeAdmin.changeCatalog(homeId, change);
       return catalogSync.changeCatalog(home, run, also);
     };
-    const isSharded = shardLanes.hasOperation(id) || currentLayout(metadata, this.changeable(projectId, id));
-    return isSharded ? shardLanes.holdingLayout(id, apply) : apply();
+    const isSharded = shardLocks.hasOperation(id) || currentLayout(metadata, this.changeable(projectId, id));
+    return isSharded ? shardLocks.holdingLayout(id, apply) : apply();
   }
 }
 

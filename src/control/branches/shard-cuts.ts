@@ -19,7 +19,7 @@ import {
 } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import type { BranchPoints, PointInHistory, PointOptions } from './branch-points.ts';
-import type { ShardLanes } from './shard-lanes.ts';
+import type { ShardLocks } from './shard-lanes.ts';
 
 const HOLD_ATTEMPTS = 5;
 
@@ -47,13 +47,13 @@ export class ShardCuts {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #points: BranchPoints;
-  readonly #lanes: ShardLanes;
+  readonly #locks: ShardLocks;
 
-  constructor(context: ControlContext, endpoints: Endpoints, points: BranchPoints, lanes: ShardLanes) {
+  constructor(context: ControlContext, endpoints: Endpoints, points: BranchPoints, locks: ShardLocks) {
     this.#context = context;
     this.#endpoints = endpoints;
     this.#points = points;
-    this.#lanes = lanes;
+    this.#locks = locks;
   }
 
   /** Like `BranchPoints.find()`, for a copy that includes all shards. */
@@ -117,7 +117,7 @@ export class ShardCuts {
     return inOrder.reduceRight(
       (inner, { id }) =>
         () =>
-          this.#lanes.holdingLayout(id, inner),
+          this.#locks.holdingLayout(id, inner),
       attempts,
     )();
   }

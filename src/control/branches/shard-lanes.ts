@@ -4,12 +4,12 @@
  * for the short phase in which the operation changes the layout.
  */
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
-export class ShardLanes {
-  readonly #steps = new Lanes();
-  readonly #layouts = new Lanes();
+export class ShardLocks {
+  readonly #steps = new KeyedMutex();
+  readonly #layouts = new KeyedMutex();
   /** The names of the running and queued operations, by branch ID. */
   readonly #operations = new Map<string, string[]>();
 

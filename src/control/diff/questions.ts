@@ -6,7 +6,7 @@ import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Lanes } from '../../base/concurrency/lanes.ts';
+import type { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow } from '../state/state.ts';
@@ -19,7 +19,7 @@ const NAMES_SHOWN = 10;
 
 export interface QuestionParts extends SchemaParts {
   /** Serializes the requests of each project. */
-  readonly questions: Lanes;
+  readonly questions: KeyedMutex;
 }
 
 export async function answerQuestion(

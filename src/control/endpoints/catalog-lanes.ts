@@ -4,17 +4,17 @@
  * running changes, and new changes are rejected until it ends.
  */
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
-export class CatalogLanes {
+export class CatalogLocks {
   /** One mutex per branch ID. */
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   readonly #restored = new Set<string>();
 
   /** Queues a change. The caller must have called `refuseRestored`, with no `await` since. */
   run<T>(branchId: string, change: () => Promise<T>): Promise<T> {
-    return this.#lanes.run(branchId, change);
+    return this.#locks.run(branchId, change);
   }
 
   refuseRestored({ id, name }: BranchRow): void {

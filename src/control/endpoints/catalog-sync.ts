@@ -6,14 +6,14 @@ import type { ClusterCatalog } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { servingShards } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
-import { CatalogLanes } from './catalog-lanes.ts';
+import { CatalogLocks } from './catalog-lanes.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
 import type { Catalog } from './catalog.ts';
 import type { EndpointLifecycle } from './endpoint-lifecycle.ts';
 import { type EndpointRecords, refsOf } from './endpoint-records.ts';
 
 export class CatalogSync {
-  readonly lanes = new CatalogLanes();
+  readonly locks = new CatalogLocks();
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
@@ -50,8 +50,8 @@ export class CatalogSync {
       if (applied !== undefined) this.#observer.store(branch.id, applied.found, applied.spec);
     };
     const run = () =>
-      this.#lifecycle.inLane(endpoint?.id ?? branch.id, () => operations.run(operationId, apply, { onFinished }));
-    return this.lanes.run(branch.id, run).then(() => this.#showToFollowers(branch.id));
+      this.#lifecycle.withLock(endpoint?.id ?? branch.id, () => operations.run(operationId, apply, { onFinished }));
+    return this.locks.run(branch.id, run).then(() => this.#showToFollowers(branch.id));
   }
 
   /**
@@ -65,7 +65,7 @@ export class CatalogSync {
     also: () => void = () => {},
   ): Promise<string> {
     const { metadata, operations } = this.#context;
-    return this.lanes.run(branch.id, () =>
+    return this.locks.run(branch.id, () =>
       this.#lifecycle.withCompute(branch, async (endpoint) => {
         const found = await change(endpoint.id);
         return metadata.transaction(() => {
@@ -85,7 +85,7 @@ export class CatalogSync {
     // Stop the other shards before their home shard, because a shard's start may wait for the home shard.
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
-    return this.lanes.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
+    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
   }
 
   /** Refreshes the branch's roles and databases if its compute is running. Never rejects. */

@@ -15,7 +15,7 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { db } from '../state/query.ts';
 import { isShard } from '../state/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';
@@ -80,12 +80,12 @@ export class EndpointLifecycle {
   readonly #specs: ComputeSpecs;
   readonly #observer: CatalogObserver;
   readonly #nodes: ComputeNodes;
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   /**
    * Tracks the shutdown of a deleted primary, by branch ID. That compute may still commit WAL, so the branch's next
    * primary must wait for it.
    */
-  readonly #removals = new Lanes();
+  readonly #removals = new KeyedMutex();
   /** The pending start that a new wake can join, by endpoint ID. A later suspend request removes the entry. */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
@@ -120,7 +120,7 @@ export class EndpointLifecycle {
 
   /** Returns true if the compute is not running and no start or other work is pending. */
   isAsleep({ id, state }: EndpointRow): boolean {
-    return state !== 'active' && !this.#starting.has(id) && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
+    return state !== 'active' && !this.#starting.has(id) && !this.#locks.isBusy(id) && this.#running(id) === undefined;
   }
 
   /** Returns true if the compute has a connection that its activity samples do not show. */
@@ -134,7 +134,7 @@ export class EndpointLifecycle {
    */
   async configure(projectId: string, endpointId: string): Promise<readonly string[]> {
     const { metadata, computes } = this.#context;
-    const needsRestart = await this.#lanes.run(endpointId, async () => {
+    const needsRestart = await this.#locks.run(endpointId, async () => {
       const row = this.#records.row(endpointId);
       if (row === undefined || computes.running(endpointId) === undefined) return false;
       const project = metadata.byId('projects', projectId)!;
@@ -184,7 +184,7 @@ export class EndpointLifecycle {
   /** Suspends the compute in the background. */
   suspend(projectId: string, endpointId: string): EndpointChange {
     const row = this.#records.get(projectId, endpointId);
-    if (row.state !== 'active' && !this.#lanes.isBusy(endpointId) && this.#running(endpointId) === undefined) {
+    if (row.state !== 'active' && !this.#locks.isBusy(endpointId) && this.#running(endpointId) === undefined) {
       if (row.suspended_by_user === 0) this.#context.metadata.update('endpoints', endpointId, { suspended_by_user: 1 });
       return { endpoint: row, operationIds: [] };
     }
@@ -194,7 +194,7 @@ export class EndpointLifecycle {
       return this.#context.operations.begin('suspend_compute', refsOf(row));
     });
     this.#starting.delete(endpointId);
-    const done = this.#lanes.run(endpointId, () =>
+    const done = this.#locks.run(endpointId, () =>
       this.#withGatewayClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
     );
     this.#context.operations.inBackground(`suspend of endpoint ${endpointId}`, done);
@@ -207,7 +207,7 @@ export class EndpointLifecycle {
    */
   suspendAll(endpoints: readonly EndpointRow[]): void {
     for (const { id, state } of endpoints) {
-      if (state !== 'active' && !this.#lanes.isBusy(id)) continue;
+      if (state !== 'active' && !this.#locks.isBusy(id)) continue;
       this.#starting.delete(id);
       const done = this.suspendIf(id, () => Promise.resolve(true));
       this.#context.operations.inBackground(`suspend of endpoint ${id} of a deleted branch or project`, done);
@@ -227,7 +227,7 @@ export class EndpointLifecycle {
    */
   suspendIf(endpointId: string, mayStill: () => Promise<boolean>): Promise<boolean> {
     const suspend = async (): Promise<boolean> => (await mayStill()) && this.#suspendActive(endpointId);
-    return this.#lanes.run(endpointId, () => this.#withGatewayClosed(endpointId, suspend));
+    return this.#locks.run(endpointId, () => this.#withGatewayClosed(endpointId, suspend));
   }
 
   /**
@@ -260,7 +260,7 @@ export class EndpointLifecycle {
         stopped.add(endpointId);
         await goOn();
       };
-      await this.#lanes.run(endpointId, () => this.#withGatewayClosed(endpointId, stop));
+      await this.#locks.run(endpointId, () => this.#withGatewayClosed(endpointId, stop));
     };
     return goOn();
   }
@@ -329,7 +329,7 @@ export class EndpointLifecycle {
   /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */
   destroyCompute(endpointId: string): Promise<void> {
     this.#starting.delete(endpointId);
-    const killed = this.#lanes.run(endpointId, () => this.#context.computes.kill(endpointId, true));
+    const killed = this.#locks.run(endpointId, () => this.#context.computes.kill(endpointId, true));
     return killed.then(() => this.shardStarts.forget(endpointId));
   }
 
@@ -353,8 +353,8 @@ export class EndpointLifecycle {
   /**
    * Runs `work` under the endpoint's mutex, so its compute cannot start or stop. Clients that arrive meanwhile wait.
    */
-  inLane<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
-    return this.#lanes.run(endpointId, () => this.#withGatewayHeld(endpointId, false, work));
+  withLock<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
+    return this.#locks.run(endpointId, () => this.#withGatewayHeld(endpointId, false, work));
   }
 
   /**
@@ -404,7 +404,7 @@ export class EndpointLifecycle {
   adopt(endpointId: string, timelineId: string): boolean {
     const { metadata, operations, now } = this.#context;
     const row = this.#records.find(endpointId);
-    if (row === undefined || row.suspended_by_user === 1 || this.#lanes.isBusy(endpointId)) return false;
+    if (row === undefined || row.suspended_by_user === 1 || this.#locks.isBusy(endpointId)) return false;
     if (!this.#specs.matchesRunning(endpointId, timelineId)) return false;
     if (row.state !== 'active') metadata.update('endpoints', endpointId, { state: 'active', updated_at: now() });
     const configured = this.resize(endpointId).then(() => this.configure(row.project_id, endpointId));
@@ -415,7 +415,7 @@ export class EndpointLifecycle {
   /** Marks the endpoint as idle after its compute stopped unexpectedly. */
   noteStopped(endpointId: string): void {
     const { metadata, computes, now } = this.#context;
-    if (this.#lanes.isBusy(endpointId) || computes.running(endpointId) !== undefined) return;
+    if (this.#locks.isBusy(endpointId) || computes.running(endpointId) !== undefined) return;
     metadata.update('endpoints', endpointId, { state: 'idle', updated_at: now() });
   }
 
@@ -445,7 +445,7 @@ export class EndpointLifecycle {
 
   /** Returns the endpoint's compute if clients can be sent to it: it is running, and no pending work might stop it. */
   #running(endpointId: string): RunningCompute | undefined {
-    return this.#lanes.isBusy(endpointId) ? undefined : this.#context.computes.running(endpointId);
+    return this.#locks.isBusy(endpointId) ? undefined : this.#context.computes.running(endpointId);
   }
 
   /**
@@ -453,7 +453,7 @@ export class EndpointLifecycle {
    * they never time out, but serve no clients.
    */
   #maySuspendEarly(row: EndpointRow): boolean {
-    if (this.#lanes.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
+    if (this.#locks.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
     const timeout = effectiveSuspendTimeout(row.suspend_timeout_seconds, this.#context.config.suspendTimeoutSeconds);
     return timeout !== NEVER_SUSPEND || !this.#records.hasClients(row);
   }
@@ -477,7 +477,7 @@ export class EndpointLifecycle {
       return operations.begin('start_compute', refsOf(row));
     });
     const isWanted = (): boolean => this.#starting.get(row.id) === pending && pending.isWanted;
-    const start = () => this.#lanes.run(row.id, () => this.#startNow(operationId, row, isWanted));
+    const start = () => this.#locks.run(row.id, () => this.#startNow(operationId, row, isWanted));
     const done = this.#beforeStart(row)?.then(start) ?? start();
     const pending = new PendingStart(operationId, done);
     this.#starting.set(row.id, pending);

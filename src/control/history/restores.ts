@@ -78,8 +78,8 @@ export class Restores {
       const current = this.#branches.refuseReplaced(branch);
       this.#branches.refuseReplaced(source);
       // Reject the request while a snapshot restore of the branch is running.
-      this.#endpoints.catalogSync.lanes.refuseRestored(current);
-      this.#branches.shardLanes.rejectBusy(current);
+      this.#endpoints.catalogSync.locks.refuseRestored(current);
+      this.#branches.shardLocks.rejectBusy(current);
       this.#branches.refuseNameInUse(project.id, name);
       metadata.insert('branches', {
         ...this.#backupRow(current, name),

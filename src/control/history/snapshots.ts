@@ -157,8 +157,8 @@ export class Snapshots {
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
     if (isFinal) {
       const target = this.#branches.get(project.id, targetId);
-      this.#endpoints.catalogSync.lanes.refuseRestored(target);
-      this.#branches.shardLanes.rejectBusy(target);
+      this.#endpoints.catalogSync.locks.refuseRestored(target);
+      this.#branches.shardLocks.rejectBusy(target);
     }
     const id = newBranchId();
     const at = now();
@@ -212,7 +212,7 @@ export class Snapshots {
     };
     const { restored, replaced } = both();
     this.#branches.refuseNameInUse(project.id, name);
-    for (const each of [restored, replaced]) this.#branches.shardLanes.rejectBusy(each);
+    for (const each of [restored, replaced]) this.#branches.shardLocks.rejectBusy(each);
     let operationId = '';
     await this.#endpoints.catalogSync.restoreStopped(
       [replaced, restored],

@@ -125,7 +125,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
     [pair.branch, 'merge into'],
   ] as const) {
     rejectSharded(parts.context.metadata, each, action, 'apply the changes with SQL instead');
-    parts.branches.shardLanes.rejectBusy(each);
+    parts.branches.shardLocks.rejectBusy(each);
   }
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
   parts.branches.points.rejectAcrossUpgrade(pair.source, pair.branch, action, 'apply the changes with SQL instead');

@@ -1,6 +1,6 @@
 /** The dependencies and result types that merges and fast-forwards share. */
 import type { MergeOutcome } from '../../api/row-comparison.ts';
-import type { Lanes } from '../../base/concurrency/lanes.ts';
+import type { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
@@ -13,7 +13,7 @@ export interface MergeParts extends DiffParts {
   readonly catalog: Catalog;
   readonly restores: Restores;
   /** Serializes the merges of each project. */
-  readonly merges: Lanes;
+  readonly merges: KeyedMutex;
 }
 
 export interface BranchMerge {

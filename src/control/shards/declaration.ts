@@ -90,7 +90,7 @@ function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout):
     rejectReplaced(parts, home);
     insertLayout(metadata, layout());
   };
-  return parts.branches.shardLanes.holdingLayout(home.id, () =>
+  return parts.branches.shardLocks.holdingLayout(home.id, () =>
     parts.endpoints.lifecycle.changeStopped(
       [home.id],
       () => storage.endWrites(home.timeline_id),

@@ -84,7 +84,7 @@ export class ShardMonitor {
       return [
         // Resolve prepared transactions even during a shard operation, because its drain waits for them.
         ...(isWriting && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
-        ...(branches.shardLanes.hasOperation(home.id)
+        ...(branches.shardLocks.hasOperation(home.id)
           ? []
           : [this.#repair(home, branch, isWriting ? writerId : undefined)]),
       ];
@@ -150,7 +150,7 @@ export class ShardMonitor {
 
   /** Runs `work` under the branch's shard mutex, unless the shard left the layout while waiting for that mutex. */
   #step<T>(home: BranchRow, shard: BranchRow, work: (layout: Layout) => Promise<T>): Promise<T | undefined> {
-    return this.#parts.branches.shardLanes.step(home.id, async () => {
+    return this.#parts.branches.shardLocks.step(home.id, async () => {
       const layout = this.#layoutOf(home, shard);
       return layout && work(layout);
     });

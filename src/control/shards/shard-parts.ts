@@ -31,7 +31,7 @@ export interface AwakeShard {
 /** Returns the branch, or throws `locked` while it is being created or restored. */
 export function changeableBranch({ branches, endpoints }: ShardParts, projectId: string, branchId: string): BranchRow {
   const branch = branches.ready(projectId, branchId);
-  endpoints.catalogSync.lanes.refuseRestored(branch);
+  endpoints.catalogSync.locks.refuseRestored(branch);
   return branch;
 }
 

@@ -81,8 +81,8 @@ export class Shards {
     endpoints.shards.createMissing(home);
     for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
     // If a shard operation is running, it updates the computes itself when it ends.
-    if (branches.shardLanes.hasOperation(home.id)) return;
-    await branches.shardLanes.step(home.id, () =>
+    if (branches.shardLocks.hasOperation(home.id)) return;
+    await branches.shardLocks.step(home.id, () =>
       Promise.all(runningEndpoints(this.#parts, home).map(({ id }) => tryAssign(this.#parts, id))),
     );
   }
@@ -131,6 +131,6 @@ export class Shards {
     work: (home: BranchRow) => Promise<T>,
   ): Promise<T> {
     const read = () => changeableBranch(this.#parts, projectId, branchId);
-    return this.#parts.branches.shardLanes.operation(read().id, name, () => work(read()));
+    return this.#parts.branches.shardLocks.operation(read().id, name, () => work(read()));
   }
 }

@@ -64,7 +64,7 @@ export async function splitShard(
     let added: BranchRow | undefined;
     const attempt = async (): Promise<Switched | Blocked> => {
       const row = (added ??= insertShard(parts, split));
-      const result = await parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, split, row));
+      const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
       // Discard the new shard once it has a timeline: its branch point is stale as soon as the buckets reopen.
       if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {
         added = undefined;

@@ -76,7 +76,7 @@ async function moveRows(
     // Let the pageserver ingest the copied rows now, so that the write pause does not have to wait for that.
     await storage.headLsn(target.branch.timeline_id);
     await catchUp(parts, move, token);
-    return parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, move, token));
+    return parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, move, token));
   });
   await retire(parts, move, limit.timeoutMs);
   return switched;

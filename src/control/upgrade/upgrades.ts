@@ -136,7 +136,7 @@ export class Upgrades {
   }
 
   #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions): Upgrade {
-    this.#parts.branches.shardLanes.rejectBusy(branch);
+    this.#parts.branches.shardLocks.rejectBusy(branch);
     return chooseMethod(this.#parts.context, { branch, from: branch.pg_version, to }, method);
   }
 

@@ -22,7 +22,7 @@ import type {
 } from '../../api/upgrade/timelines.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { Logger } from '../../base/log.ts';
 import { Cleanup } from '../../base/process/cleanup.ts';
 import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';
@@ -72,7 +72,7 @@ export class LocalUpgrades implements TimelineUpgrades {
   readonly #options: LocalUpgradesOptions;
   readonly #closing = new AbortController();
   /** Serializes the upgrades of each project. */
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   #cleanups: Promise<void> = Promise.resolve();
 
   constructor(options: LocalUpgradesOptions) {
@@ -123,7 +123,7 @@ export class LocalUpgrades implements TimelineUpgrades {
     const { pageserver, log } = this.#options;
     const source = await pageserver.timelineStatus(request.ancestor.timelineId);
     const cleanup = new Cleanup();
-    const report = this.#lanes.run(source.tenantId, async () => {
+    const report = this.#locks.run(source.tenantId, async () => {
       const run = await this.#prepare(request, source.pgVersion, cleanup);
       const startMs = performance.now();
       await this.#writeDirectories(run, request);

@@ -16,7 +16,7 @@ import {
   type TenantService,
 } from '../../api/cluster/attachments.ts';
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import type { Logger } from '../../base/log.ts';
 import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
@@ -70,7 +70,7 @@ export class Tenants implements TenantService {
    * The timelines that may have a directory, by tenant. Timelines created during an attachment are added when it ends.
    */
   readonly #onDisk = new Map<string, string[]>();
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   #isClosed = false;
 
   constructor(options: TenantsOptions) {
@@ -92,7 +92,7 @@ export class Tenants implements TenantService {
 
   attach(request: AttachRequest): ReturnType<TenantService['attach']> {
     const { tenantId, generation } = request;
-    return this.#lanes.run(tenantId, async () => {
+    return this.#locks.run(tenantId, async () => {
       if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
       if (this.#attached.has(tenantId)) {
         // Contact the object store before unloading, so that the old attachment keeps serving if the store is down.
@@ -123,7 +123,7 @@ export class Tenants implements TenantService {
   }
 
   detach({ tenantId, generation }: Attachment): Promise<void> {
-    return this.#lanes.run(tenantId, async () => {
+    return this.#locks.run(tenantId, async () => {
       if (this.#generationOf(tenantId) > generation) return;
       await this.#unload(tenantId);
       const timelineIds = await this.#lostByStore(tenantId);
@@ -234,7 +234,7 @@ export class Tenants implements TenantService {
     const { store, timelines } = this.#options;
     for (const id of timelineIds) {
       if (!id?.startsWith(TEMPLATE_ID_PREFIX) || !isTimelineId(id) || timelines.find(id) !== undefined) continue;
-      await this.#lanes.run(id, async () => {
+      await this.#locks.run(id, async () => {
         const newest = newestIndex(await indexesInStore(store, TEMPLATE_TENANT_ID, id));
         if (timelines.find(id) !== undefined) return;
         const { folders, broken } = await this.#adopt(newest === undefined ? [] : [newest], [id]);
