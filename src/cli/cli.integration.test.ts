@@ -627,8 +627,8 @@ test('doctor fixes what it can, and reports other problems with a next step', as
     looked.out,
     /^timeline f{32}: stored on pageserver and safekeeper 1, but belongs to no branch\n  if you restored an older /m,
   );
-  const mended = await terminal.run('doctor', '--fix');
-  assert.match(mended.out, /^branch old .*; fixed$/m);
+  const repaired = await terminal.run('doctor', '--fix');
+  assert.match(repaired.out, /^branch old .*; fixed$/m);
   await control.operations.idle();
   assert.ok(!storage.timelines.has(old!.timeline_id));
   assert.doesNotMatch((await terminal.run('doctor')).out, /branch old/);

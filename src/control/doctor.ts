@@ -35,7 +35,7 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
  */
 const GRACE_PERIOD_MS = 5 * 60_000;
 
-export async function examine(parts: DoctorParts, mend: boolean): Promise<readonly Finding[]> {
+export async function examine(parts: DoctorParts, repair: boolean): Promise<readonly Finding[]> {
   const { metadata, storage } = parts.context;
   const live = db
     .selectFrom('branches')
@@ -63,8 +63,8 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
       ];
     }),
     ...examineUnknown(timelines, new Set(branches.map((row) => row.timeline_id))),
-    ...examineDeletions(parts, nameOf, mend && silent.size === 0),
-    ...examineEndpoints(parts, mend),
+    ...examineDeletions(parts, nameOf, repair && silent.size === 0),
+    ...examineEndpoints(parts, repair),
     ...examineSizes(parts),
     ...examineOperations(parts),
     ...ofObjectStore,
@@ -157,17 +157,17 @@ function examineUnknown(timelines: readonly StoredTimeline[], known: ReadonlySet
     }));
 }
 
-function examineDeletions(parts: DoctorParts, nameOf: (row: BranchRow) => string, mend: boolean): readonly Finding[] {
+function examineDeletions(parts: DoctorParts, nameOf: (row: BranchRow) => string, repair: boolean): readonly Finding[] {
   const interrupted = parts.branches.interruptedDeletions();
-  if (mend) parts.branches.resumeDeletions();
+  if (repair) parts.branches.resumeDeletions();
   return interrupted.map((row) => ({
     about: nameOf(row),
     problem: 'deleted, but still uses disk space',
-    is_mended: mend,
+    is_mended: repair,
   }));
 }
 
-function examineEndpoints(parts: DoctorParts, mend: boolean): readonly Finding[] {
+function examineEndpoints(parts: DoctorParts, repair: boolean): readonly Finding[] {
   const { metadata, computes, now } = parts.context;
   const rows = metadata.all(
     db.selectFrom('endpoints').selectAll().where('deleted_at', 'is', null).where('pending_state', 'is', null),
@@ -178,12 +178,12 @@ function examineEndpoints(parts: DoctorParts, mend: boolean): readonly Finding[]
       return runs !== (said === 'active') && updated_at < now() - GRACE_PERIOD_MS;
     })
     .map(({ id, state: said }) => {
-      if (mend) parts.endpoints.lifecycle.noteStopped(id);
-      const isMended = mend && said === 'active';
+      if (repair) parts.endpoints.lifecycle.noteStopped(id);
+      const isRepaired = repair && said === 'active';
       return {
         about: `endpoint ${id}`,
         problem: `recorded as ${said}, but its compute is ${said === 'active' ? 'not running' : 'running'}`,
-        is_mended: isMended,
+        is_mended: isRepaired,
       };
     });
 }

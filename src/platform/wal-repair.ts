@@ -52,9 +52,9 @@ export async function startWalRepair(
     noteRebuiltLog(directory.path, rebuilt);
     progress(describeRebuiltLog(rebuilt));
   };
-  const healer = new WalRepairer({ safekeepers, pageserver, token, log, rebuild, onRebuilt, onLoss: progress });
-  cleanup.add(() => healer.close());
-  await healer.heal();
+  const repairer = new WalRepairer({ safekeepers, pageserver, token, log, rebuild, onRebuilt, onLoss: progress });
+  cleanup.add(() => repairer.close());
+  await repairer.repair();
   if (logsOfBackup !== undefined) {
     noteRebuiltLog(directory.path, ...logsOfBackup);
     logsOfBackup = undefined;

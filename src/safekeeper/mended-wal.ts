@@ -62,21 +62,21 @@ export async function repairWal(options: RepairOptions): Promise<number> {
   try {
     let lsn = await firstBoundary(options, noted);
     let prevLsn: Lsn | undefined;
-    let mendBytes = 0;
-    let mendedLsn: Lsn = -1;
+    let repairBytes = 0;
+    let repairedLsn: Lsn = -1;
     for (;;) {
       const sound = await intactPrefix(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
       // Corruption that starts within the last repaired range is the same corruption, extending beyond that range.
-      const isNew = sound.endLsn > mendedLsn;
-      if (!isNew && sound.endLsn === lsn && mendBytes > commitLsn - lsn) {
+      const isNew = sound.endLsn > repairedLsn;
+      if (!isNew && sound.endLsn === lsn && repairBytes > commitLsn - lsn) {
         const { timelineId } = identity;
         throw new StrataError('unavailable', `timeline ${timelineId} is still corrupt at ${formatLsn(lsn)}`);
       }
       ({ endLsn: lsn, lastRecordStart: prevLsn } = sound);
       if (isNew) noted(lsn, sound.reason);
-      mendBytes = isNew ? CHECK_BYTES : 2 * mendBytes;
-      mendedLsn = await repairRange(options, lsn, prevLsn, commitLsn, lsn + mendBytes);
+      repairBytes = isNew ? CHECK_BYTES : 2 * repairBytes;
+      repairedLsn = await repairRange(options, lsn, prevLsn, commitLsn, lsn + repairBytes);
     }
   } finally {
     letGo();

@@ -211,9 +211,9 @@ test('offloading resumes after a restart, and never uploads corrupt WAL', async 
   await first.close();
 
   writeFileSync(path, good);
-  const healed = await runSafekeeper(offloading);
+  const repaired = await runSafekeeper(offloading);
   await eventually(async () => (await objectsOf(store)).length === count, 'all of it');
-  await healed.close();
+  await repaired.close();
   const before = (await objectsOf(store)).map((name) => statSync(join(store, name)).mtimeMs);
   const third = await runSafekeeper(offloading);
   await sleep(500);
@@ -268,9 +268,9 @@ test('a record that spans two segments is verified in full before either is offl
   writeFileSync(path, damaged);
   assert.equal(await objectsAfter(500), 1, 'nothing of the second segment');
   writeFileSync(path, good);
-  const healed = await runSafekeeper({ ...config, objectStore: store, offload: QUICK });
+  const repaired = await runSafekeeper({ ...config, objectStore: store, offload: QUICK });
   await eventually(async () => (await objectsOf(store)).length === count, 'all of it again');
-  await healed.close();
+  await repaired.close();
 });
 
 test('a safekeeper skips segments that a peer has offloaded, and takes over if it is down', async (context) => {

@@ -51,8 +51,8 @@ async function examine(platform: SelectedPlatform, fix: boolean): Promise<Doctor
   }
 }
 
-function describe({ about, problem, next_step: next, is_mended: isMended }: Finding): string {
-  return `${about}: ${problem}${isMended ? '; fixed' : next === undefined ? '' : `\n  ${next}`}`;
+function describe({ about, problem, next_step: next, is_mended: isRepaired }: Finding): string {
+  return `${about}: ${problem}${isRepaired ? '; fixed' : next === undefined ? '' : `\n  ${next}`}`;
 }
 
 async function unresponsiveServices({ api, file }: SelectedPlatform): Promise<Finding[]> {

@@ -61,7 +61,7 @@ export interface ConnectedStorage {
   /** Initializes the WAL of timelines loaded from a backup. Must finish before any compute starts. */
   readonly beginLoadedWal: () => Promise<void>;
   /** Starts WAL repair, which copies missed WAL to lagging safekeepers now and whenever a safekeeper reconnects. */
-  readonly startHealing: () => void;
+  readonly startRepairing: () => void;
 }
 
 /** Timeout for sending a route to an agent. A slower agent gets the route with the reply to its next heartbeat. */
@@ -83,9 +83,9 @@ export function connectStorage(
   const pageserver = pageservers.client;
   const healers = new Map<SafekeeperGroup, WalRepairer>();
   const onGroup = (group: SafekeeperGroup): void => {
-    const healer = new WalRepairer({ safekeepers: group, pageserver, token, log });
-    healers.set(group, healer);
-    cleanup.add(() => healer.close());
+    const repairer = new WalRepairer({ safekeepers: group, pageserver, token, log });
+    healers.set(group, repairer);
+    cleanup.add(() => repairer.close());
   };
   const safekeepers = new ClusterSafekeepers({ link, metadata, pageserver, token, replaceAfterSeconds, onGroup, log });
   cleanup.add(() => safekeepers.close());
@@ -118,8 +118,8 @@ export function connectStorage(
     serveBackups: (holdShards) => serveBackups({ ...parts, pageserver, storage, version, holdShards }),
     beginLoadedWal: () =>
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
-    startHealing: () => {
-      for (const healer of healers.values()) void healer.repairSoon();
+    startRepairing: () => {
+      for (const repairer of healers.values()) void repairer.repairSoon();
       const isInUse = (timelineId: string): boolean => metadata.has(liveBranchOf(timelineId));
       const watch = (node: ClusterNode): void => void watchCatchUp(node, { safekeepers, token, isInUse });
       link

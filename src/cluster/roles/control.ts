@@ -155,7 +155,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   cleanup.add(() => link.close());
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
   control.start();
-  connected.startHealing();
+  connected.startRepairing();
   log.info({ version }, 'ready');
 }
 

@@ -175,9 +175,9 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       }
       registerTools(api, options.tools);
       registerNodes(api, control, options.nodes);
-      const report = async (mend: boolean) => {
+      const report = async (repair: boolean) => {
         const notes = unexamined(control);
-        const findings = [...(options.nodes?.examine() ?? []), ...(await examine(control, mend))];
+        const findings = [...(options.nodes?.examine() ?? []), ...(await examine(control, repair))];
         return notes.length === 0 ? { findings } : { findings, notes };
       };
       serve(api, 'GET /doctor', () => report(false));

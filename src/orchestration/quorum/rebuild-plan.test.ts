@@ -121,11 +121,14 @@ test('a corrupt survivor receives the repaired WAL too, before the other safekee
     damage: [{ ...DAMAGE, remedy: 'copied' as const }],
     lastCommitMs: 1,
   };
-  const healed = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);
-  assert(healed.kind === 'rebuild');
-  assert.deepEqual([healed.targets, healed.copied, healed.keptLsn, healed.lostLsn], [[1, 0, 2], 1, 6_000, undefined]);
-  assert.deepEqual([healed.state.commitLsn, healed.logStartLsn], [5_600, 5_200], 'what is ingested is committed');
-  assert.deepEqual(healed.state.history, history([3, START]));
+  const repaired = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);
+  assert(repaired.kind === 'rebuild');
+  assert.deepEqual(
+    [repaired.targets, repaired.copied, repaired.keptLsn, repaired.lostLsn],
+    [[1, 0, 2], 1, 6_000, undefined],
+  );
+  assert.deepEqual([repaired.state.commitLsn, repaired.logStartLsn], [5_600, 5_200], 'what is ingested is committed');
+  assert.deepEqual(repaired.state.history, history([3, START]));
 });
 
 test('WAL truncated at corruption ends in a new term, and survivors receive it first', () => {

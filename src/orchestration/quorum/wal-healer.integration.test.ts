@@ -49,9 +49,9 @@ test('a safekeeper that was down or lost its disk catches up without a running c
     timelineIdentity: () => Promise.resolve({ ...identity, hasWal: true }),
   };
   const directory = fixedSafekeepers(addresses);
-  const healer = new WalRepairer({ safekeepers: directory, pageserver, token, log, intervalMs: 1 << 30 });
+  const repairer = new WalRepairer({ safekeepers: directory, pageserver, token, log, intervalMs: 1 << 30 });
   context.after(async () => {
-    await healer.close();
+    await repairer.close();
     for (const safekeeper of safekeepers) await safekeeper.close();
     await rm(root, { recursive: true });
   });
@@ -69,23 +69,23 @@ test('a safekeeper that was down or lost its disk catches up without a running c
   await safekeepers[2]!.close();
   proposer.append(MID_SEGMENT_LSN + 1_000, wal.bytes.subarray(1_000));
   await proposer.waitCommitted(wal.endLsn);
-  await healer.heal();
-  await healer.heal();
+  await repairer.repair();
+  await repairer.repair();
   assert(!proposer.fenced, 'a leader is left alone');
   await proposer.close();
 
   await start(2);
-  await healer.heal();
+  await repairer.repair();
   assert((await commitLsnOf(2)) < wal.endLsn, 'the first look only notes it');
-  await healer.heal();
+  await repairer.repair();
   assert.equal(await commitLsnOf(2), wal.endLsn);
 
   await safekeepers[0]!.close();
   await rm(join(root, '0'), { recursive: true });
   await start(0);
   await assert.rejects(commitLsnOf(0), { code: 'not-found' });
-  await healer.heal();
-  await healer.heal();
+  await repairer.repair();
+  await repairer.repair();
   assert.equal(await commitLsnOf(0), wal.endLsn);
 });
 
@@ -149,7 +149,7 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
     await file.close();
   };
   const secondLsn = segmentStart(startLsn) + WAL_SEGMENT_SIZE;
-  const mend = async (index: number): Promise<number> => {
+  const repair = async (index: number): Promise<number> => {
     const client = new SafekeeperClient({ address: addresses[index]!, token });
     const all = addresses.map((address, other) => ({ nodeId: other + 1, address, endLsn: wal.endLsn }));
     const sources = all.filter((_, other) => other !== index);
@@ -183,7 +183,7 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
   for (const [what, { at, damage }] of Object.entries(damages)) {
     await damage();
     for (const index of at) {
-      assert((await mend(index)) > 0, what);
+      assert((await repair(index)) > 0, what);
       assert((await walOf(index)).equals(whole), `${what}, safekeeper ${index + 1}`);
     }
   }
@@ -214,6 +214,6 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
 
   for (const index of [0, 1, 2]) await flip(index, secondLsn + 2_000_000);
   const damaged = await walOf(0);
-  await assert.rejects(mend(0), { code: 'unavailable', message: /no intact copy of the WAL/ });
+  await assert.rejects(repair(0), { code: 'unavailable', message: /no intact copy of the WAL/ });
   assert((await walOf(0)).equals(damaged), 'nothing is made up');
 });

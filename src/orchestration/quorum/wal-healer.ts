@@ -71,7 +71,7 @@ export class WalRepairer {
     this.#options = options;
     this.#connect();
     this.#stopWatching = options.safekeepers.watch(() => this.#connect());
-    this.#timer = setInterval(() => void this.heal(), options.intervalMs ?? INTERVAL_MS);
+    this.#timer = setInterval(() => void this.repair(), options.intervalMs ?? INTERVAL_MS);
     this.#timer.unref();
   }
 
@@ -108,7 +108,7 @@ export class WalRepairer {
     this.#stopWatching();
     clearInterval(this.#timer);
     this.#closing.abort();
-    await this.#healing;
+    await this.#repairing;
     for (const client of this.#clients) client.close();
     await this.#corruptionRepairs;
   }
@@ -118,7 +118,7 @@ export class WalRepairer {
     await this.#corruptionRepairs;
   }
 
-  async #heal(): Promise<void> {
+  async #repair(): Promise<void> {
     await this.#look().catch((error: unknown) => {
       this.#options.log.warn({ reason: toStrataError(error).message }, 'could not check the safekeepers');
     });
@@ -229,7 +229,7 @@ export class WalRepairer {
     if (failedCount === 0) this.#counts = counts;
   }
 
-  async #healOne(timelineId: string): Promise<void> {
+  async #repairOne(timelineId: string): Promise<void> {
     const { safekeepers, pageserver, token, log } = this.#options;
     let copiedSoFar = (): string | undefined => undefined;
     const signal = AbortSignal.any([

@@ -85,13 +85,13 @@ class Run {
     } finally {
       await fault.end?.();
     }
-    await this.heal(when);
+    await this.repair(when);
     await this.#check(this.#main, this.history.snapshot(), when);
     return `${when}: ${outcome}; ${Math.round(performance.now() - startMs)} ms in all`;
   }
 
   /** Restarts exited roles, as systemd would, until the cluster is healthy. */
-  async heal(when: string): Promise<void> {
+  async repair(when: string): Promise<void> {
     const cluster = this.#cluster;
     await eventually(`the cluster is whole after ${when}`, async () => {
       for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
@@ -195,7 +195,7 @@ test(
       await cluster.kill('control'); // Restart the control plane, because the first one has a long heartbeat timeout.
       await cluster.launch('control-2');
       writers = startWriters(() => run.connectWriter(), run.history, generator(SEED));
-      await run.heal('the start');
+      await run.repair('the start');
       for (let round = 1; round <= rounds(12, 200); round++) console.log(await run.round(round));
       await writers.stop();
       await run.checkNewBranch('the end');
