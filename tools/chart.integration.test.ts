@@ -95,8 +95,8 @@ describe('the Helm chart', { skip: noHelm }, () => {
   });
 
   test('keys and passwords outlive the release, and an upgrade cannot overwrite the keys', () => {
-    const kept = trial.filter(({ metadata }) => metadata.annotations?.['helm.sh/resource-policy'] === 'keep');
-    assert.deepEqual(names(kept), [
+    const retained = trial.filter(({ metadata }) => metadata.annotations?.['helm.sh/resource-policy'] === 'keep');
+    assert.deepEqual(names(retained), [
       'strata-keys',
       'strata-trial-metadata',
       'strata-trial-object-store',

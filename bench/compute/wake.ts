@@ -19,7 +19,7 @@ export async function wake(contenders: Contenders): Promise<Row[]> {
 
 async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]> {
   const theirs: number[] = [];
-  const kept: Wakes = { tookMs: [], parts: [] };
+  const retained: Wakes = { tookMs: [], parts: [] };
   const cold: Wakes = { tookMs: [], parts: [] };
   const wakeUp = async ({ tookMs, parts }: Wakes): Promise<void> => {
     const before = await strata.startPartsMs();
@@ -36,7 +36,7 @@ async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]
       }),
     );
     await strata.suspend();
-    await wakeUp(kept);
+    await wakeUp(retained);
     await strata.suspend();
     strata.forgetCache();
     await wakeUp(cold);
@@ -51,7 +51,7 @@ async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]
       `p99 ${percentile(tookMs, 0.99).toFixed(0)} ms, vanilla p99 ${percentile(theirs, 0.99).toFixed(0)} ms; ` +
       describe(parts),
   });
-  return [row('wake from zero to first row, cold cache', cold), row('wake with kept cache', kept)];
+  return [row('wake from zero to first row, cold cache', cold), row('wake with kept cache', retained)];
 }
 
 interface Wakes {

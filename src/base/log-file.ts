@@ -24,7 +24,7 @@ export const OLD_LINES = '.old';
 const LARGEST_BYTES = 16 * 1024 ** 2;
 const INTERVAL_MS = 10_000;
 
-const kept = new Set<string>();
+const retained = new Set<string>();
 const checks = new SingleRun(lookAtAll, () => false);
 let timer: NodeJS.Timeout | undefined;
 
@@ -37,14 +37,14 @@ export function openLogFile(path: string): number {
 /** Limits the file's size for as long as this process runs and the file exists. */
 export function limitLogSize(path: string): void {
   timer ??= setInterval(() => checks.start(), INTERVAL_MS).unref();
-  kept.add(path);
+  retained.add(path);
 }
 
 async function lookAtAll(): Promise<void> {
-  for (const path of kept) {
+  for (const path of retained) {
     await rotateIfLarge(path).catch((error: NodeJS.ErrnoException) => {
       // Stop watching a deleted log file. After any other error, the next check retries.
-      if (error.code === 'ENOENT') kept.delete(path);
+      if (error.code === 'ENOENT') retained.delete(path);
     });
   }
 }

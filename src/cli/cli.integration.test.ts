@@ -321,11 +321,11 @@ test('projects can be created, listed and deleted by ID or name', async () => {
   for (const history of ['5h', '31d', '-1d', 'x', '7']) {
     await terminal.fails(2, [history, '6h to 30d'], 'projects', 'update', 'shop', `--retention=${history}`);
   }
-  const kept = await terminal.json<{ project: { id: string; history_retention_seconds: number } }>(
+  const retained = await terminal.json<{ project: { id: string; history_retention_seconds: number } }>(
     ...['projects', 'create', '--retention', '1d'],
   );
-  assert.equal(kept.project.history_retention_seconds, 86_400);
-  await terminal.ok('projects', 'delete', kept.project.id);
+  assert.equal(retained.project.history_retention_seconds, 86_400);
+  await terminal.ok('projects', 'delete', retained.project.id);
   await terminal.fails(1, ['16', 'available: 17'], 'projects', 'create', '--pg-version', '16');
   await terminal.fails(2, ['"x"'], 'projects', 'create', '--pg-version', 'x');
   assert.match(await terminal.ok('projects', 'delete', 'shop'), /deleted project shop/);
@@ -882,11 +882,11 @@ test('a point parses as an LSN or as a time with an explicit UTC offset', () => 
 });
 
 test('a connection string becomes libpq variables, replacing those for another server', () => {
-  const kept = { HOME: '/home/me', PGTZ: 'UTC', PGAPPNAME: 'shown' };
+  const retained = { HOME: '/home/me', PGTZ: 'UTC', PGAPPNAME: 'shown' };
   const uri = 'postgresql://a%20b:p%40@[::1]:5/d%2Fb?sslmode=require&options=endpoint%3Dep-x';
   const others = { PGHOSTADDR: '192.0.2.1', PGSERVICE: 'production', PGSSLROOTCERT: '/ca.crt', PGREQUIREPEER: 'me' };
-  assert.deepEqual(psqlEnvironment(uri, { ...kept, ...others, PGHOST: 'db.example.com' }), {
-    ...kept,
+  assert.deepEqual(psqlEnvironment(uri, { ...retained, ...others, PGHOST: 'db.example.com' }), {
+    ...retained,
     PGHOST: '::1',
     PGPORT: '5',
     PGUSER: 'a b',

@@ -72,9 +72,9 @@ export function acknowledgedBound(
  * *before* that LSN: this entry covers a committed byte, so every log with that byte has the entry.
  */
 export function prunedHistory(history: TermHistory, committedLsn: Lsn): TermHistory {
-  let kept = history.length - 1;
-  while (kept > 0 && history[kept]!.startLsn >= committedLsn) kept--;
-  return kept <= 1 ? history : [history[0]!, ...history.slice(kept)];
+  let retained = history.length - 1;
+  while (retained > 0 && history[retained]!.startLsn >= committedLsn) retained--;
+  return retained <= 1 ? history : [history[0]!, ...history.slice(retained)];
 }
 
 /**

@@ -138,11 +138,11 @@ export class Control implements WakeService {
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);
     context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
-    const keptBases = new PinnedMergeBases(context, this.branches);
+    const mergeBasePins = new PinnedMergeBases(context, this.branches);
     this.dueWork = new ScheduledJobs(context.log, {
       'removal of idle point-in-time branches': () => this.#pastEndpoints.removeIdle(),
       'removal of temporary branches of diffs': () => this.pastBranches.removeIdle(),
-      'retention of merge bases': () => keptBases.look(),
+      'retention of merge bases': () => mergeBasePins.look(),
       'removal of deleted projects': () => this.deletedProjects.removeExpired(),
       'removal of deleted branches': () => this.deletedBranches.removeExpired(),
       'deletion of expired snapshots': () => this.snapshots.deleteExpired(),

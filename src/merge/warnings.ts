@@ -149,9 +149,9 @@ async function alteredRelations(
  * data.
  */
 function droppedParts(before: readonly Part[], after: readonly Part[]): Part[] {
-  const isKept = ({ kind, id, name, hasData }: Part): boolean =>
+  const isRetained = ({ kind, id, name, hasData }: Part): boolean =>
     after.some((part) => part.kind === kind && (part.id === id || (part.name === name && !hasData)));
-  return before.filter((part) => !isKept(part));
+  return before.filter((part) => !isRetained(part));
 }
 
 async function droppedObjects({ merging, committed }: WarningSources, locks: readonly Lock[]): Promise<MergeWarning[]> {
@@ -160,8 +160,8 @@ async function droppedObjects({ merging, committed }: WarningSources, locks: rea
     return (await client.query<NamedObject>(OBJECTS, values)).rows;
   };
   const [before, after] = await Promise.all([read(committed), read(merging)]);
-  const kept = new Set(after.map(({ id }) => id));
-  const gone = before.filter(({ id }) => !kept.has(id));
+  const retained = new Set(after.map(({ id }) => id));
+  const gone = before.filter(({ id }) => !retained.has(id));
   if (gone.length === 0) return [];
   const { rows } = await merging.query<{ identity: string }>(NAMESAKES, [gone.map(({ name }) => name)]);
   const recreated = new Set(rows.map(({ identity }) => identity));

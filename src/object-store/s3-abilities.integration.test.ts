@@ -54,8 +54,8 @@ describe('S3 feature detection', () => {
     server.answer = ({ method, headers, query }) => {
       if (method === 'POST' && query.has('uploads')) return s3Error(400, 'InvalidRequest');
       if (method === 'PUT') checksum = headers['x-amz-checksum-crc32'] as string | undefined;
-      const kept = { etag: '"1"', 'x-amz-checksum-crc32': checksum ?? '' };
-      return method === 'HEAD' ? { status: 200, headers: kept, body: 'x' } : undefined;
+      const retained = { etag: '"1"', 'x-amz-checksum-crc32': checksum ?? '' };
+      return method === 'HEAD' ? { status: 200, headers: retained, body: 'x' } : undefined;
     };
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
   });

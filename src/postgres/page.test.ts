@@ -179,9 +179,9 @@ test('removing items preserves the bytes of all other items', () => {
         lengths.forEach((length, i) => pageAddItem(page, Buffer.alloc(length, i + 1), 0, 0));
         const gone = lengths.map((_, i) => i + 1).filter((offset) => ((pick >>> (offset % 31)) & 1) === 1);
         pageIndexMultiDelete(page, gone);
-        const kept = lengths.map((_, i) => i + 1).filter((offset) => !gone.includes(offset));
-        assert.equal(pageMaxOffset(page), kept.length);
-        kept.forEach((before, i) =>
+        const retained = lengths.map((_, i) => i + 1).filter((offset) => !gone.includes(offset));
+        assert.equal(pageMaxOffset(page), retained.length);
+        retained.forEach((before, i) =>
           assert.ok(pageItem(page, i + 1).equals(Buffer.alloc(lengths[before - 1]!, before))),
         );
         assert.ok(pageUpper(page) <= pageSpecial(page));

@@ -281,7 +281,7 @@ export function pageReserveItem(page: Buffer, length: number, offset: number, fl
 export function pageRepairFragmentation(page: Buffer): void {
   const { lower, upper, special } = checkHeader(page, true);
   const lineCount = pageMaxOffset(page);
-  let kept = 0;
+  let retained = 0;
   let unused = 0;
   let total = 0;
   let lastUsed = 0;
@@ -299,14 +299,14 @@ export function pageRepairFragmentation(page: Buffer): void {
     const start = id & 0x7fff;
     if (start < upper || start >= special)
       throw new PageError(`item ${i} is at ${start}, items lie in [${upper}, ${special})`);
-    total += keep(kept++, i, start, id >>> 17);
+    total += keep(retained++, i, start, id >>> 17);
   }
-  if (kept > 0 && total > special - lower) {
+  if (retained > 0 && total > special - lower) {
     throw new PageError(`items need ${total} bytes, ${special - lower} are available`);
   }
 
-  if (kept === 0) put16(page, 14, special);
-  else compactify(page, view, kept);
+  if (retained === 0) put16(page, 14, special);
+  else compactify(page, view, retained);
   unused -= lineCount - lastUsed;
   put16(page, 12, pageLower(page) - (lineCount - lastUsed) * ITEM_ID_SIZE);
   setPageFlag(page, PD_HAS_FREE_LINES, unused > 0);
@@ -344,24 +344,24 @@ export function pageIndexMultiDelete(page: Buffer, offsets: ArrayLike<number>): 
   const { lower, special } = checkHeader(page, true);
   const lineCount = pageMaxOffset(page);
   let next = 0;
-  let kept = 0;
+  let retained = 0;
   let total = 0;
   for (let i = 1; i <= lineCount; i++) {
     const { start, length } = checkItem(page, i);
     if (next < offsets.length && offsets[next] === i) {
       next++;
     } else {
-      keptIds[kept] = itemId(page, i);
-      total += keep(kept, kept + 1, start, length);
-      kept++;
+      retainedIds[retained] = itemId(page, i);
+      total += keep(retained, retained + 1, start, length);
+      retained++;
     }
   }
   if (next !== offsets.length) throw new PageError(`offset numbers to delete are not ascending or exceed ${lineCount}`);
   if (total > special - lower) throw new PageError(`items need ${total} bytes, ${special - lower} are available`);
 
-  for (let i = 0; i < kept; i++) setItemId(page, i + 1, keptIds[i]!);
-  put16(page, 12, PAGE_HEADER_SIZE + kept * ITEM_ID_SIZE);
-  if (kept > 0) compactify(page, new DataView(page.buffer, page.byteOffset, page.length), kept);
+  for (let i = 0; i < retained; i++) setItemId(page, i + 1, retainedIds[i]!);
+  put16(page, 12, PAGE_HEADER_SIZE + retained * ITEM_ID_SIZE);
+  if (retained > 0) compactify(page, new DataView(page.buffer, page.byteOffset, page.length), retained);
   else put16(page, 14, special);
 }
 
@@ -429,18 +429,18 @@ export function copySpecial(from: Buffer, to: Buffer): void {
 
 // Scratch arrays for the items that an operation retains. No operation calls another while it uses them.
 const MAX_LINES = (BLOCK_SIZE - PAGE_HEADER_SIZE) / ITEM_ID_SIZE;
-const keptOffset = new Uint16Array(MAX_LINES);
-const keptStart = new Uint16Array(MAX_LINES);
-const keptSize = new Uint16Array(MAX_LINES);
-const keptIds = new Uint32Array(MAX_LINES);
+const retainedOffset = new Uint16Array(MAX_LINES);
+const retainedStart = new Uint16Array(MAX_LINES);
+const retainedSize = new Uint16Array(MAX_LINES);
+const retainedIds = new Uint32Array(MAX_LINES);
 const scratch = Buffer.alloc(BLOCK_SIZE);
 
 /** Records a retained item with its future offset number, and returns its aligned size. */
 function keep(index: number, offset: number, start: number, length: number): number {
   const size = maxAlign(length);
-  keptOffset[index] = offset;
-  keptStart[index] = start;
-  keptSize[index] = size;
+  retainedOffset[index] = offset;
+  retainedStart[index] = start;
+  retainedSize[index] = size;
   return size;
 }
 
@@ -452,21 +452,21 @@ function keep(index: number, offset: number, start: number, length: number): num
 function compactify(page: Buffer, view: DataView, count: number): void {
   let upper = pageSpecial(page);
   let i = 0;
-  while (i < count && keptStart[i]! + keptSize[i]! === upper) upper -= keptSize[i++]!;
+  while (i < count && retainedStart[i]! + retainedSize[i]! === upper) upper -= retainedSize[i++]!;
   if (i < count) {
     page.copy(scratch, pageUpper(page), pageUpper(page), pageSpecial(page));
-    let runEnd = keptStart[i]! + keptSize[i]!;
+    let runEnd = retainedStart[i]! + retainedSize[i]!;
     let runStart = runEnd;
     for (; i < count; i++) {
-      const start = keptStart[i]!;
-      const size = keptSize[i]!;
+      const start = retainedStart[i]!;
+      const size = retainedSize[i]!;
       if (start + size !== runStart) {
         scratch.copy(page, upper, runStart, runEnd);
         runEnd = start + size;
       }
       upper -= size;
       runStart = start;
-      const pointer = PAGE_HEADER_SIZE + (keptOffset[i]! - 1) * ITEM_ID_SIZE;
+      const pointer = PAGE_HEADER_SIZE + (retainedOffset[i]! - 1) * ITEM_ID_SIZE;
       view.setUint32(pointer, (view.getUint32(pointer, true) & ~0x7fff) | upper, true);
     }
     scratch.copy(page, upper, runStart, runEnd);

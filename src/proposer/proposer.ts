@@ -502,8 +502,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     for (const waiter of this.#waiters) if (waiter.lsn <= lsn) waiter.resolve();
     this.emit('commit', lsn);
     const ackedByAll = Math.min(...this.#active.map((index) => this.#state.peer(index).ackedLsn));
-    const keptLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
-    this.#buffer.trim(Math.min(lsn, keptLsn), ackedByAll);
+    const retainedLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
+    this.#buffer.trim(Math.min(lsn, retainedLsn), ackedByAll);
     this.#startPause();
     this.#schedulePump(); // A peer that needs recovery may now have a source.
   }

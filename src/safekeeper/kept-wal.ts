@@ -35,12 +35,20 @@ export interface RemovalInput {
  * deleted.
  */
 export function removalHorizon(input: RemovalInput): Lsn {
-  const { localStartLsn, offloadedLsn, remoteLsn, savedCommitLsn, readerLsns, keptSegments, readerBytesMax } = input;
+  const {
+    localStartLsn,
+    offloadedLsn,
+    remoteLsn,
+    savedCommitLsn,
+    readerLsns,
+    keptSegments: retainedSegments,
+    readerBytesMax,
+  } = input;
   const readers = readerLsns.filter((lsn) => lsn >= savedCommitLsn - readerBytesMax);
   const neededLsn = Math.min(
     offloadedLsn,
     remoteLsn,
-    segmentStart(savedCommitLsn) - keptSegments * WAL_SEGMENT_SIZE,
+    segmentStart(savedCommitLsn) - retainedSegments * WAL_SEGMENT_SIZE,
     ...readers,
   );
   return Math.max(localStartLsn, segmentStart(neededLsn));

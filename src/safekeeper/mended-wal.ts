@@ -51,9 +51,9 @@ const REPAIR_TIMEOUT_MS = 5 * 60_000;
  */
 export async function repairWal(options: RepairOptions): Promise<number> {
   const { timeline, onDamage } = options;
-  const { commitLsn, kept, identity } = timeline;
-  const held = { lsn: kept.localStartLsn };
-  const letGo = kept.hold(held);
+  const { commitLsn, kept: retained, identity } = timeline;
+  const held = { lsn: retained.localStartLsn };
+  const letGo = retained.hold(held);
   let count = 0;
   const noted = (lsn: Lsn, reason: string): void => {
     count++;
@@ -200,7 +200,7 @@ function committedOrigin(
 
 /** Durably overwrites the local WAL at `fromLsn` with `bytes`. */
 async function writeWal({ timeline, isHere }: RepairOptions, fromLsn: Lsn, bytes: Buffer): Promise<void> {
-  const { directory, identity, kept } = timeline;
+  const { directory, identity, kept: retained } = timeline;
   for (let lsn = fromLsn; lsn < fromLsn + bytes.length; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
     if (!isHere())
       throw new StrataError('conflict', `the WAL of timeline ${identity.timelineId} was replaced concurrently`);
@@ -213,8 +213,8 @@ async function writeWal({ timeline, isHere }: RepairOptions, fromLsn: Lsn, bytes
     if (size === undefined && segmentStart(lsn) + WAL_SEGMENT_SIZE > timeline.commitLsn)
       throw new StrataError('unavailable', `${path} was removed while it was being written`);
     // Recreate the first segment with the page headers that precede the log's start.
-    if (size === undefined && segmentStart(lsn) === segmentStart(kept.logStartLsn))
-      await new WalStore(directory, identity, kept.logStartLsn).create();
+    if (size === undefined && segmentStart(lsn) === segmentStart(retained.logStartLsn))
+      await new WalStore(directory, identity, retained.logStartLsn).create();
     const file = await open(path, constants.O_RDWR | constants.O_CREAT, 0o600);
     try {
       if (size !== WAL_SEGMENT_SIZE) await file.truncate(WAL_SEGMENT_SIZE);

@@ -289,8 +289,8 @@ test('a safekeeper skips segments that a peer has offloaded, and takes over if i
   await eventually(async () => (await objectsOf(store)).length === count, 'all of it');
   await first.close();
   rmSync(join(directoryOf(led), EXTENT_FILE_NAME), { force: true });
-  const [removed, kept] = [(await objectsOf(store)).slice(1), (await objectsOf(store)).slice(0, 1)];
-  const timesOf = (): number[] => kept.map((name) => statSync(join(store, name)).mtimeMs);
+  const [removed, retained] = [(await objectsOf(store)).slice(1), (await objectsOf(store)).slice(0, 1)];
+  const timesOf = (): number[] => retained.map((name) => statSync(join(store, name)).mtimeMs);
   const before = timesOf();
   for (const name of removed) rmSync(join(store, name));
 

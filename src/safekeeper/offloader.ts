@@ -174,7 +174,7 @@ export class Offloader {
   }
 
   async #offloadDue(timeline: Timeline, pending: Pending): Promise<void> {
-    const { kept } = timeline;
+    const { kept: retained } = timeline;
     for (let hasMoved = false; ; hasMoved = true) {
       const due = this.#due(timeline, pending);
       if (due === undefined || this.#closing.signal.aborted) return;
@@ -183,22 +183,22 @@ export class Offloader {
       pending.isFailing = false;
       pending.partialAtMs = performance.now();
       const isWhole = segmentOffset(due.endLsn) === 0;
-      if (!isWhole || due.endLsn === timeline.commitLsn) await kept.save();
-      if (kept.offloadedLsn >= timeline.commitLsn) this.#pending.delete(timeline);
+      if (!isWhole || due.endLsn === timeline.commitLsn) await retained.save();
+      if (retained.offloadedLsn >= timeline.commitLsn) this.#pending.delete(timeline);
       this.#toTrim.add(timeline);
     }
   }
 
   #due(timeline: Timeline, pending: Pending): Due | undefined {
     const nowMs = performance.now();
-    const { commitLsn, kept } = timeline;
+    const { commitLsn, kept: retained } = timeline;
     const { quietMs, busyMs, turnMs } = this.#limits;
     if (commitLsn > pending.commitLsn) {
       pending.commitLsn = commitLsn;
       pending.movedAtMs = nowMs;
     }
-    if (timeline.isFailed || nowMs < pending.notBeforeMs || kept.offloadedLsn >= commitLsn) return undefined;
-    const segmentEnd = segmentStart(kept.offloadedLsn) + WAL_SEGMENT_SIZE;
+    if (timeline.isFailed || nowMs < pending.notBeforeMs || retained.offloadedLsn >= commitLsn) return undefined;
+    const segmentEnd = segmentStart(retained.offloadedLsn) + WAL_SEGMENT_SIZE;
     const isWhole = commitLsn >= segmentEnd;
     const isPartialDue = nowMs - pending.movedAtMs >= quietMs || nowMs - pending.partialAtMs >= busyMs;
     if (!isWhole && !isPartialDue) return undefined;
@@ -223,9 +223,9 @@ export class Offloader {
    * turn.
    */
   async #offload(timeline: Timeline, { endLsn, isOurTurn }: Due, pending: Pending): Promise<boolean> {
-    const { identity, kept } = timeline;
+    const { identity, kept: retained } = timeline;
     const { wal, log } = this.#options;
-    const fromLsn = Math.max(segmentStart(kept.offloadedLsn), kept.logStartLsn);
+    const fromLsn = Math.max(segmentStart(retained.offloadedLsn), retained.logStartLsn);
     const segment = { ...identity, fromLsn, endLsn };
     const isThere = await wal.covers(identity, fromLsn, endLsn);
     if (!isThere && !isOurTurn) return false;
@@ -241,30 +241,30 @@ export class Offloader {
       const range = `${formatLsn(fromLsn)} to ${formatLsn(endLsn)}`;
       log.debug({ timelineId: identity.timelineId, range }, 'WAL offloaded');
     }
-    kept.offloaded(fromLsn, endLsn);
+    retained.offloaded(fromLsn, endLsn);
     return true;
   }
 
   async #trim(timeline: Timeline): Promise<void> {
-    const { kept, identity } = timeline;
-    const { feedback } = kept;
+    const { kept: retained, identity } = timeline;
+    const { feedback } = retained;
     if (feedback === undefined || timeline.isFailed) return;
-    const { keptSegments, readerBytesMax } = this.#limits;
+    const { keptSegments: retainedSegments, readerBytesMax } = this.#limits;
     const horizonLsn = removalHorizon({
-      localStartLsn: kept.localStartLsn,
-      offloadedLsn: kept.offloadedLsn,
+      localStartLsn: retained.localStartLsn,
+      offloadedLsn: retained.offloadedLsn,
       remoteLsn: feedback.remoteLsn,
       savedCommitLsn: timeline.savedCommitLsn,
-      readerLsns: kept.readerLsns,
-      keptSegments,
+      readerLsns: retained.readerLsns,
+      keptSegments: retainedSegments,
       readerBytesMax,
     });
     const { timelineId } = identity;
-    const count = await kept.remove(horizonLsn);
+    const count = await retained.remove(horizonLsn);
     if (count > 0) this.#options.log.info({ timelineId, count, before: formatLsn(horizonLsn) }, 'WAL removed');
 
-    const uselessLsn = segmentStart(Math.min(feedback.oldestLsn, feedback.remoteLsn, kept.localStartLsn));
-    if (uselessLsn <= (this.#trimmedTo.get(timelineId) ?? kept.logStartLsn)) return;
+    const uselessLsn = segmentStart(Math.min(feedback.oldestLsn, feedback.remoteLsn, retained.localStartLsn));
+    if (uselessLsn <= (this.#trimmedTo.get(timelineId) ?? retained.logStartLsn)) return;
     const removed = await this.#options.wal.removeBefore(identity, uselessLsn);
     this.#trimmedTo.set(timelineId, uselessLsn);
     if (removed > 0) {

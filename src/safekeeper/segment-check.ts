@@ -75,8 +75,8 @@ export class SegmentCheck {
  * Returns the WAL from the last record boundary before `lsn` up to `lsn`, which is the start of a segment or of the
  * log. Returns undefined if that boundary is not on this disk.
  */
-async function rest({ kept }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
-  const { localStartLsn, logStartLsn } = kept;
+async function rest({ kept: retained }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
+  const { localStartLsn, logStartLsn } = retained;
   for (let back = WAL_PAGE_SIZE; lsn > localStartLsn; back *= BACK_FACTOR) {
     const fromLsn = Math.max(lsn - back, localStartLsn);
     const bytes = await files.readAll(fromLsn, lsn);
@@ -88,8 +88,8 @@ async function rest({ kept }: Timeline, files: WalFileReader, lsn: Lsn): Promise
 }
 
 /** Returns an early record boundary in `bytes`, or undefined if they contain none. */
-function firstBoundary({ kept }: Timeline, fromLsn: Lsn, bytes: Buffer): Lsn | undefined {
-  if (fromLsn === kept.logStartLsn) return fromLsn;
+function firstBoundary({ kept: retained }: Timeline, fromLsn: Lsn, bytes: Buffer): Lsn | undefined {
+  if (fromLsn === retained.logStartLsn) return fromLsn;
   const tracker = new WalBoundaryTracker(fromLsn);
   for (let at = 0; at < bytes.length; at += WAL_PAGE_SIZE) {
     const endLsn = tracker.push(bytes.subarray(at, at + WAL_PAGE_SIZE));

@@ -237,13 +237,13 @@ export class Timelines {
   /** Returns each timeline's WAL positions on this safekeeper, with any offload failure or corruption. */
   walStatus(): TimelineWalStatus[] {
     const known = Array.from(this.#timelines.values(), (timeline): TimelineWalStatus => {
-      const { kept, damage, failure } = timeline;
+      const { kept: retained, damage, failure } = timeline;
       return {
         ...progressOf(timeline),
-        localStartLsn: kept.localStartLsn,
-        offloadedLsn: kept.offloadedLsn,
+        localStartLsn: retained.localStartLsn,
+        offloadedLsn: retained.offloadedLsn,
         isOffloadFailing: this.#offloading?.offloader.isFailing(timeline) ?? false,
-        ...(kept.feedback === undefined ? {} : { feedback: kept.feedback }),
+        ...(retained.feedback === undefined ? {} : { feedback: retained.feedback }),
         ...(damage !== undefined ? { damage } : failure === undefined ? {} : { failure: failure.message }),
       };
     });

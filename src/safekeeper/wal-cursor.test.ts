@@ -33,8 +33,11 @@ async function trimmedLog(
   await store.fill(MID_SEGMENT_LSN, WAL.bytes);
   await rm(segmentPath(directory, MID_SEGMENT_LSN));
   const extent = { logStartLsn: MID_SEGMENT_LSN, localStartLsn: LOCAL_START, offloadedLsn: LOCAL_START };
-  const kept = new RetainedWal(directory, extent, () => {});
-  return { directory, resume: (commitLsn) => resumePoint({ kept, identity: IDENTITY, commitLsn, directory }) };
+  const retained = new RetainedWal(directory, extent, () => {});
+  return {
+    directory,
+    resume: (commitLsn) => resumePoint({ kept: retained, identity: IDENTITY, commitLsn, directory }),
+  };
 }
 
 test('resumePoint returns the first record boundary on disk at or below the commit LSN', async (context) => {

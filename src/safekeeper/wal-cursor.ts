@@ -104,13 +104,13 @@ export class WalCursor {
 
   /** Reads WAL from disk, or from the object store if the local segment has been deleted. */
   async #fetch(endLsn: Lsn): Promise<Buffer> {
-    const { kept } = this.#timeline;
+    const { kept: retained } = this.#timeline;
     const lsn = this.#lsn;
-    if (lsn >= kept.localStartLsn) {
+    if (lsn >= retained.localStartLsn) {
       try {
         return await this.#files.read(lsn, endLsn);
       } catch (error) {
-        const isGone = (error as NodeJS.ErrnoException).code === 'ENOENT' && lsn < kept.localStartLsn;
+        const isGone = (error as NodeJS.ErrnoException).code === 'ENOENT' && lsn < retained.localStartLsn;
         if (!isGone) throw error;
       }
     }
@@ -135,13 +135,13 @@ export class WalCursor {
  * before the log.
  */
 async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
-  const { identity, kept, offloadedWal } = timeline;
+  const { identity, kept: retained, offloadedWal } = timeline;
   const segment = lsn < identity.startLsn ? undefined : await offloadedWal?.find(identity, lsn);
   if (segment !== undefined) {
     return segment.bytes.subarray(lsn - segment.fromLsn, Math.min(segment.endLsn, endLsn) - segment.fromLsn);
   }
-  if (lsn < kept.logStartLsn && lsn >= segmentStart(kept.logStartLsn)) {
-    const head = firstSegmentHead(identity, kept.logStartLsn);
+  if (lsn < retained.logStartLsn && lsn >= segmentStart(retained.logStartLsn)) {
+    const head = firstSegmentHead(identity, retained.logStartLsn);
     return head.subarray(segmentOffset(lsn), segmentOffset(lsn) + endLsn - lsn);
   }
   const { timelineId } = identity;
@@ -152,9 +152,9 @@ async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promis
 }
 
 /** The LSN from which a cursor finds all WAL, on this disk or in the object store. */
-export async function oldestWalLsn({ identity, kept, offloadedWal }: Timeline): Promise<Lsn> {
+export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: Timeline): Promise<Lsn> {
   // Read the local start LSN before listing the object store, because WAL leaves the disk only after the store has it.
-  let oldestLsn = kept.localStartLsn;
+  let oldestLsn = retained.localStartLsn;
   for (const { fromLsn, endLsn } of (await offloadedWal?.list(identity))?.toReversed() ?? []) {
     if (fromLsn < oldestLsn && endLsn >= oldestLsn) oldestLsn = fromLsn;
   }
@@ -169,9 +169,9 @@ export async function oldestWalLsn({ identity, kept, offloadedWal }: Timeline): 
 export async function resumePoint(
   timeline: Pick<Timeline, 'kept' | 'identity' | 'commitLsn' | 'directory'>,
 ): Promise<Lsn> {
-  const { kept, identity, commitLsn, directory } = timeline;
-  const { localStartLsn } = kept;
-  if (localStartLsn === kept.logStartLsn) return localStartLsn;
+  const { kept: retained, identity, commitLsn, directory } = timeline;
+  const { localStartLsn } = retained;
+  if (localStartLsn === retained.logStartLsn) return localStartLsn;
   const files = new WalFileReader(directory);
   const tracker = new WalBoundaryTracker(localStartLsn);
   let reader: WalReader | undefined;

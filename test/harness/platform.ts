@@ -104,31 +104,31 @@ export class TestPlatform {
    * copy.
    */
   static async #fill(dataDir: string, args: string): Promise<void> {
-    const kept = cachePath(['first start', args]);
-    if (kept === undefined || !OFTEN_STARTED.has(args)) return;
-    const making = `${kept}.making`;
-    const isKept = async (): Promise<boolean> => {
-      if (!existsSync(kept) && mkdirSync(making, { mode: 0o711, recursive: true }) !== undefined) {
-        await TestPlatform.#keepFirstStart(`${making}/data`, args, kept).catch((error: unknown) => {
+    const retained = cachePath(['first start', args]);
+    if (retained === undefined || !OFTEN_STARTED.has(args)) return;
+    const making = `${retained}.making`;
+    const isRetained = async (): Promise<boolean> => {
+      if (!existsSync(retained) && mkdirSync(making, { mode: 0o711, recursive: true }) !== undefined) {
+        await TestPlatform.#keepFirstStart(`${making}/data`, args, retained).catch((error: unknown) => {
           // Remove the partial cache entry, so that the next test file tries again.
           rmSync(making, { recursive: true, force: true, maxRetries: 20 });
           throw error;
         });
       }
-      return existsSync(kept);
+      return existsSync(retained);
     };
-    await waitUntil(isKept, 'another test file has finished the first start', 2 * START_TIMEOUT_MS);
-    await run('cp', ['-a', `${kept}/.`, dataDir]);
+    await waitUntil(isRetained, 'another test file has finished the first start', 2 * START_TIMEOUT_MS);
+    await run('cp', ['-a', `${retained}/.`, dataDir]);
   }
 
-  static async #keepFirstStart(dataDir: string, args: string, kept: string): Promise<void> {
+  static async #keepFirstStart(dataDir: string, args: string, retained: string): Promise<void> {
     const first = await TestPlatform.start({ dataDir, args: args.split(' ').filter((arg) => arg !== '') });
     await first.stop();
     rmSync(join(first.dataDir, 'logs'), { recursive: true });
     // Delete the stored ports. Otherwise two platforms that start from the copy at once would take the same ones.
     rmSync(join(first.dataDir, 'ports.json'));
     rmSync(first.runDir, { recursive: true, force: true });
-    renameSync(first.dataDir, kept);
+    renameSync(first.dataDir, retained);
   }
 
   /**

@@ -119,9 +119,9 @@ export class Cluster implements AsyncDisposable {
   }
 
   /** Closes all sessions except the given one. */
-  async disconnectOthers(kept: pg.Client): Promise<void> {
-    await Promise.all(this.#clients.filter((client) => client !== kept).map((client) => client.end()));
-    this.#clients = [kept];
+  async disconnectOthers(retained: pg.Client): Promise<void> {
+    await Promise.all(this.#clients.filter((client) => client !== retained).map((client) => client.end()));
+    this.#clients = [retained];
   }
 
   async stop(): Promise<void> {

@@ -167,8 +167,8 @@ export class SimulatedAcceptor {
     if (acceptor === undefined) return;
     const { disk } = this;
     const savedLsn = this.#world.bug === 'remove-unsaved' ? acceptor.commitLsn : disk.durableState!.commitLsn;
-    const keptBytes = random.pick([0, 0, 500, 4_000]);
-    const lsn = SEGMENT_BYTES * Math.floor(Math.max(LOG_START, savedLsn - keptBytes) / SEGMENT_BYTES);
+    const retainedBytes = random.pick([0, 0, 500, 4_000]);
+    const lsn = SEGMENT_BYTES * Math.floor(Math.max(LOG_START, savedLsn - retainedBytes) / SEGMENT_BYTES);
     if (lsn <= disk.startLsn) return;
     this.#world.trace(this.#name, () => `removes its log before ${lsn}`);
     this.offload(lsn);

@@ -91,8 +91,8 @@ export class SimulatedDisk {
   kill(): void {
     for (const { at, bytes } of this.#pending) {
       if (this.#random.chance(0.7)) continue;
-      const kept = this.#random.between(0, bytes.length);
-      this.#durable.copy(this.visible, at + kept, at + kept, at + bytes.length);
+      const retained = this.#random.between(0, bytes.length);
+      this.#durable.copy(this.visible, at + retained, at + retained, at + bytes.length);
     }
     if (this.#pendingState !== undefined && this.#random.chance(0.5)) this.#visibleState = this.#durableState;
     this.#pending = [];

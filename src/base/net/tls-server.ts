@@ -11,7 +11,7 @@ import { StrataError } from '../errors.ts';
 /** How long a certificate is served before checking whether it has been renewed. */
 const FRESH_MS = 1000;
 const HANDSHAKE_TIMEOUT_MS = 60_000;
-const KEPT_MAX = 1000;
+const RETAINED_MAX = 1000;
 
 /** Returns a certificate that covers the given names and addresses. */
 export type CertificateFor = (names: readonly string[]) => Promise<Certificate>;
@@ -71,7 +71,7 @@ export class TlsServer {
       this.#shown.delete(id);
       this.#shown.set(id, known);
       const [oldest] = this.#shown.keys();
-      if (this.#shown.size > KEPT_MAX) this.#shown.delete(oldest!);
+      if (this.#shown.size > RETAINED_MAX) this.#shown.delete(oldest!);
     }
     return (await known.shown).context;
   }

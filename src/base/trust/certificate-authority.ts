@@ -22,7 +22,7 @@ const LIFE_MS = 365 * DAY_MS;
 const RENEWAL_MS = 120 * DAY_MS;
 /** Certificates are backdated, for clients whose clocks are behind. */
 const BACKDATED_MS = DAY_MS;
-const KEPT_MAX = 1000;
+const RETAINED_MAX = 1000;
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
 
 export class CertificateAuthority {
@@ -60,7 +60,7 @@ export class CertificateAuthority {
     }
     this.#issued.set(id, found);
     const [oldest] = this.#issued.keys();
-    if (this.#issued.size > KEPT_MAX) this.#issued.delete(oldest!);
+    if (this.#issued.size > RETAINED_MAX) this.#issued.delete(oldest!);
     return found.certificate;
   }
 

@@ -214,11 +214,11 @@ function walState(lag: WalLag, { ingest, keep }: BackpressureLimits): WalState {
 
 function describeWal(lags: readonly WalLag[]): string {
   const sum = (of: (lag: WalLag) => number): string => formatBytes(lags.reduce((total, lag) => total + of(lag), 0));
-  const kept = `up to ${sum((lag) => lag.keptBytes)} on each safekeeper`;
+  const retained = `up to ${sum((lag) => lag.keptBytes)} on each safekeeper`;
   const waiting =
     `${sum((lag) => lag.notInPagesBytes ?? 0)} not yet ingested, ` +
     `${sum((lag) => lag.notOffloadedBytes)} not yet in the object store`;
-  return `${formatCount(lags.length, 'branch', 'branches')}: ${kept}, ${waiting}`;
+  return `${formatCount(lags.length, 'branch', 'branches')}: ${retained}, ${waiting}`;
 }
 
 function describeUploads(lags: readonly WalLag[], { keep }: BackpressureLimits): string {
@@ -228,12 +228,12 @@ function describeUploads(lags: readonly WalLag[], { keep }: BackpressureLimits):
 }
 
 function describeLag(lag: WalLag, name: string, limits: BackpressureLimits, safekeeperCount: number): string {
-  const { notInPagesBytes = 0, notUploadedBytes = 0, keptBytes, failures, damaged } = lag;
+  const { notInPagesBytes = 0, notUploadedBytes = 0, keptBytes: retainedBytes, failures, damaged } = lag;
   const state = walState(lag, limits);
   const { ingest, keep } = limits;
   const notInPages = `ingest backlog ${formatBytes(notInPagesBytes)} (limit ${formatBytes(ingest.hardBytes)})`;
   const notUploaded = `page upload backlog ${formatBytes(notUploadedBytes)} (limit ${formatBytes(keep.hardBytes)})`;
-  const sizes = `${notInPages}, ${notUploaded}, ${formatBytes(keptBytes)} retained`;
+  const sizes = `${notInPages}, ${notUploaded}, ${formatBytes(retainedBytes)} retained`;
   const why = [...failures, ...damaged]
     .map(({ safekeeper, reason }) => `; safekeeper ${safekeeper}: ${reason}`)
     .join('');

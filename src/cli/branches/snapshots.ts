@@ -194,7 +194,7 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .option('--hour <hour>', 'hour of the day in UTC, from 0 to 23', Number)
     .option('--day <day>', 'day of the week (1 is Monday) or day of the month', Number)
     .option('--month <month>', 'month of the year, from 1 to 12', Number)
-    .option('--keep <time>', 'how long to keep each snapshot, such as 36h or 7d (default: forever)', keptSeconds)
+    .option('--keep <time>', 'how long to keep each snapshot, such as 36h or 7d (default: forever)', retainedSeconds)
     .option('--never', 'disable automatic snapshots')
     .action(async (options: ScheduleOptions) => {
       const { api, params, branch } = await openBranch(context, options);
@@ -251,7 +251,7 @@ async function findSnapshot(scope: ProjectScope, wanted: string): Promise<Snapsh
   throw new CliError(`there is no snapshot ${quote(wanted)} (snapshots: ${names})`, 1, { code: 'NOT_FOUND' });
 }
 
-function keptSeconds(text: string): number {
+function retainedSeconds(text: string): number {
   const match = /^([1-9]\d{0,4})(h|d)$/.exec(text);
   if (match !== null) return Number(match[1]) * (match[2] === 'd' ? 24 : 1) * 3600;
   throw new InvalidArgumentError('It must be in hours (36h) or days (7d).');

@@ -185,10 +185,10 @@ export function psqlEnvironment(uri: string, environment: NodeJS.ProcessEnv): No
   const url = new URL(uri);
   // Drop most inherited libpq variables: a PGSERVICE or PGHOSTADDR meant for another server would redirect the
   // connection.
-  const kept = [undefined, 'application_name', 'connect_timeout'];
+  const retained = [undefined, 'application_name', 'connect_timeout'];
   // If Strata does not store the password, keep the variables through which the user supplies it.
-  if (url.password === '') kept.push('password', 'passfile');
-  const others = Object.entries(environment).filter(([name]) => kept.includes(parameterOfVariable(name)));
+  if (url.password === '') retained.push('password', 'passfile');
+  const others = Object.entries(environment).filter(([name]) => retained.includes(parameterOfVariable(name)));
   return {
     ...Object.fromEntries(others),
     PGHOST: url.hostname.replace(/^\[|\]$/g, ''),

@@ -65,12 +65,19 @@ async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
   }).finally(() => rebuild.close());
   // Ask the safekeepers directly, because a rebuild silently does nothing if no safekeeper responds.
   const members = await listMembers(options);
-  return written.map(({ timelineId, lastRecordLsn: keptLsn }) => {
+  return written.map(({ timelineId, lastRecordLsn: retainedLsn }) => {
     const safekeepers = members.flatMap(({ id, timelineIds }) => (timelineIds.has(timelineId) ? id : []));
     if (safekeepers.length <= members.length / 2) {
       throw new StrataError('unavailable', `no majority of the safekeepers has timeline ${timelineId} yet`);
     }
-    return { timelineId, keptLsn, safekeepers, source: 'backup', atMs: Date.now(), lastCommitMs: undefined };
+    return {
+      timelineId,
+      keptLsn: retainedLsn,
+      safekeepers,
+      source: 'backup',
+      atMs: Date.now(),
+      lastCommitMs: undefined,
+    };
   });
 }
 

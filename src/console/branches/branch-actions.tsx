@@ -205,9 +205,9 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
       project: project.id,
       query: { limit: 10000 },
     });
-    const kept = found.branches.filter((each) => doomed.has(each.id) && (each.default || each.protected));
-    if (kept.length > 0) {
-      const why = kept.map((each) => `${each.name} is ${each.default ? 'the default branch' : 'protected'}`);
+    const retained = found.branches.filter((each) => doomed.has(each.id) && (each.default || each.protected));
+    if (retained.length > 0) {
+      const why = retained.map((each) => `${each.name} is ${each.default ? 'the default branch' : 'protected'}`);
       throw new Error(`Nothing was deleted: ${why.join(', ')}.`);
     }
     if (!isAgreed) throw new Error('Select the checkbox to delete the child branches too, or delete them first.');

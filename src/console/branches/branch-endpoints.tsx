@@ -142,10 +142,10 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const [isNever, setIsNever] = useState(before === NEVER);
   const sizeBefore = sizeOf(endpoint);
   const [size, setSize] = useState(sizeBefore);
-  const kept = Object.entries(settings.pg_settings ?? {});
-  const [text, setText] = useState(kept.map(([name, value]) => `${name} = ${value}`).join('\n'));
+  const retained = Object.entries(settings.pg_settings ?? {});
+  const [text, setText] = useState(retained.map(([name, value]) => `${name} = ${value}`).join('\n'));
   const wanted = readSettings(text);
-  const gone = kept.filter(([name]) => !wanted.has(name)).map(([name]) => `${name}=default`);
+  const gone = retained.filter(([name]) => !wanted.has(name)).map(([name]) => `${name}=default`);
   const changed = [...wanted].filter(([name, value]) => settings.pg_settings?.[name] !== value);
   const changes = [...changed.map(([name, value]) => `${name}=${value}`), ...gone];
   const sizeChange = size === sizeBefore ? [] : ['--cu', size === '' ? 'none' : size];

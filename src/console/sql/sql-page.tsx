@@ -51,8 +51,8 @@ interface BranchSqlProps extends Omit<SqlPageProps, 'branchId'> {
 
 function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [, navigate] = useLocation();
-  const kept = useMemo(() => new QueryStorage(project.id), [project.id]);
-  const [opened, open] = useState({ text: kept.draft });
+  const retained = useMemo(() => new QueryStorage(project.id), [project.id]);
+  const [opened, open] = useState({ text: retained.draft });
   const [{ text, selected }, setWritten] = useState({ text: opened.text, selected: '' });
   const [runs, setRuns] = useState<readonly Run[]>([]);
   const [running, setRunning] = useState<AbortController>();
@@ -79,7 +79,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
     const abort = new AbortController();
     const source = selected.trim() === '' ? text : selected;
     setRunning(abort);
-    kept.remember(source.trim());
+    retained.remember(source.trim());
     const runOn = async (title: string, connect: () => Promise<string>, isReadOnly: boolean): Promise<Run> => {
       const startedMs = performance.now();
       try {
@@ -107,7 +107,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
     setRunning(undefined);
   };
 
-  const saved = Object.keys(kept.saved);
+  const saved = Object.keys(retained.saved);
   const goTo = (id: string, ms: number | undefined) =>
     navigate(`/${project.id}/sql/${id}${ms === undefined ? '' : `/${ms}`}`, { replace: true });
   return (
@@ -130,7 +130,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           opened={opened}
           schema={schema ?? {}}
           onChange={(next, part) => {
-            kept.draft = next;
+            retained.draft = next;
             setWritten({ text: next, selected: part });
           }}
           onRun={() => void run()}
@@ -159,7 +159,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
             options={[['', 'Select a query…'], ...saved.map((name) => [name, name] as const)]}
             onChange={(name) => {
               setOpenedName(name);
-              open({ text: kept.saved[name] ?? text });
+              open({ text: retained.saved[name] ?? text });
             }}
           />
         )}
@@ -167,7 +167,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           <button
             type="button"
             onClick={() => {
-              kept.forget(openedName);
+              retained.forget(openedName);
               setOpenedName('');
             }}
           >
@@ -179,9 +179,9 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           value=""
           options={[
             ['', 'Select a query…'],
-            ...kept.history.map((each, index) => [String(index), each.slice(0, 80)] as const),
+            ...retained.history.map((each, index) => [String(index), each.slice(0, 80)] as const),
           ]}
-          onChange={(index) => open({ text: kept.history[Number(index)] ?? text })}
+          onChange={(index) => open({ text: retained.history[Number(index)] ?? text })}
         />
       </div>
       {/* A sharded branch has no time travel connections. The page uses a temporary branch instead. */}
@@ -208,7 +208,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           </section>
         ))}
       </div>
-      {isSaving && <SaveDialog onSave={(name) => kept.save(name, text)} onClose={() => setIsSaving(false)} />}
+      {isSaving && <SaveDialog onSave={(name) => retained.save(name, text)} onClose={() => setIsSaving(false)} />}
     </div>
   );
 }

@@ -23,15 +23,17 @@ function shownRebuild({ isDone, logs, failed }: SafekeeperRebuild): RebuildRepor
   const shownLsn = (lsn: Lsn | undefined): string | null => (lsn === undefined ? null : formatLsn(lsn));
   return {
     done: isDone,
-    logs: logs.map(({ timelineId, keptLsn, lastCommitMs, heardLsn, source, safekeepers, damage = [] }) => ({
-      timeline_id: timelineId,
-      kept_lsn: formatLsn(keptLsn),
-      last_commit_at: lastCommitMs === undefined ? null : new Date(lastCommitMs).toISOString(),
-      lost_lsn: heardLsn !== undefined && heardLsn > keptLsn ? shownLsn(heardLsn) : null,
-      source,
-      safekeepers,
-      damage: damage.map((each) => ({ ...each, lsn: formatLsn(each.lsn) })),
-    })),
+    logs: logs.map(
+      ({ timelineId, keptLsn: retainedLsn, lastCommitMs, heardLsn, source, safekeepers, damage = [] }) => ({
+        timeline_id: timelineId,
+        kept_lsn: formatLsn(retainedLsn),
+        last_commit_at: lastCommitMs === undefined ? null : new Date(lastCommitMs).toISOString(),
+        lost_lsn: heardLsn !== undefined && heardLsn > retainedLsn ? shownLsn(heardLsn) : null,
+        source,
+        safekeepers,
+        damage: damage.map((each) => ({ ...each, lsn: formatLsn(each.lsn) })),
+      }),
+    ),
     failed: failed.map(({ timelineId, reason }) => ({ timeline_id: timelineId, reason })),
   };
 }

@@ -105,8 +105,8 @@ export class BranchPoints {
   }
 
   /** Returns the error for an LSN outside the branch's history. `kept` describes the retained range. */
-  outside(branch: BranchRow, lsn: Lsn, kept: TimelineStatus): StrataError {
-    const where = lsn < kept.oldestLsn ? 'before the beginning' : 'in the future';
+  outside(branch: BranchRow, lsn: Lsn, retained: TimelineStatus): StrataError {
+    const where = lsn < retained.oldestLsn ? 'before the beginning' : 'in the future';
     const backup = this.#context.metadata.get(
       db
         .selectFrom('restores')
@@ -121,7 +121,7 @@ export class BranchPoints {
     const advice = backup === undefined ? '' : `; the history from before the restore is in branch ${backup.name}`;
     return new StrataError(
       'bad-request',
-      `LSN ${formatLsn(lsn)} is ${where} of branch ${branch.name}: ${retainedRangeText(kept)}${advice}`,
+      `LSN ${formatLsn(lsn)} is ${where} of branch ${branch.name}: ${retainedRangeText(retained)}${advice}`,
     );
   }
 
@@ -156,9 +156,9 @@ export class BranchPoints {
       .catch(async (error: unknown) => {
         if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
         // Replace the error from storage with one that names the branch.
-        const kept = retainedRangeText(await storage.status(keeper.timeline_id));
+        const retained = retainedRangeText(await storage.status(keeper.timeline_id));
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
-        throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
+        throw new StrataError('history-gone', `${state} is no longer kept: ${retained}`, { cause: error });
       });
     const root = this.#rootOf(keeper);
     if (root.upgraded_lsn !== null && lsn < root.upgraded_lsn) {

@@ -258,7 +258,7 @@ export class Branches {
    */
   async createAt(
     { timelineId, lsn }: BranchPoint,
-    kept: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
+    retained: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
     endpoint?: EndpointOptions,
   ): Promise<BranchRow> {
     const { metadata, operations, now } = this.#context;
@@ -278,7 +278,7 @@ export class Branches {
           pg_version: owner.pg_version,
           parent_id: owner.id,
           parent_lsn: lsn,
-          ...kept,
+          ...retained,
         },
       });
       metadata.insert('branches', row);
@@ -621,12 +621,12 @@ export function refuseUnsupported(options: BranchCreateOptions, endpoints: reado
 /** Removes a deleted project's last rows once no branch of it is left. */
 export function purgeProject(metadata: Metadata, projectId: string): void {
   const branches = db.selectFrom('branches').select('id').where('project_id', '=', projectId);
-  const kept = db
+  const retained = db
     .selectFrom('projects')
     .select('id')
     .where('id', '=', projectId)
     .where((eb) => eb('deleted_at', 'is', null).or(eb.exists(branches)));
-  if (metadata.has(kept)) return;
+  if (metadata.has(retained)) return;
   metadata.run(db.deleteFrom('operations').where('project_id', '=', projectId));
   metadata.run(db.deleteFrom('imports').where('project_id', '=', projectId).where('state', '<>', lit('failed')));
   metadata.run(db.deleteFrom('api_keys').where('project_id', '=', projectId));

@@ -38,7 +38,7 @@ export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boo
 }
 
 /** For each source and target, this many of the latest merges retain their mapping of corresponding objects. */
-const COUNTERPARTS_KEPT = 20;
+const COUNTERPARTS_RETAINED = 20;
 
 /** Returns the merge's mapping of corresponding objects, or undefined if none is stored. */
 export function counterpartsOf(metadata: Metadata, sequence: number): Counterparts | undefined {
@@ -240,7 +240,7 @@ function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database
     .select('sequence')
     .where(isKnown)
     .orderBy('sequence', 'desc')
-    .limit(lit(COUNTERPARTS_KEPT));
+    .limit(lit(COUNTERPARTS_RETAINED));
   metadata.run(db.updateTable('merges').set({ counterparts: null }).where(isKnown).where('sequence', 'not in', newest));
 }
 

@@ -40,10 +40,10 @@ export class ApiKeys {
    * If `mayBeRevoked` is set, another control plane may have revoked such an unknown key, so it is replaced instead.
    */
   ensureFileKey(mayBeRevoked = false): void {
-    const kept = this.#keyInFile();
-    if (kept !== undefined && this.#find(kept) !== undefined) return;
-    if (kept === undefined || mayBeRevoked) this.#renewFile();
-    else this.#insert(FILE_KEY_NAME, kept);
+    const retained = this.#keyInFile();
+    if (retained !== undefined && this.#find(retained) !== undefined) return;
+    if (retained === undefined || mayBeRevoked) this.#renewFile();
+    else this.#insert(FILE_KEY_NAME, retained);
   }
 
   /** Returns all API keys, newest first. */
@@ -66,8 +66,8 @@ export class ApiKeys {
   revoke(id: number): ApiKeyRow {
     const row = this.#metadata.byId('api_keys', id);
     if (row === undefined) throw new StrataError('not-found', `API key ${id} does not exist`);
-    const kept = this.#keyInFile();
-    if (kept === undefined || hashApiKey(kept) === row.hash) this.#renewFile();
+    const retained = this.#keyInFile();
+    if (retained === undefined || hashApiKey(retained) === row.hash) this.#renewFile();
     this.#metadata.run(db.deleteFrom('api_keys').where('id', '=', id));
     return row;
   }
@@ -96,8 +96,8 @@ export class ApiKeys {
   }
 
   #keyInFile(): string | undefined {
-    const kept = readPrivateFile(this.#path)?.toString('utf8').trim();
-    return kept === '' ? undefined : kept;
+    const retained = readPrivateFile(this.#path)?.toString('utf8').trim();
+    return retained === '' ? undefined : retained;
   }
 
   #renewFile(): void {

@@ -119,7 +119,7 @@ test("migration drops a project's default size limits, which earlier releases ig
       VALUES ('shop', 't', 'shop', 17, '{}', '${JSON.stringify(defaults)}', 1, 86400, 0, 0)`);
   database.close();
   const metadata = Metadata.open(path);
-  const { default_endpoint_settings: kept } = metadata.get(rawSql<ProjectRow>('SELECT * FROM projects'))!;
+  const { default_endpoint_settings: retained } = metadata.get(rawSql<ProjectRow>('SELECT * FROM projects'))!;
   metadata.close();
-  assert.deepEqual(JSON.parse(kept), { suspend_timeout_seconds: 60 });
+  assert.deepEqual(JSON.parse(retained), { suspend_timeout_seconds: 60 });
 });

@@ -23,7 +23,7 @@ test('a merge base is pinned from half the retention period until superseded or 
     );
     return lsns.from_lsn;
   };
-  const keptAfter = async (ms: number): Promise<number[]> => {
+  const retainedAfter = async (ms: number): Promise<number[]> => {
     world.nowMs += ms;
     control.dueWork.runOnce();
     await control.operations.idle();
@@ -32,11 +32,11 @@ test('a merge base is pinned from half the retention period until superseded or 
       .map((row) => row.ancestor_lsn);
   };
   const first = merge(dev, main);
-  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2 - MINUTE_MS), []);
-  assert.deepEqual(await keptAfter(MINUTE_MS), [first]);
+  assert.deepEqual(await retainedAfter(RETENTION_MS.default / 2 - MINUTE_MS), []);
+  assert.deepEqual(await retainedAfter(MINUTE_MS), [first]);
   const second = merge(main, dev);
-  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2), [first, second], 'the second may be undone');
-  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2), [second]);
+  assert.deepEqual(await retainedAfter(RETENTION_MS.default / 2), [first, second], 'the second may be undone');
+  assert.deepEqual(await retainedAfter(RETENTION_MS.default / 2), [second]);
   assert.deepEqual(
     control.branches
       .all(project.id)
@@ -45,8 +45,8 @@ test('a merge base is pinned from half the retention period until superseded or 
     ['dev', 'main'],
   );
   merge(dev, main);
-  assert.equal((await keptAfter(RETENTION_MS.default)).length, 1);
+  assert.equal((await retainedAfter(RETENTION_MS.default)).length, 1);
   control.deletedBranches.remove(project.id, dev.id);
-  assert.deepEqual(await keptAfter(MINUTE_MS), []);
+  assert.deepEqual(await retainedAfter(MINUTE_MS), []);
   assert.equal(storage.timelines.has(dev.timeline_id), false);
 });

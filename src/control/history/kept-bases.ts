@@ -103,9 +103,9 @@ export class PinnedMergeBases {
     const { metadata, operations, now } = this.#context;
     if (now() < this.#nextMs) return;
     this.#nextMs = now() + INTERVAL_MS;
-    const kept = metadata.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
+    const retained = metadata.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
     const wanted = new Map(metadata.all(wantedBases(now())).map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
-    for (const branch of kept) {
+    for (const branch of retained) {
       const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);
       if (!isWanted && branch.state === 'ready') this.#branches.remove(branch, ', an unused merge base,');
     }
@@ -120,7 +120,7 @@ export class PinnedMergeBases {
   async #keep({ name, timeline_id: timelineId, lsn }: Base): Promise<void> {
     const { storage, now } = this.#context;
     if ((await storage.status(timelineId)).oldestLsn > lsn) return;
-    const kept = { name: `base of the next merge of ${name}`, kept_for: MERGE_BASE, deleted_at: now() };
-    await this.#branches.createAt({ timelineId, lsn }, kept);
+    const retained = { name: `base of the next merge of ${name}`, kept_for: MERGE_BASE, deleted_at: now() };
+    await this.#branches.createAt({ timelineId, lsn }, retained);
   }
 }

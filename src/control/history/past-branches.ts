@@ -49,7 +49,7 @@ interface CachedBranch {
 export class PastBranches {
   readonly #parts: PastBranchesParts;
   /** The cached internal branches that are not in use, oldest first. */
-  #kept: readonly CachedBranch[] = [];
+  #retained: readonly CachedBranch[] = [];
 
   constructor(parts: PastBranchesParts) {
     this.#parts = parts;
@@ -68,14 +68,14 @@ export class PastBranches {
     const { context, branches, endpoints } = this.#parts;
     const [isBeforeMerge, isWritten] = [point.isBeforeMerge === true, point.isWritten === true];
     const branch = (await this.#take(projectId, point)) ?? (await this.#create(projectId, point));
-    let isKept = false;
+    let isRetained = false;
     try {
       const used = await (isBeforeMerge ? endpoints.specs.withoutJointCommits(branch, () => use(branch)) : use(branch));
-      isKept = isAsBefore(used);
+      isRetained = isAsBefore(used);
       return used;
     } finally {
       const untilMs = context.now() + CACHE_TTL_MS;
-      if (isKept) this.#kept = [...this.#kept, { branch, isBeforeMerge, isWritten, untilMs }];
+      if (isRetained) this.#retained = [...this.#retained, { branch, isBeforeMerge, isWritten, untilMs }];
       else if (this.#isThere(branch)) branches.remove(branch);
       this.removeIdle();
     }
@@ -85,9 +85,11 @@ export class PastBranches {
   removeIdle(): void {
     const { context, branches } = this.#parts;
     const most = context.disk?.shortage() === undefined ? CACHE_SIZE_MAX : 0;
-    const kept = this.#kept.filter(({ untilMs }, at) => untilMs > context.now() && at >= this.#kept.length - most);
-    const gone = this.#kept.filter((each) => !kept.includes(each));
-    this.#kept = kept;
+    const retained = this.#retained.filter(
+      ({ untilMs }, at) => untilMs > context.now() && at >= this.#retained.length - most,
+    );
+    const gone = this.#retained.filter((each) => !retained.includes(each));
+    this.#retained = retained;
     for (const { branch } of gone) if (this.#isThere(branch)) branches.remove(branch);
   }
 
@@ -95,12 +97,12 @@ export class PastBranches {
     projectId: string,
     { branchId, lsn, timestamp, timelineId, isBeforeMerge, isWritten }: PointOfBranch,
   ): Promise<BranchRow | undefined> {
-    if (this.#kept.length === 0) return undefined;
+    if (this.#retained.length === 0) return undefined;
     const point =
       timelineId === undefined
         ? await this.#parts.branches.point(projectId, branchId, { lsn, timestamp })
         : { branch: { timeline_id: timelineId }, lsn: parseLsn(lsn!) };
-    const found = this.#kept.find(
+    const found = this.#retained.find(
       (each) =>
         each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
@@ -109,7 +111,7 @@ export class PastBranches {
         each.isWritten === (isWritten === true) &&
         this.#isThere(each.branch),
     );
-    this.#kept = this.#kept.filter((each) => each !== found);
+    this.#retained = this.#retained.filter((each) => each !== found);
     return found?.branch;
   }
 

@@ -39,13 +39,16 @@ test("every Neon-compatible route responds as Neon's specification says", async 
   const past = { source_branch_id: idOf(created, 'branch'), source_lsn: '0/1500000', preserve_under_name: 'before' };
   await api.ok(200, 'POST', `${main}/restore`, past);
 
-  const kept = idOf(await api.ok(200, 'POST', `${main}/snapshot?name=v1&expires_at=2027-01-01T00:00:00Z`), 'snapshot');
+  const retained = idOf(
+    await api.ok(200, 'POST', `${main}/snapshot?name=v1&expires_at=2027-01-01T00:00:00Z`),
+    'snapshot',
+  );
   await api.ok(200, 'GET', `${project}/snapshots`);
-  await api.ok(200, 'PATCH', `${project}/snapshots/${kept}`, { snapshot: { name: 'first' } });
-  const restored = idOf(await api.ok(200, 'POST', `${project}/snapshots/${kept}/restore`), 'branch');
+  await api.ok(200, 'PATCH', `${project}/snapshots/${retained}`, { snapshot: { name: 'first' } });
+  const restored = idOf(await api.ok(200, 'POST', `${project}/snapshots/${retained}/restore`), 'branch');
   await api.ok(200, 'POST', `${project}/branches/${restored}/finalize_restore`, { name: 'replaced' });
   await api.ok(200, 'POST', `${main}/set_as_default`);
-  await api.ok(202, 'DELETE', `${project}/snapshots/${kept}`);
+  await api.ok(202, 'DELETE', `${project}/snapshots/${retained}`);
   const schedule = { schedule: [{ frequency: 'daily', hour: 3, retention_seconds: 3600 }] };
   await api.ok(200, 'PUT', `${main}/backup_schedule`, schedule);
   assert.deepEqual(await api.ok(200, 'GET', `${main}/backup_schedule`), schedule);

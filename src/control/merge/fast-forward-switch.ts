@@ -149,12 +149,12 @@ function ownPasswords(
   trustsPasswords: boolean,
 ): CatalogSpec {
   const wanted = incoming.map((role) => {
-    const kept = own.find(({ name }) => name === role.name);
+    const retained = own.find(({ name }) => name === role.name);
     const isTrusted = trustsPasswords || own.some((each) => each.scram_verifier === role.scramVerifier);
     return {
       role,
-      scramVerifier: kept?.scram_verifier ?? (isTrusted ? role.scramVerifier : ''),
-      canLogIn: kept === undefined ? incomingLogins.has(role.name) : kept.can_log_in === 1,
+      scramVerifier: retained?.scram_verifier ?? (isTrusted ? role.scramVerifier : ''),
+      canLogIn: retained === undefined ? incomingLogins.has(role.name) : retained.can_log_in === 1,
     };
   });
   return {

@@ -60,15 +60,15 @@ export async function undoFastForward(
   const { context } = parts;
   const { branch } = pair;
   const what = `cannot undo the fast-forward of ${branch.name}`;
-  const [kept, keptEnd] = await Promise.all(
+  const [retained, retainedEnd] = await Promise.all(
     [previous, end].map(async (point) => point && lastRetained(context, point)),
   );
-  const backup = kept?.owner.deleted_at === null ? kept.owner.name : undefined;
+  const backup = retained?.owner.deleted_at === null ? retained.owner.name : undefined;
   const nextStep =
     backup === undefined
       ? `restore ${branch.name} to an earlier time, or revert the changes with SQL`
       : `to discard all later writes too, run "strata branches restore ${branch.name} ${backup}"`;
-  if (previous === undefined || kept?.point.lsn !== previous.lsn || keptEnd?.point.lsn !== end.lsn) {
+  if (previous === undefined || retained?.point.lsn !== previous.lsn || retainedEnd?.point.lsn !== end.lsn) {
     throw new StrataError('history-gone', `${what}, because its history is no longer kept: ${nextStep}`);
   }
   const plan: Plan = {
@@ -216,9 +216,9 @@ async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Insp
 function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: MergedPair): string[] {
   const own = catalog.roles(branch.id);
   const roles = catalog.roles(source.id).flatMap(({ name, can_log_in: canLogIn, scram_verifier: verifier }) => {
-    const kept = own.find((role) => role.name === name);
-    if (kept !== undefined) {
-      return kept.can_log_in === canLogIn
+    const retained = own.find((role) => role.name === name);
+    if (retained !== undefined) {
+      return retained.can_log_in === canLogIn
         ? []
         : `role ${name} keeps ${canLogIn ? 'NOLOGIN' : 'LOGIN'} in ${branch.name}`;
     }

@@ -75,10 +75,10 @@ async function newestRetained(
   for (const [timelineId, inOurs] of graph.contentsOf(headOf(branch))) {
     const common = { timelineId, lsn: Math.min(inOurs, inTheirs.get(timelineId) ?? 0) };
     if (isIn(best?.contents ?? new Map(), common)) continue;
-    const kept = await lastRetained(context, common);
-    if (kept === undefined || !graph.hasOwnWrites(kept.point) || !isFit(kept)) continue;
-    const contents = graph.contentsOf(kept.point);
-    if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...kept, contents };
+    const retained = await lastRetained(context, common);
+    if (retained === undefined || !graph.hasOwnWrites(retained.point) || !isFit(retained)) continue;
+    const contents = graph.contentsOf(retained.point);
+    if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...retained, contents };
   }
   return best;
 }
@@ -102,8 +102,8 @@ export async function lastRetained(
     .where('ancestor_lsn', '<=', lsn)
     .where(IS_STORED);
   const heldLsn = metadata.get(held)!.lsn;
-  const keptLsn = heldLsn === lsn || (await storage.status(timelineId)).oldestLsn > lsn ? heldLsn : lsn;
-  return keptLsn === null ? undefined : { owner, point: { timelineId, lsn: keptLsn } };
+  const retainedLsn = heldLsn === lsn || (await storage.status(timelineId)).oldestLsn > lsn ? heldLsn : lsn;
+  return retainedLsn === null ? undefined : { owner, point: { timelineId, lsn: retainedLsn } };
 }
 
 /** Returns the point where two branches diverged, for branches that share only the template. */

@@ -58,13 +58,13 @@ export class ReplicaScaler {
     const limits = replicaLimits(metadata, endpoint);
     const replicas = replicasOf(metadata, endpoint);
     for (let count = replicas.length + 1; count < limits.greatest; count++) this.#make(endpoint);
-    const [kept, surplus] = [replicas.slice(0, limits.greatest - 1), replicas.slice(limits.greatest - 1)];
+    const [retained, surplus] = [replicas.slice(0, limits.greatest - 1), replicas.slice(limits.greatest - 1)];
     await Promise.all([
-      ...kept.map((replica) => this.#follow(endpoint, replica)),
-      ...kept.filter((replica) => replica.suspended_by_user === 1).map((replica) => this.#sleep(replica)),
+      ...retained.map((replica) => this.#follow(endpoint, replica)),
+      ...retained.filter((replica) => replica.suspended_by_user === 1).map((replica) => this.#sleep(replica)),
       ...surplus.map((replica) => this.#remove(replica)),
     ]);
-    await this.#scale(endpoint, kept, limits);
+    await this.#scale(endpoint, retained, limits);
   }
 
   #make(endpoint: EndpointRow): void {

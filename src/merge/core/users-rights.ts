@@ -306,12 +306,12 @@ export function userPrivileges(ownerGroup: string, noPassword: string): UserPriv
       try {
         const { rows } = await client.query<{ role: string; databases: string[] | null }>(LEFT_ROLES, [noPassword]);
         for (const { role, databases } of rows) {
-          const handOver = `REASSIGN OWNED BY ${role} TO ${await owner(client)}; DROP OWNED BY ${role}`;
+          const reassign = `REASSIGN OWNED BY ${role} TO ${await owner(client)}; DROP OWNED BY ${role}`;
           for (const database of databases ?? []) {
             const there = await open(database);
-            await there.query(handOver).finally(() => there.end());
+            await there.query(reassign).finally(() => there.end());
           }
-          await client.query(`${handOver}; DROP ROLE ${role}`);
+          await client.query(`${reassign}; DROP ROLE ${role}`);
         }
       } finally {
         await client.end();

@@ -116,8 +116,8 @@ export class DerivedData {
     this.#markRelations(stale, 'rows');
     this.#unchecked.partitionKey.push(...stale.oidsOf('partitionKey'));
     await this.#dropIndexes(stale.oidsOf('index'), []);
-    const kept = stale.oidsOf('generated').filter((oid) => !this.#unchecked.generated.includes(oid));
-    for (const { table, name } of await readStaleRows(client, 'generated', kept)) {
+    const retained = stale.oidsOf('generated').filter((oid) => !this.#unchecked.generated.includes(oid));
+    for (const { table, name } of await readStaleRows(client, 'generated', retained)) {
       conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NOT_RECOMPUTED}`);
     }
   }

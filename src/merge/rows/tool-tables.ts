@@ -138,8 +138,8 @@ export class ToolTables {
       return this.#takesTheirVersion(matched) ? changesBetween(columns, ours, theirs, ours) : [];
     const wanted = new Map(withIncidental(tool, theirs, (id) => ours.get(id) ?? base.get(id)));
     if (tool.batch !== undefined && merge.isUndo !== true) {
-      const kept = [...ours].flatMap(([id, row]) => (base.has(id) && !theirs.has(id) ? [] : [row]));
-      for (const row of inLaterBatches(tool.batch, added.theirs, kept)) wanted.set(row[key]!, row);
+      const retained = [...ours].flatMap(([id, row]) => (base.has(id) && !theirs.has(id) ? [] : [row]));
+      for (const row of inLaterBatches(tool.batch, added.theirs, retained)) wanted.set(row[key]!, row);
     }
     const before = withIncidental(tool, base, (id) => ours.get(id));
     return changesBetween(columns, before, wanted, ours);

@@ -41,7 +41,7 @@ export async function droppedWithNewValues(
   theirTables: readonly Table[],
 ): Promise<ReadonlySet<string>> {
   const isPartitioned = (id: StableId): boolean => base.get(id)!.payload['partitionKey'] !== null;
-  const isKept = (heir: Name, column: string): boolean =>
+  const isRetained = (heir: Name, column: string): boolean =>
     theirTables.some(
       ({ schema, name, columns }) =>
         schema === heir.schema && name === heir.name && columns.some((each) => each.name === column),
@@ -59,7 +59,7 @@ export async function droppedWithNewValues(
       const table = { schema: id.schema, name: id.table };
       const losing = isPartitioned(parent!) ? [table] : await heirsOf(clients.ours, table);
       for (const each of losing) {
-        isNew ||= !isKept(each, id.name) && (await hasNewValues(clients, each, id.name));
+        isNew ||= !isRetained(each, id.name) && (await hasNewValues(clients, each, id.name));
       }
     }
     if (isNew) found.add(core.encodeId(id));

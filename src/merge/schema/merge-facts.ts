@@ -44,7 +44,7 @@ class FactMerge {
   readonly #facts: Map<string, Fact>;
   readonly #edges: Map<string, DependencyEdge>;
   /** The facts for which the target's version is retained although the source changed them. */
-  readonly #kept = new Set<string>();
+  readonly #retained = new Set<string>();
 
   constructor(core: Core, sides: Sides, conflicts: Conflicts, isWritten: (id: StableId) => boolean) {
     this.#core = core;
@@ -80,7 +80,7 @@ class FactMerge {
       this.#remove(fact);
     }
     for (const delta of deltas) {
-      if ((delta.verb !== 'link' && delta.verb !== 'unlink') || this.#isKept(delta.edge.from)) continue;
+      if ((delta.verb !== 'link' && delta.verb !== 'unlink') || this.#isRetained(delta.edge.from)) continue;
       if (delta.verb === 'link') this.#edges.set(this.#edgeKey(delta.edge), delta.edge);
       else this.#edges.delete(this.#edgeKey(delta.edge));
     }
@@ -105,8 +105,8 @@ class FactMerge {
     const ours = this.#facts.get(key);
     if (ours === undefined) return;
     const drop = (): void => void this.#facts.delete(key);
-    if (fact.parent !== undefined && this.#isKept(fact.parent)) {
-      this.#kept.add(key);
+    if (fact.parent !== undefined && this.#isRetained(fact.parent)) {
+      this.#retained.add(key);
     } else if (!this.#isSame(ours, fact) && !this.#mayDiscardChange(fact)) {
       const sides = { base: this.#show(fact), ours: this.#show(ours), theirs: null };
       this.#decide(fact.id, sides, conflictMessage('changedInTargetDroppedInSource', fact.id.kind), drop);
@@ -191,7 +191,7 @@ class FactMerge {
     const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), kind, ...why, message };
     const side = this.#conflicts.sideOf(conflict);
     if (side === 'theirs' && take !== undefined) take();
-    else if (side === 'ours') this.#kept.add(this.#core.encodeId(id));
+    else if (side === 'ours') this.#retained.add(this.#core.encodeId(id));
     else this.#conflicts.add(conflict, take === undefined ? ['ours'] : BOTH_SIDES);
   }
 
@@ -226,8 +226,8 @@ class FactMerge {
     return [...(parent === undefined ? [] : [parent]), ...known];
   }
 
-  #isKept(id: StableId): boolean {
-    return this.#kept.has(this.#core.encodeId(id));
+  #isRetained(id: StableId): boolean {
+    return this.#retained.has(this.#core.encodeId(id));
   }
 
   #isSame(a: Fact, b: Fact): boolean {

@@ -180,14 +180,14 @@ export class LogRebuild {
     const { timeline, members, views } = found;
     const decision = await this.#decide(found, await this.#madeDurable(timelineId));
     const { plan, sources, damage } = decision;
-    const { targets, source, copied, keptLsn, logStartLsn } = plan;
+    const { targets, source, copied, keptLsn: retainedLsn, logStartLsn } = plan;
     assertAccepted(timelineId, decision, acceptedLsn);
     const { configuration } = directory.current;
     const state =
       plan.state.configuration.version > configuration.version ? plan.state : { ...plan.state, configuration };
     const safekeepers = targets.map((index) => members[index]!.nodeId);
     log.warn(
-      { timelineId, safekeepers, source, keptLsn: formatLsn(keptLsn), term: state.term, damage },
+      { timelineId, safekeepers, source, keptLsn: formatLsn(retainedLsn), term: state.term, damage },
       'a majority of the safekeepers has lost the WAL of this timeline; rebuilding it',
     );
     for (const index of targets) {
@@ -196,7 +196,7 @@ export class LogRebuild {
         logStartLsn,
         state,
         replace: views[index]!.kind === 'present',
-        ...(copied === undefined ? {} : { copy: { endLsn: keptLsn, sources } }),
+        ...(copied === undefined ? {} : { copy: { endLsn: retainedLsn, sources } }),
       });
     }
     return { ...(await this.#result(found, decision)), atMs: Date.now() };
@@ -204,10 +204,10 @@ export class LogRebuild {
 
   async #result({ timeline, members }: QuorumView, decision: Decision): Promise<Omit<RebuiltLog, 'atMs'>> {
     const { plan, damage } = decision;
-    const { source, keptLsn, targets, lostLsn } = plan;
+    const { source, keptLsn: retainedLsn, targets, lostLsn } = plan;
     return {
       timelineId: timeline.timelineId,
-      keptLsn,
+      keptLsn: retainedLsn,
       lastCommitMs: await this.#lastCommit(timeline.timelineId, decision),
       source,
       safekeepers: targets.map((index) => members[index]!.nodeId),
@@ -287,15 +287,15 @@ export class LogRebuild {
 
   /** Returns the time of the last preserved commit, if it is known. */
   async #lastCommit(timelineId: string, { plan, offloaded, lastCommitMs }: Decision): Promise<number | undefined> {
-    const { source, keptLsn } = plan;
+    const { source, keptLsn: retainedLsn } = plan;
     if (source === 'object store' && offloaded?.lastCommitMs !== undefined) return offloaded.lastCommitMs;
     if (source === 'another safekeeper' && lastCommitMs !== undefined) return lastCommitMs;
     const { pageserver } = this.#options;
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
-      const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(keptLsn, lastRecordLsn));
+      const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
       // If the source is a survivor, its WAL has no commit beyond what the pageserver has ingested.
-      const isKnown = lastRecordLsn >= keptLsn || source === 'another safekeeper';
+      const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
       return undefined; // Ignore errors, because the commit time is only informational.
@@ -381,8 +381,8 @@ async function readBackwards(
   }
   if (tracker.endLsn === fromLsn) return undefined;
   const beginLsn = fromLsn === timeline.startLsn ? fromLsn : firstLsn;
-  const kept = history.filter((entry) => entry.startLsn < tracker.endLsn);
-  return { endLsn: tracker.endLsn, history: kept, lastCommitMs: lastCommit(timeline, beginLsn, bytes, fromLsn) };
+  const retained = history.filter((entry) => entry.startLsn < tracker.endLsn);
+  return { endLsn: tracker.endLsn, history: retained, lastCommitMs: lastCommit(timeline, beginLsn, bytes, fromLsn) };
 }
 
 function lastCommit(timeline: TimelineIdentity, beginLsn: Lsn, bytes: Buffer, fromLsn: Lsn): number | undefined {
@@ -418,21 +418,21 @@ function sourcesOf(views: readonly SafekeeperView[], members: readonly Member[],
  * that loss.
  */
 function assertAccepted(timelineId: string, { plan, damage }: Decision, acceptedLsn: Lsn | undefined): void {
-  const { keptLsn, lostLsn } = plan;
-  const kept = formatLsn(keptLsn);
+  const { keptLsn: retainedLsn, lostLsn } = plan;
+  const retained = formatLsn(retainedLsn);
   if (lostLsn !== undefined && acceptedLsn === undefined) {
     const where = damage.filter(({ remedy }) => remedy === 'none').map(describeCorruption);
     throw new StrataError(
       'conflict',
-      `timeline ${timelineId} can be recovered only up to ${kept}, ` +
+      `timeline ${timelineId} can be recovered only up to ${retained}, ` +
         `but may have been acknowledged up to ${formatLsn(lostLsn)}${where.map((each) => `; ${each}`).join('')}: ` +
         `restore the disk, or run "strata safekeepers rebuild", which reports what would be kept for each branch`,
     );
   }
-  if (acceptedLsn !== undefined && keptLsn < acceptedLsn) {
+  if (acceptedLsn !== undefined && retainedLsn < acceptedLsn) {
     throw new StrataError(
       'conflict',
-      `timeline ${timelineId} can be kept only up to ${kept}, ` +
+      `timeline ${timelineId} can be kept only up to ${retained}, ` +
         `not up to ${formatLsn(acceptedLsn)} as reported earlier: check again what would be kept`,
     );
   }

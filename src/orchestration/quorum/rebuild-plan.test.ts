@@ -148,6 +148,6 @@ test('WAL that a survivor acknowledged but no source has is reported as lost', (
   const votesFrom = { lastLogTerm: 3, flushLsn: 6_500 };
   const found = plan([ABSENT, present(6_000, 3, { isVoter: false, votesFrom }), ABSENT], 4_000, OFFLOADED);
   assert(found.kind === 'rebuild' && found.lostLsn === 6_500);
-  const kept = plan([ABSENT, present(6_000, 3, { isVoter: false, votesFrom }), ABSENT], 6_600, OFFLOADED);
-  assert(kept.kind === 'rebuild' && kept.lostLsn === undefined);
+  const retained = plan([ABSENT, present(6_000, 3, { isVoter: false, votesFrom }), ABSENT], 6_600, OFFLOADED);
+  assert(retained.kind === 'rebuild' && retained.lostLsn === undefined);
 });

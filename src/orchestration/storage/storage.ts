@@ -135,7 +135,7 @@ export class StorageAdmin implements Storage {
     const start = await this.#options.pageserver.standbyStart(timelineId);
     if (start === undefined) return false;
     const rebuilt = this.#options.rebuiltLogs().filter((log) => log.timelineId === timelineId);
-    return rebuilt.every(({ keptLsn }) => keptLsn <= start.checkpointLsn);
+    return rebuilt.every(({ keptLsn: retainedLsn }) => retainedLsn <= start.checkpointLsn);
   }
 
   async headLsn(timelineId: string): Promise<Lsn> {

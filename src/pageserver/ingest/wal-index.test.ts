@@ -156,8 +156,8 @@ test("stateOfTime returns a commit's end, but not before the branch point or GC 
   const between = root.add(64);
   root.add(64, 300);
   assert.deepEqual(stateOfTime(root.indexed, 200), { kind: 'present', lsn: commit.endLsn });
-  const kept = { ...root.indexed, horizonLsn: quiet.endLsn };
-  assert.deepEqual(stateOfTime(kept, 200), { kind: 'present', lsn: quiet.endLsn });
+  const retained = { ...root.indexed, horizonLsn: quiet.endLsn };
+  assert.deepEqual(stateOfTime(retained, 200), { kind: 'present', lsn: quiet.endLsn });
   const child = root.branch(between);
   child.add(64);
   child.add(64, 300);

@@ -189,8 +189,9 @@ test('filenode maps, version files, SLRUs and origin progress match the data dir
   const databases = backup.databases.filter(({ db }) => db !== 0).map(({ db }) => `base/${db}`);
   const expected = otherFiles(cluster.dataDir, ['global', ...databases, ...slrus]);
   expected.set(ORIGINS_FILE_PATH, readFileSync(join(cluster.dataDir, ORIGINS_FILE_PATH)));
-  const kept = /^(global|base\/\d+)\/(PG_VERSION|pg_filenode\.map)$|^pg_(xact|multixact|commit_ts|twophase|logical)\//;
-  const paths = [...expected.keys()].filter((path) => kept.test(path));
+  const retained =
+    /^(global|base\/\d+)\/(PG_VERSION|pg_filenode\.map)$|^pg_(xact|multixact|commit_ts|twophase|logical)\//;
+  const paths = [...expected.keys()].filter((path) => retained.test(path));
   assert.deepEqual([...files.keys()].filter((path) => path !== 'PG_VERSION').sort(), paths.sort());
   for (const path of paths) {
     const ours = files.get(path)!;

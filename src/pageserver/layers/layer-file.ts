@@ -121,11 +121,11 @@ export class LayerFile implements ValueSource {
     return this.#keysWithin(range, floor, lsn, false);
   }
 
-  *#keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isKept: boolean): Generator<Key | undefined, undefined> {
+  *#keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
     const { history, newest } = this.#opened();
     const both = mergeByKey(
-      history.keysWithin(range, floor, lsn, isKept),
-      newest.keysWithin(range, floor, lsn, isKept),
+      history.keysWithin(range, floor, lsn, isRetained),
+      newest.keysWithin(range, floor, lsn, isRetained),
       (key) => key,
     );
     let last: Key | undefined;

@@ -97,13 +97,13 @@ export class LayerSection implements StoredValues {
    * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Also yields undefined for
    * each key block read. Blocks with no entry after `floor` are skipped. Key blocks are cached only if `isKept` is set.
    */
-  *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isKept: boolean): Generator<Key | undefined, undefined> {
+  *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
     const { firstKeys, newestLsns } = this.#index;
     let last: Key | undefined;
     for (let number = Math.max(0, firstKeys.lowerBound(range.start) - 1); number < firstKeys.count; number++) {
       if (firstKeys.compare(number, range.end) >= 0) return undefined;
       if (newestLsns[number]! <= floor) continue;
-      const block = this.#keyBlock(number, isKept);
+      const block = this.#keyBlock(number, isRetained);
       yield undefined;
       const { keys } = block;
       for (let i = keys.lowerBound(range.start); i < keys.count && keys.compare(i, range.end) < 0; i++) {
@@ -140,7 +140,7 @@ export class LayerSection implements StoredValues {
     return undefined;
   }
 
-  #keyBlock(number: number, isKept = true): KeyBlock {
+  #keyBlock(number: number, isRetained = true): KeyBlock {
     if (number === this.#lastKeyBlockNumber) return this.#lastKeyBlock!;
     const { keyBlocks, path, lsnStart, read } = this.#source;
     const cacheKey = this.#cacheKeyStart + number;
@@ -149,7 +149,7 @@ export class LayerSection implements StoredValues {
       const offset = this.#index.keyBlockOffsets[number]!;
       const bytes = read(offset, this.#index.keyBlockLengths[number]!);
       block = decodeKeyBlock(decodeBlock(bytes, BLOCK_TYPE.keys, path, offset), lsnStart, path, offset);
-      if (!isKept) return block;
+      if (!isRetained) return block;
       keyBlocks.set(cacheKey, block, block.sizeBytes);
     }
     this.#lastKeyBlock = block;

@@ -117,8 +117,12 @@ export async function adoptIndexes(
       return;
     }
     const { timelineId } = name;
-    const kept = readCachedIndex(directory);
-    if (kept !== undefined && compareIndexes(kept, name) > 0 && existsSync(join(directory, TIMELINE_INDEX_NAME))) {
+    const retained = readCachedIndex(directory);
+    if (
+      retained !== undefined &&
+      compareIndexes(retained, name) > 0 &&
+      existsSync(join(directory, TIMELINE_INDEX_NAME))
+    ) {
       log.error({ timelineId }, 'the object store has reverted to an older state; using the state on the local disk');
       return;
     }
@@ -127,12 +131,12 @@ export async function adoptIndexes(
       index = await readIndex(store, name);
     } catch (error) {
       if (!(error instanceof StrataError) || error.code !== 'internal') throw error;
-      if (kept === undefined || compareIndexes(kept, name) !== 0) {
+      if (retained === undefined || compareIndexes(retained, name) !== 0) {
         broken.set(timelineId, error.message);
         return;
       }
       log.error({ timelineId, reason: error.message }, 'an index in the object store is corrupt; using the local copy');
-      index = kept;
+      index = retained;
     }
     await adoptIndex(directory, index, options);
   });
@@ -155,9 +159,9 @@ export async function replaceCorruptIndexes(
     try {
       remote ??= await listIndexes(store);
       const name = newestIndex(remote.get(timelineId) ?? [], generation);
-      const kept = readCachedIndex(directory);
-      const isKeptNewest = kept !== undefined && (name === undefined || compareIndexes(kept, name) >= 0);
-      const index = isKeptNewest ? kept : name === undefined ? undefined : await readIndex(store, name);
+      const retained = readCachedIndex(directory);
+      const isRetainedNewest = retained !== undefined && (name === undefined || compareIndexes(retained, name) >= 0);
+      const index = isRetainedNewest ? retained : name === undefined ? undefined : await readIndex(store, name);
       if (index === undefined) continue;
       await adoptIndex(directory, index, options);
       log.warn({ timelineId }, 'the local index of a timeline is corrupt; using the index from the object store');
@@ -186,8 +190,8 @@ async function adoptIndex(
       'the local disk was not used by the latest pageserver; using the state in the object store',
     );
   }
-  const kept = trustsKnownLayers === true ? readCachedIndex(directory) : undefined;
-  const known = new Set(kept?.layers.map((layer) => objectNameOf(timeline, layer)));
+  const retained = trustsKnownLayers === true ? readCachedIndex(directory) : undefined;
+  const known = new Set(retained?.layers.map((layer) => objectNameOf(timeline, layer)));
   for (const layer of index.layers) {
     const path = join(directory, layerFileName(layer.description));
     if (known.has(objectNameOf(timeline, layer)) || !existsSync(path)) continue;
@@ -195,10 +199,10 @@ async function adoptIndex(
     if (size !== layer.description.sizeBytes || (await crc32OfFile(path)) !== layer.crc32) await rm(path);
   }
   onStep?.('other layers removed');
-  const keptPath = join(directory, CACHED_INDEX_NAME);
+  const retainedPath = join(directory, CACHED_INDEX_NAME);
   // Replace an existing copy durably. An old copy must not reappear after a power cut, because its objects may have
   // been deleted since.
-  if (existsSync(keptPath)) await replaceFile(keptPath, encodeRemoteIndex(index));
+  if (existsSync(retainedPath)) await replaceFile(retainedPath, encodeRemoteIndex(index));
   else await cacheRemoteIndex(directory, encodeRemoteIndex(index));
   await replaceFile(indexPath, encodeTimelineIndex(timeline));
   onStep?.('index taken');

@@ -323,12 +323,12 @@ describe('a pageserver with an object store', () => {
     await other.timelines.delete(id(2));
     await branch(other, 3, LSN + 80);
     await other.close();
-    const kept = node.timelines
+    const retained = node.timelines
       .get(id(1))
       .index.layers.filter((layer) => existsSync(layerPath(join(root, 'a/timelines', id(1)), layer)));
-    assert.equal(kept.length, 2, 'the import and the first flush');
+    assert.equal(retained.length, 2, 'the import and the first flush');
     // A corrupt layer of the right length must not be mistaken for the store's layer.
-    const path = layerPath(join(root, 'a/timelines', id(1)), kept.at(-1)!);
+    const path = layerPath(join(root, 'a/timelines', id(1)), retained.at(-1)!);
     const bytes = readFileSync(path);
     bytes[100]! ^= 1;
     writeFileSync(path, bytes);

@@ -139,20 +139,20 @@ test('an index with a valid checksum but invalid contents is reported as corrupt
 
 test('the newest index has the highest eligible generation, and determines the orphans', async () => {
   const old = layer(0x1000, 1);
-  const kept = layer(0x2000, 2);
+  const retained = layer(0x2000, 2);
   const made = layer(0x3000, 3);
   const stale = layer(0x4000, 2);
-  for (const each of [old, kept, made, stale])
+  for (const each of [old, retained, made, stale])
     await store.put(objectNameOf(index(1, 1, []).timeline, each), Buffer.alloc(3));
   await put(index(1, 2, [old]));
-  await put(index(2, 0x20, [old, kept, stale]));
-  await put(index(3, 1, [kept, made]));
+  await put(index(2, 0x20, [old, retained, stale]));
+  await put(index(3, 1, [retained, made]));
   const all = await listIndexes(store);
   assert.deepEqual([...all.keys()], [TIMELINE]);
   assert.equal(newestIndex(all.get(TIMELINE)!, 2)?.sequence, 0x20);
   const objects = await listTimelineObjects(store, TENANT, TIMELINE);
   const newest = await readIndex(store, newestIndex(objects.indexes)!);
-  assert.deepEqual(newest, index(3, 1, [kept, made]));
+  assert.deepEqual(newest, index(3, 1, [retained, made]));
   const names = orphansOf(objects, newest, { generation: 4, since: 1 }, Date.now()).map(({ name }) => name);
   const expected = [old, stale].map((each) => objectNameOf(newest.timeline, each));
   assert.deepEqual(names.slice(0, 2).sort(), expected.sort());

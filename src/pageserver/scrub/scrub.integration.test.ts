@@ -312,16 +312,16 @@ for (const [kind, open] of Object.entries(PLACES))
     });
 
     test('layers without an index are orphans only if their timeline is unknown', async () => {
-      const [kept, gone] = ['e'.repeat(32), 'f'.repeat(32)];
+      const [retained, gone] = ['e'.repeat(32), 'f'.repeat(32)];
       const [fileName] = layerNames();
-      const layer = layerObjectName({ tenantId: TENANT, timelineId: kept, fileName: fileName!, generation: 1 });
+      const layer = layerObjectName({ tenantId: TENANT, timelineId: retained, fileName: fileName!, generation: 1 });
       await store.put(layer, Buffer.from('of a branch'));
-      const { findings, orphans } = await scrub({ withStore: true, deleteOrphans: true, known: [ID, kept, gone] });
+      const { findings, orphans } = await scrub({ withStore: true, deleteOrphans: true, known: [ID, retained, gone] });
       assert.deepEqual(orphans, []);
       assert.equal(String(await store.get(layer)), 'of a branch');
       assert.deepEqual(
         findings.map(({ timelineId, reason }) => [timelineId, reason]),
-        [gone, kept].map((id) => [id, 'its index is neither on the local disk nor in the object store']),
+        [gone, retained].map((id) => [id, 'its index is neither on the local disk nor in the object store']),
       );
     });
 

@@ -82,8 +82,8 @@ export class Repairs {
       repair.then(
         () => this.#repairs.delete(file),
         (error: unknown) => {
-          const keptMs = isTransient(error) ? TRANSIENT_FAILURE_CACHE_MS : FAILURE_CACHE_MS;
-          setTimeout(() => this.#repairs.delete(file), keptMs).unref();
+          const retainedMs = isTransient(error) ? TRANSIENT_FAILURE_CACHE_MS : FAILURE_CACHE_MS;
+          setTimeout(() => this.#repairs.delete(file), retainedMs).unref();
         },
       );
     }

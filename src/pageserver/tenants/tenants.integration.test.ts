@@ -119,9 +119,9 @@ describe('a project that moves between pageservers', () => {
   });
 
   test('WAL is released only up to a confirmed horizon, also when idle or after a move', async () => {
-    const [kept, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
+    const [retained, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
-    for (const lsn of [kept, end]) {
+    for (const lsn of [retained, end]) {
       for (const [key, value] of putsOf(1, lsn)) timeline.put(key, lsn, value);
       timeline.advance(lsn, lsn - RECORD_BYTES);
     }
@@ -133,15 +133,15 @@ describe('a project that moves between pageservers', () => {
     };
     assert.equal(await released(first), START_LSN);
 
-    await timeline.setHorizon({ lsn: end, timeMs: 0, slotLsn: kept });
+    await timeline.setHorizon({ lsn: end, timeMs: 0, slotLsn: retained });
     first.timelines.takeMoved();
-    assert.equal(await released(first), kept);
+    assert.equal(await released(first), retained);
     assert.deepEqual([...first.timelines.takeMoved()], [timeline], 'the safekeepers are told');
 
     await attach(second);
-    assert.equal(await released(second), kept);
+    assert.equal(await released(second), retained);
     await timeline.setHorizon({ lsn: end, timeMs: 0 });
-    assert.equal(await released(first), kept, 'it is fenced');
+    assert.equal(await released(first), retained, 'it is fenced');
   });
 
   test("a disk keeps a project's last copy after a failover, and the project can move back", async () => {

@@ -188,9 +188,9 @@ export class Tenants implements TenantService {
   async #lostByStore(tenantId: string): Promise<string[]> {
     const stored = await listIndexes(this.#options.store, tenantId);
     return (this.#onDisk.get(tenantId) ?? []).filter((timelineId) => {
-      const kept = readCachedIndex(join(this.#directory, timelineId));
+      const retained = readCachedIndex(join(this.#directory, timelineId));
       const newest = stored.get(timelineId)?.at(-1);
-      return kept !== undefined && (newest === undefined || compareIndexes(kept, newest) > 0);
+      return retained !== undefined && (newest === undefined || compareIndexes(retained, newest) > 0);
     });
   }
 

@@ -264,17 +264,17 @@ export class HistoryReader {
   #sizeOf(lineage: Lineage, { spc, db, rel, fork }: RelationFork, lsn: Lsn, versions: WalVersions): number {
     const { number } = lineage[0]!.history;
     const slot = (Math.imul(rel ^ (number << 5), 0x9e3779b1) >>> 24) ^ fork;
-    const kept = this.#sizes[slot];
+    const retained = this.#sizes[slot];
     if (
-      kept !== undefined &&
-      kept.rel === rel &&
-      kept.lsn === lsn &&
-      kept.number === number &&
-      kept.fork === fork &&
-      kept.db === db &&
-      kept.spc === spc
+      retained !== undefined &&
+      retained.rel === rel &&
+      retained.lsn === lsn &&
+      retained.number === number &&
+      retained.fork === fork &&
+      retained.db === db &&
+      retained.spc === spc
     ) {
-      return kept.blocks;
+      return retained.blocks;
     }
     const blocks = this.read(lineage, relationSizeKey(spc, db, rel, fork), lsn, versions)?.readUInt32LE(0) ?? 0;
     const isVisible = lineage.every(({ history, endLsn }) => Math.min(lsn, endLsn) <= history.lastRecordLsn);

@@ -43,8 +43,8 @@ test('the run count stays logarithmic in the total size, for any sequence of flu
         for (let merged = planMerge(runs); merged !== undefined; merged = planMerge(runs)) {
           assert(merged.length >= RUNS_TO_MERGE);
           const sum = merged.reduce((total, run) => total + run.sizeBytes, 0);
-          const kept = runs.slice(0, runs.length - merged.length);
-          runs = [...kept, { lsnStart: merged[0]!.lsnStart, lsnEnd: i + 1, sizeBytes: sum, layers: [] }];
+          const retained = runs.slice(0, runs.length - merged.length);
+          runs = [...retained, { lsnStart: merged[0]!.lsnStart, lsnEnd: i + 1, sizeBytes: sum, layers: [] }];
         }
         const bytes = runs.reduce((total, run) => total + Math.max(run.sizeBytes, RUN_BYTES_MIN), 0);
         assert(runs.length <= runCountMax(bytes), `${runs.length} runs of ${bytes} bytes`);
@@ -177,57 +177,53 @@ describe('compaction', () => {
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test(
-    'a large merge blocks small merges only on its ancestors and descendants',
-    { timeout: 60_000 },
-    async () => {
-      const gate = Promise.withResolvers<void>();
-      const begun = Promise.withResolvers<void>();
-      const inline = inlineCompactor(replayPoke);
-      const merged: string[] = [];
-      const compactor: Compactor = {
-        merge: async (job) => {
-          const isGated = job.timelineId === id(2) && merged.length === 0;
-          if (isGated) begun.resolve();
-          if (isGated) await gate.promise;
-          merged.push(job.timelineId);
-          return inline.merge(job);
-        },
-        close: () => inline.close(),
-      };
-      await open(compactor, { largeMergeBytes: 20_000 });
-      const root = await importRoot();
-      const ids = { tenantId: ID, ancestorTimelineId: ID, ancestorLsn: LSN, ancestorRecordLsn: LSN - 8 };
-      const [large, small] = [
-        await timelines.create({ ...ids, timelineId: id(2) }),
-        await timelines.create({ ...ids, timelineId: id(3) }),
-      ];
-      const child = await timelines.create({ ...ids, timelineId: id(4), ancestorTimelineId: id(2) });
-      const write = async (timeline: Timeline, bytes: number): Promise<void> => {
-        for (let i = 0; i < RUNS_TO_MERGE; i++) {
-          const lsn = timeline.lastRecordLsn + 8;
-          timeline.put(databaseKey(1663, 5), lsn, encodeImage(randomBytes(bytes)));
-          timeline.advance(lsn, lsn - 8);
-          await timeline.flush();
-        }
-      };
-      await write(large, 8_000);
-      await begun.promise;
-      await write(child, 10);
-      await write(root, 10);
-      await write(small, 10);
-      while (deltaRuns(small.index.layers).length >= RUNS_TO_MERGE) await sleep(5);
-      assert.deepEqual(merged, [id(3)]);
-      assert.equal(deltaRuns(child.index.layers).length, RUNS_TO_MERGE);
-      assert.equal(deltaRuns(root.index.layers).length, RUNS_TO_MERGE);
-      gate.resolve();
-      await timelines.compaction.settled();
-      assert.deepEqual(merged.toSorted(), [ID, id(2), id(3), id(4)].toSorted());
-      for (const timeline of [root, large, small, child]) {
-        assert(deltaRuns(timeline.index.layers).length < RUNS_TO_MERGE);
+  test('a large merge blocks small merges only on its ancestors and descendants', { timeout: 60_000 }, async () => {
+    const gate = Promise.withResolvers<void>();
+    const begun = Promise.withResolvers<void>();
+    const inline = inlineCompactor(replayPoke);
+    const merged: string[] = [];
+    const compactor: Compactor = {
+      merge: async (job) => {
+        const isGated = job.timelineId === id(2) && merged.length === 0;
+        if (isGated) begun.resolve();
+        if (isGated) await gate.promise;
+        merged.push(job.timelineId);
+        return inline.merge(job);
+      },
+      close: () => inline.close(),
+    };
+    await open(compactor, { largeMergeBytes: 20_000 });
+    const root = await importRoot();
+    const ids = { tenantId: ID, ancestorTimelineId: ID, ancestorLsn: LSN, ancestorRecordLsn: LSN - 8 };
+    const [large, small] = [
+      await timelines.create({ ...ids, timelineId: id(2) }),
+      await timelines.create({ ...ids, timelineId: id(3) }),
+    ];
+    const child = await timelines.create({ ...ids, timelineId: id(4), ancestorTimelineId: id(2) });
+    const write = async (timeline: Timeline, bytes: number): Promise<void> => {
+      for (let i = 0; i < RUNS_TO_MERGE; i++) {
+        const lsn = timeline.lastRecordLsn + 8;
+        timeline.put(databaseKey(1663, 5), lsn, encodeImage(randomBytes(bytes)));
+        timeline.advance(lsn, lsn - 8);
+        await timeline.flush();
       }
-    },
-  );
+    };
+    await write(large, 8_000);
+    await begun.promise;
+    await write(child, 10);
+    await write(root, 10);
+    await write(small, 10);
+    while (deltaRuns(small.index.layers).length >= RUNS_TO_MERGE) await sleep(5);
+    assert.deepEqual(merged, [id(3)]);
+    assert.equal(deltaRuns(child.index.layers).length, RUNS_TO_MERGE);
+    assert.equal(deltaRuns(root.index.layers).length, RUNS_TO_MERGE);
+    gate.resolve();
+    await timelines.compaction.settled();
+    assert.deepEqual(merged.toSorted(), [ID, id(2), id(3), id(4)].toSorted());
+    for (const timeline of [root, large, small, child]) {
+      assert(deltaRuns(timeline.index.layers).length < RUNS_TO_MERGE);
+    }
+  });
 
   test("a merge's output survives the next merge if the index on disk may reference it", async () => {
     await open();

@@ -215,12 +215,12 @@ describe('garbage collection', () => {
     nowMs += LEASE_MS;
     windowStart.set(id(1), root.lastRecordLsn);
     await timelines.garbage.run(timelines.all(), true);
-    const kept = bytes();
-    assert(kept < before / 50, `${kept} of ${before} bytes are kept`);
+    const retained = bytes();
+    assert(retained < before / 50, `${retained} of ${before} bytes are kept`);
     assert.deepEqual(timelines.get(id(2)).getImage(BLOCKS[0]!, branchLsn), randomPage(branchLsn));
     await timelines.delete(id(2));
     await timelines.garbage.run(timelines.all(), true);
-    assert(bytes() < kept * 0.7, 'the page of the branch point is gone');
+    assert(bytes() < retained * 0.7, 'the page of the branch point is gone');
     assert.deepEqual(root.getImage(BLOCKS[0]!, root.lastRecordLsn), randomPage(root.lastRecordLsn));
     const lsn = root.lastRecordLsn + 8;
     root.put(SIZE, lsn, encodeTombstone());

@@ -152,11 +152,11 @@ export class GarbageCollection {
       const { lsn, timeMs } = isMoving() ? wanted : before!;
       // WAL is removed in whole segments. A replication slot that needs WAL before the oldest retained segment is
       // already lost.
-      const keptLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
+      const retainedLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
       // Ignore replication slots that lag by more than twice the limit. A slot that was invalidated at a compute's
       // start still looks valid here until that compute stops cleanly. The factor of two lets Postgres enforce the
       // limit first, at a checkpoint.
-      const oldestLsn = Math.max(keptLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
+      const oldestLsn = Math.max(retainedLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
       const needed = slotLsns.filter((each) => each > 0 && each >= oldestLsn && each < lsn);
       const next = { lsn, timeMs, ...(needed.length === 0 ? {} : { slotLsn: Math.min(...needed) }) };
       if (next.lsn !== before?.lsn || next.slotLsn !== before.slotLsn) return timeline.setHorizon(next);

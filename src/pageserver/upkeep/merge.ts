@@ -206,7 +206,7 @@ class Merge {
     if (key.kind === KEY_KIND.walIndex && !this.#isChunkNeeded(bucketOfChunkKey(key), retention)) return [];
     const sizes = key.kind === KEY_KIND.relationBlock ? this.#sizesAt(key, retention) : undefined;
     const isVisibleAt = (point: number): boolean => sizes === undefined || key.blk < sizes[point]!;
-    const kept: LayerEntry[] = [];
+    const retained: LayerEntry[] = [];
     /** The retained entries that are needed only for a read at the garbage collection horizon. */
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
@@ -229,19 +229,19 @@ class Merge {
         }
         isNeeded = true;
       }
-      if (isNeeded) kept.push(entry);
+      if (isNeeded) retained.push(entry);
       if (needsNoPrior(entry.value[0]!)) nextBaseLsn = lsn;
     }
-    kept.reverse();
+    retained.reverse();
     const isChainLong = ofHorizon.size > TAIL_RECORDS_MAX || ofHorizonBytes > 2 * BLOCK_SIZE;
-    if (!isChainLong || lastOfHorizon === undefined || !holdsPages(key)) return kept;
-    return this.#endAtHorizon(key, kept, ofHorizon, lastOfHorizon);
+    if (!isChainLong || lastOfHorizon === undefined || !holdsPages(key)) return retained;
+    return this.#endAtHorizon(key, retained, ofHorizon, lastOfHorizon);
   }
 
   /** Replaces the entries that only the horizon needs with an image of the page at the horizon. */
   #endAtHorizon(
     key: Key,
-    kept: readonly LayerEntry[],
+    retained: readonly LayerEntry[],
     ofHorizon: ReadonlySet<LayerEntry>,
     last: LayerEntry,
   ): readonly LayerEntry[] {
@@ -250,11 +250,11 @@ class Merge {
       image = this.read(key, last.lsn);
     } catch (error) {
       if (error instanceof LayerCorruptError) throw error;
-      return kept; // If the page cannot be built, keep its records. A read of it then reports the error.
+      return retained; // If the page cannot be built, keep its records. A read of it then reports the error.
     }
-    if (image === undefined) return kept;
+    if (image === undefined) return retained;
     const value = encodeImage(image);
-    return kept.flatMap((entry) => {
+    return retained.flatMap((entry) => {
       const left = ofHorizon.has(entry) ? [] : [entry];
       return entry === last ? [...left, { lsn: last.lsn, value }] : left;
     });

@@ -40,19 +40,19 @@ export async function stablePorts(
   reserved: readonly number[] = [],
 ): Promise<number[]> {
   const path = join(directory, FILE_NAME);
-  const kept = readStoredPorts(path);
+  const retained = readStoredPorts(path);
   const servers: Server[] = [];
   const ports: number[] = [];
   try {
     for (let index = 0; index < count; index++) {
       const server = createServer();
       servers.push(server);
-      ports.push(await listenAgain(server, host, kept[index], reserved));
+      ports.push(await listenAgain(server, host, retained[index], reserved));
     }
   } finally {
     await Promise.all(servers.map((server) => new Promise((resolve) => server.close(resolve))));
   }
-  if (ports.some((port, index) => port !== kept[index])) writePorts(path, ports);
+  if (ports.some((port, index) => port !== retained[index])) writePorts(path, ports);
   return ports;
 }
 

@@ -211,12 +211,12 @@ class PolledConnection extends EventEmitter implements Connection {
    * Unsent bytes are copied, so that they do not keep a shared receive buffer alive. `isKept` means that `bytes` is
    * already such a copy.
    */
-  #send(bytes: Buffer, isKept = false): void {
+  #send(bytes: Buffer, isRetained = false): void {
     if (this.destroyed) return;
     const sent = this.isWriting ? 0 : this.#sockets.sendToConnection(this.#fd, bytes);
     if (sent < 0) return this.destroy();
     this.sentBytes += sent;
-    if (sent < bytes.length) this.#unsent.push(isKept ? bytes.subarray(sent) : Buffer.from(bytes.subarray(sent)));
+    if (sent < bytes.length) this.#unsent.push(isRetained ? bytes.subarray(sent) : Buffer.from(bytes.subarray(sent)));
   }
 
   /** Emits the data that was buffered during a pause, and then 'end' if the peer has closed. */

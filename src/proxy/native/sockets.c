@@ -69,7 +69,7 @@ static napi_value listen_on_device_js(napi_env env, napi_callback_info info)
  * socket (compute/shim/sessions/handover.c), so the kernel autobinds one. Returns the handoff connection. Postgres
  * acknowledges on it with one byte, and closes it when the client's session has begun, been rejected or disconnected.
  */
-static int hand_over(const char *path, size_t path_length, int client, uint32_t answered, void *bytes, size_t length)
+static int hand_off(const char *path, size_t path_length, int client, uint32_t answered, void *bytes, size_t length)
 {
 	struct sockaddr_un own = {.sun_family = AF_UNIX}, server = {.sun_family = AF_UNIX};
 	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))] = {0};
@@ -102,7 +102,7 @@ static int hand_over(const char *path, size_t path_length, int client, uint32_t 
 }
 
 /* handOver(socketPath: string, clientFd: number, answeredBytes: number, bytes: Buffer): number */
-static napi_value hand_over_js(napi_env env, napi_callback_info info)
+static napi_value hand_off_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 4, path_length, length;
 	napi_value arguments[4], result;
@@ -116,7 +116,7 @@ static napi_value hand_over_js(napi_env env, napi_callback_info info)
 		napi_get_value_int32(env, arguments[1], &client) != napi_ok ||
 		napi_get_value_uint32(env, arguments[2], &answered) != napi_ok ||
 		napi_get_buffer_info(env, arguments[3], &bytes, &length) != napi_ok ||
-		napi_create_int32(env, hand_over(path, path_length, client, answered, bytes, length), &result) != napi_ok)
+		napi_create_int32(env, hand_off(path, path_length, client, answered, bytes, length), &result) != napi_ok)
 	{
 		napi_throw_type_error(env, NULL, "handOver takes a path, a descriptor, a number and a buffer");
 		return NULL;
@@ -128,7 +128,7 @@ NAPI_MODULE_INIT()
 {
 	const napi_property_descriptor functions[] = {
 		{.utf8name = "listenOnDevice", .method = listen_on_device_js, .attributes = napi_default},
-		{.utf8name = "handOver", .method = hand_over_js, .attributes = napi_default},
+		{.utf8name = "handOver", .method = hand_off_js, .attributes = napi_default},
 		{.utf8name = "watchConnections", .method = watch_connections_js, .attributes = napi_default},
 		{.utf8name = "receiveFromConnections", .method = receive_from_connections_js, .attributes = napi_default},
 		{.utf8name = "awaitConnection", .method = await_connection_js, .attributes = napi_default},

@@ -7,7 +7,7 @@ import { decodeErrorResponse } from '../../postgres/wire.ts';
 import { FROM_CLIENT, FROM_SERVER } from './messages.ts';
 import type { Statement } from './statements.ts';
 
-const KEPT_BYTES_MAX = 64 * 1024;
+const RETAINED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
 /** "prepared statement does not exist": SQL has deallocated it on this server connection. */
 const OUTDATED = '26000';
@@ -24,10 +24,10 @@ export class Attempt {
    * If true, messages are retained until the client has received part of the response, not just until a response
    * arrives. They may all have to be replayed on another Postgres (forwarding.ts).
    */
-  readonly #isKeptLonger: boolean;
+  readonly #isRetainedLonger: boolean;
   #isSeen = false;
-  #kept: Buffer[] = [];
-  #keptBytes = 0;
+  #retained: Buffer[] = [];
+  #retainedBytes = 0;
   #isWhole = true;
   #repeats = 0;
   isAnswered = false;
@@ -38,12 +38,12 @@ export class Attempt {
   /** An error that is withheld from the client, and dropped if the messages are retried. */
   heldError: Buffer | undefined;
 
-  constructor(isKeptLonger: boolean) {
-    this.#isKeptLonger = isKeptLonger;
+  constructor(isRetainedLonger: boolean) {
+    this.#isRetainedLonger = isRetainedLonger;
   }
 
   static canKeep(bytes: Buffer): boolean {
-    return bytes.length <= KEPT_BYTES_MAX;
+    return bytes.length <= RETAINED_BYTES_MAX;
   }
 
   /** Starts a new attempt. No message may be in flight. */
@@ -53,13 +53,13 @@ export class Attempt {
   }
 
   keep(bytes: Buffer): void {
-    if (this.#isKeptLonger ? this.#isSeen : this.isAnswered) return;
-    this.#keptBytes += bytes.length;
-    if (this.#keptBytes > KEPT_BYTES_MAX) {
+    if (this.#isRetainedLonger ? this.#isSeen : this.isAnswered) return;
+    this.#retainedBytes += bytes.length;
+    if (this.#retainedBytes > RETAINED_BYTES_MAX) {
       this.#isWhole = false;
-      this.#kept = [];
+      this.#retained = [];
     } else {
-      this.#kept.push(bytes);
+      this.#retained.push(bytes);
     }
   }
 
@@ -82,7 +82,7 @@ export class Attempt {
   noteAnswer(type: number): void {
     if (this.isAnswered || type === FROM_SERVER.notice || type === FROM_SERVER.parameterStatus) return;
     this.isAnswered = true;
-    if (!this.#isKeptLonger) this.#kept = [];
+    if (!this.#isRetainedLonger) this.#retained = [];
   }
 
   /**
@@ -90,11 +90,12 @@ export class Attempt {
    * client has sent.
    */
   noteSeen(isWhole: boolean): void {
-    if (!this.#isKeptLonger || !this.isAnswered || this.#isSeen) return;
+    if (!this.#isRetainedLonger || !this.isAnswered || this.#isSeen) return;
     // An exchange that only prepared statements needs no replay, because the pool prepares them wherever they are used.
-    if (isWhole && this.#isWhole && this.#kept.every((message) => PREPARES.has(message[0]!))) this.isAnswered = false;
+    if (isWhole && this.#isWhole && this.#retained.every((message) => PREPARES.has(message[0]!)))
+      this.isAnswered = false;
     else this.#isSeen = true;
-    this.#kept = [];
+    this.#retained = [];
   }
 
   /**
@@ -102,7 +103,7 @@ export class Attempt {
    * retain.
    */
   get unseen(): readonly Buffer[] | undefined {
-    return this.#isSeen || !this.#isWhole ? undefined : this.#kept;
+    return this.#isSeen || !this.#isWhole ? undefined : this.#retained;
   }
 
   /**
@@ -111,8 +112,8 @@ export class Attempt {
    */
   takeForRetry(isUntouched: boolean): Buffer | undefined {
     if (this.isAnswered || !this.#isWhole || this.#repeats >= REPEATS_MAX) return undefined;
-    if (!isUntouched && this.#kept.length > 0) return undefined;
-    const messages = this.#kept.length === 0 ? NO_BYTES : Buffer.concat(this.#kept);
+    if (!isUntouched && this.#retained.length > 0) return undefined;
+    const messages = this.#retained.length === 0 ? NO_BYTES : Buffer.concat(this.#retained);
     const repeats = this.#repeats + 1;
     this.#clear();
     this.#repeats = repeats;
@@ -120,8 +121,8 @@ export class Attempt {
   }
 
   #clear(): void {
-    this.#kept = [];
-    this.#keptBytes = 0;
+    this.#retained = [];
+    this.#retainedBytes = 0;
     this.#isWhole = true;
     if (this.bound.length > 0) this.bound = [];
     this.isAnswered = false;

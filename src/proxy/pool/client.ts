@@ -337,8 +337,8 @@ export class PooledClient implements Borrower, Served {
   serverLost(isUntouched = false, cause?: WireError): void {
     const server = this.#server;
     if (server === undefined) return;
-    const isKept = !this.#left.isPinned && this.#forwarding?.begin === undefined;
-    const isIdle = isKept && server.isQuiet && !server.isInTransaction;
+    const isRetained = !this.#left.isPinned && this.#forwarding?.begin === undefined;
+    const isIdle = isRetained && server.isQuiet && !server.isInTransaction;
     if (isIdle) this.#attempt.begin();
     server.abandon();
     if (!isUntouched) this.#lender.dropIdle();
@@ -349,10 +349,10 @@ export class PooledClient implements Borrower, Served {
     if (this.#hasEnded) return;
     if (this.#wait === 'replay') return void setTimeout(this.#askedReplayed, REPLAY_POLL_MS);
     const refused = this.#forwarding?.refused;
-    if (refused !== undefined && isKept) return this.#sendToWriter(this.#forwarding!, refused);
+    if (refused !== undefined && isRetained) return this.#sendToWriter(this.#forwarding!, refused);
     const { isCancelled } = this.#attempt;
     // Retry only outside a transaction, because a transaction's earlier work is lost with the connection.
-    const canMove = isKept && (cause === undefined || this.#left.noteFailedRestore(cause.code));
+    const canMove = isRetained && (cause === undefined || this.#left.noteFailedRestore(cause.code));
     const isUnread = isUntouched || server.hasEndedUnread;
     const messages = canMove && !server.isInTransaction ? this.#attempt.takeForRetry(isUnread) : undefined;
     if (messages !== undefined) {

@@ -35,10 +35,10 @@ export class LoginCache {
    * a server connection wakes it.
    */
   known(request: ClientRequest): ResolvedLogin | undefined {
-    const kept = this.#entrances.get(keyOf(request));
-    if (kept === undefined || kept.untilMs <= Date.now()) return undefined;
-    const login = this.#logins.known(kept.compute, request);
-    return login && { ...kept.entrance, login };
+    const retained = this.#entrances.get(keyOf(request));
+    if (retained === undefined || retained.untilMs <= Date.now()) return undefined;
+    const login = this.#logins.known(retained.compute, request);
+    return login && { ...retained.entrance, login };
   }
 
   /**

@@ -16,7 +16,7 @@ import type { ComputeHandle } from '../session/compute-access.ts';
 const CALL_TIMEOUT_MS = 30_000;
 const ALONE: PoolSignals = { claimedDatabases: [], proxyCount: 1 };
 /** How long an endpoint's pool signals stay cached without being read. Also the delay after a failed call. */
-const SIGNALS_KEPT_MS = 1000;
+const SIGNALS_RETAINED_MS = 1000;
 
 interface Watched {
   signals: PoolSignals;
@@ -110,14 +110,14 @@ export class GatewayClient {
     const finish = (signals: PoolSignals): void => {
       watched.signals = signals;
       watched.isCalling = false;
-      watched.expiry = setTimeout(() => this.#watched.delete(endpointId), SIGNALS_KEPT_MS).unref();
+      watched.expiry = setTimeout(() => this.#watched.delete(endpointId), SIGNALS_RETAINED_MS).unref();
     };
     this.call<PoolSignals>('poolSignals', { endpointId, known: watched.signals })
       .then(({ claimedDatabases, proxyCount }) => {
         if (!Array.isArray(claimedDatabases) || !(proxyCount >= 1)) throw this.#malformed('poolSignals');
         finish({ claimedDatabases, proxyCount });
       })
-      .catch(() => setTimeout(finish, SIGNALS_KEPT_MS, { ...watched.signals, claimedDatabases: [] }).unref());
+      .catch(() => setTimeout(finish, SIGNALS_RETAINED_MS, { ...watched.signals, claimedDatabases: [] }).unref());
     return watched.signals;
   }
 

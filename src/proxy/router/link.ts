@@ -318,13 +318,13 @@ export class Link implements Borrower, Served {
   serverLost(isUntouched = false, cause?: WireError): void {
     const { server } = this;
     if (server === undefined) return;
-    const isKept = !this.left.isPinned && (cause === undefined || this.left.noteFailedRestore(cause.code));
-    this.#lost = new LinkLost(this.name, !isKept, this.#isTerminated ? this.#error : undefined);
-    this.#lost.isUntouched = isUntouched && isKept;
+    const isRetained = !this.left.isPinned && (cause === undefined || this.left.noteFailedRestore(cause.code));
+    this.#lost = new LinkLost(this.name, !isRetained, this.#isTerminated ? this.#error : undefined);
+    this.#lost.isUntouched = isUntouched && isRetained;
     server.abandon();
     if (!isUntouched) this.#source!.dropIdle();
     this.server = this.entry = undefined;
-    if (this.#sink === undefined && (server.isInTransaction || !isKept)) this.#owner.lost(this.#lost);
+    if (this.#sink === undefined && (server.isInTransaction || !isRetained)) this.#owner.lost(this.#lost);
     this.refuse(this.#lost);
   }
 

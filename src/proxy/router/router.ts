@@ -10,7 +10,7 @@ import { RoutedClient } from './routed-client.ts';
 import { ShardedDatabase } from './sharded-database.ts';
 
 /** How long an unused database's layout and schema stay cached. SQL over HTTP clients reconnect for each request. */
-const KEPT_MS = 60_000;
+const RETAINED_MS = 60_000;
 
 export class Router {
   readonly #log: Logger;
@@ -24,7 +24,7 @@ export class Router {
   /** Resolves when the layout and the schema are known. */
   async open(session: RoutedSession): Promise<ServeRouted> {
     for (const [id, { clientCount, lastUsedMs }] of this.#databases) {
-      if (clientCount === 0 && Date.now() - lastUsedMs > KEPT_MS) this.#databases.delete(id);
+      if (clientCount === 0 && Date.now() - lastUsedMs > RETAINED_MS) this.#databases.delete(id);
     }
     const database = this.#databases.get(session.endpointId) ?? new ShardedDatabase();
     this.#databases.set(session.endpointId, database);

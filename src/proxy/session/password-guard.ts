@@ -17,7 +17,7 @@ const FORGOTTEN_MS = 1000;
 const WAIT_MAX_MS = 10_000;
 /** All wrong passwords are forgotten after this time, however many there were. */
 const MEMORY_MS = 90_000;
-const KEPT_MAX = 10_000;
+const RETAINED_MAX = 10_000;
 
 export interface PasswordAttempt extends Pick<EndpointRequest, 'endpointId' | 'serverAddress' | 'clientAddress'> {
   readonly user: string;
@@ -87,7 +87,7 @@ export class PasswordGuard {
     this.#forgottenAtMs.delete(id);
     if (forgottenAtMs > nowMs) this.#forgottenAtMs.set(id, Math.min(forgottenAtMs, nowMs + MEMORY_MS));
     for (const [oldest, atMs] of this.#forgottenAtMs) {
-      if (atMs > nowMs && this.#forgottenAtMs.size <= KEPT_MAX) break;
+      if (atMs > nowMs && this.#forgottenAtMs.size <= RETAINED_MAX) break;
       this.#forgottenAtMs.delete(oldest);
     }
   }

@@ -6,7 +6,7 @@ import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
 
 /** Beyond this many buffered bytes, the client is paused until it is served. */
-const KEPT_BYTES_MAX = 16 * 1024;
+const RETAINED_BYTES_MAX = 16 * 1024;
 
 export class WaitingClient {
   readonly #client: Duplex;
@@ -43,6 +43,6 @@ export class WaitingClient {
   readonly #keep = (chunk: Buffer): void => {
     this.#chunks.push(chunk);
     this.#length += chunk.length;
-    if (this.#length > KEPT_BYTES_MAX) this.#client.pause();
+    if (this.#length > RETAINED_BYTES_MAX) this.#client.pause();
   };
 }

@@ -13,7 +13,7 @@ import { LineReader } from './lines.ts';
 import { TupleReader } from './tuples.ts';
 
 const EMPTY = Buffer.alloc(0);
-const KEPT_BYTES_MAX = 1024 * 1024;
+const RETAINED_BYTES_MAX = 1024 * 1024;
 
 /** Splits one COPY stream by shard. An instance cannot be used after it has thrown a `Rejection`. */
 export class CopySplitter {
@@ -52,7 +52,7 @@ export class CopySplitter {
     const used = this.#read(data, isLast);
     const outputs = this.#batch.take(data);
     if (used > 0 || data === chunk) {
-      if (this.#pending.length > KEPT_BYTES_MAX) this.#pending = EMPTY;
+      if (this.#pending.length > RETAINED_BYTES_MAX) this.#pending = EMPTY;
       this.#pendingBytes = 0;
       if (used < data.length) this.#append(data.subarray(used));
     }
@@ -73,7 +73,7 @@ export class CopySplitter {
   #append(bytes: Buffer): void {
     const needed = this.#pendingBytes + bytes.length;
     if (needed > this.#pending.length) {
-      const larger = Buffer.allocUnsafe(Math.max(needed, Math.min(2 * needed, ROW_BYTES_MAX + KEPT_BYTES_MAX)));
+      const larger = Buffer.allocUnsafe(Math.max(needed, Math.min(2 * needed, ROW_BYTES_MAX + RETAINED_BYTES_MAX)));
       this.#pending.copy(larger, 0, 0, this.#pendingBytes);
       this.#pending = larger;
     }

@@ -130,9 +130,9 @@ describe('restore in place', () => {
     isOver = true;
     await writer;
     const dump = await platform.cli(['dump', backup.name, '--at', 'now', '--', '--data-only', '--table', 'written']);
-    const kept = new Set([...dump.stdout.split('\n'), ...(await platform.psql('TABLE written', main)).split('\n')]);
+    const retained = new Set([...dump.stdout.split('\n'), ...(await platform.psql('TABLE written', main)).split('\n')]);
     assert.deepEqual(
-      acknowledged.filter((n) => !kept.has(String(n))),
+      acknowledged.filter((n) => !retained.has(String(n))),
       [],
     );
   });

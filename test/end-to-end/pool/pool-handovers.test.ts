@@ -77,10 +77,10 @@ test(`no session state leaks between clients in ${SWITCHES} backend switches`, a
   await owner.query('CREATE TRIGGER quiet AFTER INSERT ON things FOR EACH ROW EXECUTE FUNCTION quietly()');
   await owner.end();
 
-  let handovers = 0;
+  let switches = 0;
   const lastOf = new Map<unknown, number>();
   const served = (pid: unknown, client: number): void => {
-    if (lastOf.get(pid) !== client) handovers++;
+    if (lastOf.get(pid) !== client) switches++;
     lastOf.set(pid, client);
   };
   let isOver = false;
@@ -100,7 +100,7 @@ test(`no session state leaks between clients in ${SWITCHES} backend switches`, a
       const [seen, expected] = await Promise.all([look(through, isPrepared), look(direct, false)]);
       served(seen.pop(), id);
       expected.pop();
-      assert.deepEqual(seen, expected, `after ${handovers} handovers, and ${done.slice(-5).join('; ')}`);
+      assert.deepEqual(seen, expected, `after ${switches} handovers, and ${done.slice(-5).join('; ')}`);
     }
     await through.end();
     await direct.end();
@@ -116,7 +116,7 @@ test(`no session state leaks between clients in ${SWITCHES} backend switches`, a
       // A pinned client releases its server connection only when it discards its state or disconnects.
       if (randomInt(3) === 0) await client.query('DISCARD ALL');
       else if (randomInt(20) === 0) client = await client.end().then(() => connect());
-      isOver ||= handovers >= SWITCHES;
+      isOver ||= switches >= SWITCHES;
     }
     await client.end();
   };

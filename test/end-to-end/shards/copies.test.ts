@@ -173,17 +173,17 @@ test('a restore to before a split or an undo brings back the shards, and is reve
 });
 
 test('a snapshot of all shards survives a crash, and can replace its branch', async () => {
-  const kept = await notesOf(mainUri);
+  const retained = await notesOf(mainUri);
   const { snapshot } = await api<SnapshotCreated>('POST', `${project}/branches/${mainId}/snapshot`);
   await addOrders(mainUri, 'z');
   await platform.killEverything();
   await platform.start();
-  assert.equal(await notesOf(mainUri), `${kept}z`);
+  assert.equal(await notesOf(mainUri), `${retained}z`);
   const path = `${project}/snapshots/${snapshot.id}`;
   mainId = (await api<SnapshotRestored>('POST', `${path}/restore`, { finalize_restore: true })).branch.id;
   await api('DELETE', path);
   await addOrders(mainUri, 'y');
-  assert.equal(await notesOf(mainUri), `${kept}y`);
+  assert.equal(await notesOf(mainUri), `${retained}y`);
 });
 
 test('operations that would see only one shard are rejected; a schema-only branch is unsharded', async () => {

@@ -34,8 +34,8 @@ let twins: TwinDatabases;
 before(async () => {
   const inserts = Object.entries({ ...SHARDED, r: 'k', u: 'k' }).map(([table, column]) => {
     const rows = Array.from({ length: 4 * KEY_COUNT }, (_, at) => [1 + (at >> 2), 1 + (at % 4), random(5) || 'NULL']);
-    const kept = rows.filter(() => random(4) > 0).map((row) => `(${row.join()})`);
-    return `INSERT INTO ${table} (${column}, id, x) VALUES ${kept.join()}`;
+    const retained = rows.filter(() => random(4) > 0).map((row) => `(${row.join()})`);
+    return `INSERT INTO ${table} (${column}, id, x) VALUES ${retained.join()}`;
   });
   twins = await TwinDatabases.start();
   const sql = `${SCHEMA}; ALTER TABLE r ADD PRIMARY KEY (k, id); ${inserts.join(';')}; ANALYZE a, b, c, r, u`;

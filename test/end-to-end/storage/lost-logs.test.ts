@@ -218,8 +218,8 @@ describe('safekeepers that have lost their disks', () => {
     await write(500);
     await assertAllThere();
     assert.equal((await rebuilt()).at(-1)?.kept_lsn, plan.logs[0]?.kept_lsn);
-    const kept = readdirSync(platform.dataDir).filter((name) => name.includes('.given-up-'));
-    assert.equal(kept.length, 2, 'what they kept is put aside');
+    const retained = readdirSync(platform.dataDir).filter((name) => name.includes('.given-up-'));
+    assert.equal(retained.length, 2, 'what they kept is put aside');
   });
 
   /** Returns the current end of the first branch's WAL. */
@@ -282,7 +282,7 @@ describe('safekeepers that have lost their disks', () => {
     };
     await insert();
     const lsn = await walEnd();
-    const keptRows = rows;
+    const retainedRows = rows;
     const pageserver = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
     process.kill(pageserver.pid, 'SIGSTOP');
     await insert();
@@ -316,7 +316,7 @@ describe('safekeepers that have lost their disks', () => {
     const done = await rebuild('--accept-loss');
     assert.equal(done.code, 0, done.stderr);
     assert.match(done.stdout, new RegExp(`first/main +${log.kept_lsn} .* up to ${log.lost_lsn}`));
-    rows = keptRows;
+    rows = retainedRows;
     await assertAllThere();
     await write(500);
     await assertAllThere();

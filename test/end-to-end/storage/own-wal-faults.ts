@@ -305,12 +305,12 @@ class World {
 
   #tear(directory: string): void {
     const { flushedLsn, endLsn } = this.#ends(directory);
-    const kept = this.#random() < 0.3 ? 0 : this.#random();
+    const retained = this.#random() < 0.3 ? 0 : this.#random();
     for (let lsn = flushedLsn; lsn < endLsn + 2 * SECTOR_BYTES;) {
       const nextLsn = (Math.floor(lsn / SECTOR_BYTES) + 1) * SECTOR_BYTES;
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
-      if (this.#random() >= kept) {
+      if (this.#random() >= retained) {
         // The rest of the sector in which the last flush ended held zeros, so it cannot become garbage.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');

@@ -643,7 +643,7 @@ __attribute__((constructor)) static void load(void)
 		shim_log("STRATA_WAL_SOCKET is too long: logical replication slots will not be persisted");
 	set_cpu_affinity();
 	leave_preload();
-	handover_load();
+	handoff_load();
 	owner_load();
 	disk_load();
 	memory_limit_load();

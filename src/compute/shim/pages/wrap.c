@@ -207,7 +207,7 @@ EXPORT int close(int fd)
 		return -1;
 	}
 	forget(fd);
-	handover_closed(fd);
+	handoff_closed(fd);
 	return real.close(fd);
 }
 

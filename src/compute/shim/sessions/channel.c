@@ -176,11 +176,11 @@ static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags
 	return got > 0 ? got : real.recv(fd, bytes, length, flags);
 }
 
-bool channel_reads(int fd, bool is_handed_over)
+bool channel_reads(int fd, bool is_handed_off)
 {
 	if (state == DIRECT || &MyProcPort == NULL || MyProcPort == NULL || fd != MyProcPort->sock)
 		return false;
-	if (is_handed_over)
+	if (is_handed_off)
 		state = DIRECT;
 	return state == UNDECIDED || state == OPEN;
 }

@@ -27,7 +27,7 @@ void channel_discard(void);
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
 /* For the recv() wrapper: one function tests whether the channel handles `fd`, and the other performs the read. */
-bool channel_reads(int fd, bool is_handed_over);
+bool channel_reads(int fd, bool is_handed_off);
 ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 
 /* --- session.c --- */

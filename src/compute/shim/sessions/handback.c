@@ -243,7 +243,7 @@ EXPORT int SSL_read(void *ssl, void *bytes, int length)
 {
 	ssl_read_function *ssl_read = ssl_read_of(__builtin_return_address(0));
 	int client, proxy;
-	if (!is_inspected && handover_is_tls(&client, &proxy)) {
+	if (!is_inspected && handoff_is_tls(&client, &proxy)) {
 		for (int missing; (missing = missing_bytes()) > 0;) {
 			int got = ssl_read(ssl, from_client.bytes + from_client.end, missing);
 			if (got <= 0)

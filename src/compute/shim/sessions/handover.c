@@ -78,7 +78,7 @@ static struct {
  */
 static char endpoint[2 * MOST_NAME];
 
-void handover_load(void)
+void handoff_load(void)
 {
 	const char *value = getenv("STRATA_ENDPOINT");
 	if (value != NULL && strlen(value) < sizeof endpoint)
@@ -193,7 +193,7 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 	return client;
 }
 
-void handover_closed(int fd)
+void handoff_closed(int fd)
 {
 	if (fd != handed.client)
 		return;
@@ -201,7 +201,7 @@ void handover_closed(int fd)
 	handed.client = -1;
 }
 
-ssize_t handover_read(int fd, void *bytes, size_t length, int flags)
+ssize_t handoff_read(int fd, void *bytes, size_t length, int flags)
 {
 	if (fd != handed.client || handed.read == handed.length)
 		return 0;
@@ -213,7 +213,7 @@ ssize_t handover_read(int fd, void *bytes, size_t length, int flags)
 	return (ssize_t)given;
 }
 
-bool handover_is_sent(int fd, size_t length)
+bool handoff_is_sent(int fd, size_t length)
 {
 	if (fd != handed.client || handed.answered == 0 || length != 1)
 		return false;
@@ -221,14 +221,14 @@ bool handover_is_sent(int fd, size_t length)
 	return true;
 }
 
-bool handover_is_tls(int *client, int *proxy)
+bool handoff_is_tls(int *client, int *proxy)
 {
 	*client = handed.client;
 	*proxy = handed.proxy;
 	return handed.is_tls && handed.proxy >= 0;
 }
 
-void handover_sleep(void)
+void handoff_sleep(void)
 {
 	if (handed.proxy >= 0 && &ClientAuthInProgress != NULL && !ClientAuthInProgress)
 		leave_proxy();

@@ -102,7 +102,7 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 	if (subscriber_await_quorum() != 0)
 		return -1;
 	forward_note_socket_use(fd);
-	if (handover_is_sent(fd, length))
+	if (handoff_is_sent(fd, length))
 		return 1;
 	if (!is_physical_walsender())
 		return real.send(fd, bytes, length, flags);
@@ -123,7 +123,7 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 {
 	ready();
-	ssize_t got = handover_read(fd, bytes, length, flags);
+	ssize_t got = handoff_read(fd, bytes, length, flags);
 	if (channel_reads(fd, got > 0))
 		return channel_read(fd, bytes, length, flags);
 	if (got > 0)

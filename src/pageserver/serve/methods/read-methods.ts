@@ -33,8 +33,9 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         // redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
         // WAL is retained from the start of the segment in which the readable history begins.
-        const isKept = lsn >= timeline.oldestLsn && segmentStart(checkPoint.redo) >= segmentStart(timeline.oldestLsn);
-        return !isKept ? null : { lsn, checkpointLsn, redoLsn: checkPoint.redo, newestLsn };
+        const isRetained =
+          lsn >= timeline.oldestLsn && segmentStart(checkPoint.redo) >= segmentStart(timeline.oldestLsn);
+        return !isRetained ? null : { lsn, checkpointLsn, redoLsn: checkPoint.redo, newestLsn };
       });
       return { result };
     },
