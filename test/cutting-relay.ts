@@ -24,7 +24,7 @@ export const MARK = 'cut here';
 const SOCKET = '.s.PGSQL.5432';
 
 if (parentPort !== null && workerData !== null) {
-  const { folder, target, moment } = workerData as Relay;
+  const { folder: directory, target, moment } = workerData as Relay;
   createServer((client) => {
     const server = connect(join(target, SOCKET));
     let isSilent = false;
@@ -43,5 +43,5 @@ if (parentPort !== null && workerData !== null) {
     });
     server.on('data', (data) => (isSilent ? cut() : client.write(data)));
     for (const socket of [client, server]) socket.on('error', cut).on('close', cut);
-  }).listen(join(folder, SOCKET), () => parentPort!.postMessage('listening'));
+  }).listen(join(directory, SOCKET), () => parentPort!.postMessage('listening'));
 }

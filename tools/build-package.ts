@@ -28,9 +28,9 @@ const REQUIRE =
   'const require = createRequireHere(import.meta.url);';
 
 /** Returns the output directory for a source directory. */
-const targetOf = (folder: string): string => join(TARGET, relative(SOURCE, folder));
+const targetOf = (directory: string): string => join(TARGET, relative(SOURCE, directory));
 
-const folders = new Set<string>();
+const directories = new Set<string>();
 const scripts = new Set<string>();
 
 /**
@@ -41,11 +41,11 @@ const places: Plugin = {
   name: 'places',
   setup(builder) {
     builder.onLoad({ filter: /\.ts$/ }, ({ path }) => {
-      const folder = dirname(path);
-      folders.add(folder);
+      const directory = dirname(path);
+      directories.add(directory);
       const code = readFileSync(path, 'utf8');
-      for (const [, name] of code.matchAll(SCRIPT_NAME)) scripts.add(join(folder, `${name}.ts`));
-      const place = relative(builder.initialOptions.outdir!, targetOf(folder));
+      for (const [, name] of code.matchAll(SCRIPT_NAME)) scripts.add(join(directory, `${name}.ts`));
+      const place = relative(builder.initialOptions.outdir!, targetOf(directory));
       const contents = code
         .replaceAll(SCRIPT_NAME, '$1.js')
         .replaceAll('import.meta.dirname', `(import.meta.dirname + ${JSON.stringify(`/${place}`)})`)
@@ -78,10 +78,10 @@ async function bundle(script: string): Promise<Metafile> {
 rmSync(TARGET, { recursive: true, force: true });
 const bundles = [await bundle(join(SOURCE, 'main.ts'))];
 for (const script of scripts) bundles.push(await bundle(script));
-for (const folder of folders) {
-  for (const entry of readdirSync(folder, { withFileTypes: true })) {
+for (const directory of directories) {
+  for (const entry of readdirSync(directory, { withFileTypes: true })) {
     if (!entry.isFile() || entry.name.endsWith('.ts')) continue;
-    cpSync(join(folder, entry.name), join(targetOf(folder), entry.name));
+    cpSync(join(directory, entry.name), join(targetOf(directory), entry.name));
   }
 }
 for (const library of NATIVE_LIBRARIES) {

@@ -70,15 +70,17 @@ function forbiddenImports(path: string): string[] {
 
 function whyForbidden(path: string, target: string): string | undefined {
   if (!path.includes('/')) return undefined; // The entry points may import from all directories.
-  const [folder, targetFolder] = [path, target].map((file) => file.split('/')[0]) as [string, string];
-  if (folder !== targetFolder) {
-    return ALLOWED[folder]?.includes(targetFolder) ? undefined : `${folder}/ does not depend on ${targetFolder}/`;
+  const [directory, targetDirectory] = [path, target].map((file) => file.split('/')[0]) as [string, string];
+  if (directory !== targetDirectory) {
+    return ALLOWED[directory]?.includes(targetDirectory)
+      ? undefined
+      : `${directory}/ does not depend on ${targetDirectory}/`;
   }
-  const order = SUBDIRECTORIES[folder] ?? ['.'];
+  const order = SUBDIRECTORIES[directory] ?? ['.'];
   const [from, to] = [path, target].map((file) => rowOf(file, order)) as [string, string];
   const unlisted = [from, to].find((row) => !order.includes(row));
-  if (unlisted !== undefined) return `${folder}/${unlisted} is not listed in tools/layout.ts`;
-  return order.indexOf(to) < order.indexOf(from) ? `${folder}/${to} is above ${folder}/${from}` : undefined;
+  if (unlisted !== undefined) return `${directory}/${unlisted} is not listed in tools/layout.ts`;
+  return order.indexOf(to) < order.indexOf(from) ? `${directory}/${to} is above ${directory}/${from}` : undefined;
 }
 
 /** Returns the entry of `order` that a file belongs to: its subdirectory, its own name if that is listed, or `.`. */
@@ -94,7 +96,9 @@ function crowdedDirectories(): string[] {
   }).filter((path) => !/\.(test|test-data|contract|d)\.tsx?$/.test(path));
   return [...Map.groupBy(sources, dirname)]
     .filter(([, files]) => files.length > MAX_FILES_PER_DIRECTORY)
-    .map(([folder, files]) => `${folder}: ${files.length} source files, at most ${MAX_FILES_PER_DIRECTORY} allowed`);
+    .map(
+      ([directory, files]) => `${directory}: ${files.length} source files, at most ${MAX_FILES_PER_DIRECTORY} allowed`,
+    );
 }
 
 /** Returns one message for each import that closes a cycle in a depth-first search. */

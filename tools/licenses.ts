@@ -11,11 +11,11 @@ const TEXT = /^(licen[cs]e|copying|notice)/i;
 
 export function licensesOf(metafiles: readonly Metafile[]): string {
   const files = metafiles.flatMap(({ outputs }) => Object.values(outputs).flatMap(({ inputs }) => Object.keys(inputs)));
-  const folders = new Set(files.flatMap((file) => PACKAGE.exec(file) ?? []));
-  const packages = Array.from(folders, (folder) => {
-    const { name, version, license } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8'));
-    const texts = readdirSync(folder).filter((file) => TEXT.test(file));
-    const contents = texts.map((file) => readFileSync(join(folder, file), 'utf8').trim());
+  const directories = new Set(files.flatMap((file) => PACKAGE.exec(file) ?? []));
+  const packages = Array.from(directories, (directory) => {
+    const { name, version, license } = JSON.parse(readFileSync(join(directory, 'package.json'), 'utf8'));
+    const texts = readdirSync(directory).filter((file) => TEXT.test(file));
+    const contents = texts.map((file) => readFileSync(join(directory, file), 'utf8').trim());
     return [`${name} ${version} (${license})`, ...contents].join('\n\n');
   });
   return `${[...new Set(packages)].sort().join(`\n\n${'-'.repeat(80)}\n\n`)}\n`;

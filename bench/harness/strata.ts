@@ -225,14 +225,16 @@ export class BenchedPlatform {
    */
   forgetCache(): void {
     const parents = [this.#platform.dataDir, dirname(this.#platform.socketDirOf(this.#endpointId))];
-    const folder = parents.map((parent) => join(parent, 'computes', this.#endpointId)).find((path) => existsSync(path));
-    const left = folder === undefined ? [] : readdirSync(folder);
+    const directory = parents
+      .map((parent) => join(parent, 'computes', this.#endpointId))
+      .find((path) => existsSync(path));
+    const left = directory === undefined ? [] : readdirSync(directory);
     assert(
-      folder !== undefined && left.length > 0,
+      directory !== undefined && left.length > 0,
       'a suspended compute leaves a cache; without one "cold" is not measured',
     );
-    for (const name of left) rmSync(join(folder, name), { recursive: true, force: true });
-    rmSync(join(dirname(folder), 'bases'), { recursive: true, force: true, maxRetries: 3 });
+    for (const name of left) rmSync(join(directory, name), { recursive: true, force: true });
+    rmSync(join(dirname(directory), 'bases'), { recursive: true, force: true, maxRetries: 3 });
   }
 
   async createBranch(name: string): Promise<void> {

@@ -27,26 +27,26 @@ export function pgBouncerVersion(): string | undefined {
 export async function startPgBouncer(connectionString: string, socketPath: string): Promise<PgBouncer> {
   const postgres = new URL(connectionString);
   const port = await freePort();
-  const folder = mkdtempSync(join(tmpdir(), 'strata-pgbouncer-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-pgbouncer-'));
   const user = unprivilegedUser(); // PgBouncer refuses to run as root.
-  writeFileSync(join(folder, 'users'), `"${postgres.username}" "${postgres.password}"\n`);
+  writeFileSync(join(directory, 'users'), `"${postgres.username}" "${postgres.password}"\n`);
   const settings = {
     listen_addr: '127.0.0.1',
     listen_port: port,
     unix_socket_dir: '',
     auth_type: 'scram-sha-256',
-    auth_file: join(folder, 'users'),
+    auth_file: join(directory, 'users'),
     pool_mode: 'transaction',
     max_client_conn: 20_000,
     server_tls_sslmode: 'disable',
-    logfile: join(folder, 'log'),
+    logfile: join(directory, 'log'),
   };
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}\n`);
   const databases = `[databases]\n* = host=${dirname(socketPath)} port=${postgres.port}\n`;
-  writeFileSync(join(folder, 'ini'), `${databases}[pgbouncer]\n${lines.join('')}`);
-  chmodSync(folder, 0o755);
-  if (user !== undefined) chownSync(folder, user.uid, user.gid);
-  const child = spawn('pgbouncer', [join(folder, 'ini')], { stdio: 'ignore', ...user });
+  writeFileSync(join(directory, 'ini'), `${databases}[pgbouncer]\n${lines.join('')}`);
+  chmodSync(directory, 0o755);
+  if (user !== undefined) chownSync(directory, user.uid, user.gid);
+  const child = spawn('pgbouncer', [join(directory, 'ini')], { stdio: 'ignore', ...user });
   await waitUntil(() => answers(port), 'PgBouncer listens');
   const credentials = `${postgres.username}:${postgres.password}`;
   return {
@@ -56,7 +56,7 @@ export async function startPgBouncer(connectionString: string, socketPath: strin
       const gone = once(child, 'exit');
       child.kill();
       await gone;
-      rmSync(folder, { recursive: true });
+      rmSync(directory, { recursive: true });
     },
   };
 }

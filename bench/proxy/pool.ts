@@ -102,14 +102,16 @@ async function idleClients(proxy: ProxyProcess, uri: string): Promise<Row> {
 
 /** Measures tail latency, as p99 / p50, with very many clients. */
 async function manyClients(uri: string, transactions: number): Promise<Row> {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-bench-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-bench-'));
   try {
-    const log = ['-l', '--log-prefix', join(folder, 'log')];
+    const log = ['-l', '--log-prefix', join(directory, 'log')];
     await run('pgbench', ['-n', '-S', '-c', String(MANY), '-j', '2', '-t', String(transactions), ...log, uri], {
       maxBuffer: 1 << 28, // Each client that waits long prints a notice.
     });
     // pgbench log columns: client, transaction, latency in microseconds, script, time.
-    const lines = readdirSync(folder).flatMap((name) => readFileSync(join(folder, name), 'latin1').trim().split('\n'));
+    const lines = readdirSync(directory).flatMap((name) =>
+      readFileSync(join(directory, name), 'latin1').trim().split('\n'),
+    );
     const times = lines.map((line) => Number(line.split(' ')[2]) / 1000);
     const [p50, p99] = [percentile(times, 0.5), percentile(times, 0.99)];
     const note = `p50 ${p50.toFixed(0)} ms, p99 ${p99.toFixed(0)} ms`;
@@ -122,6 +124,6 @@ async function manyClients(uri: string, transactions: number): Promise<Row> {
       note,
     };
   } finally {
-    rmSync(folder, { recursive: true });
+    rmSync(directory, { recursive: true });
   }
 }

@@ -34,9 +34,9 @@ export async function bulkInsert({ vanilla, strata, rounds, seconds }: Contender
         return rate;
       },
     );
-    const processorUs = ((processTreeCpuSeconds(strata.pid) - usedSeconds) * 1e6) / rows;
+    const cpuUs = ((processTreeCpuSeconds(strata.pid) - usedSeconds) * 1e6) / rows;
     const question = `rows inserted, ${ROWS.toLocaleString('en-US')} a transaction, 1 client, compute itself`;
-    const note = `${processorUs.toFixed(1)} µs of processor for each, merging and uploading too`;
+    const note = `${cpuUs.toFixed(1)} µs of processor for each, merging and uploading too`;
     return [{ question, unit: 'rows/s', vanilla: theirs!, strata: ours!, isRate: true, note }];
   } finally {
     rmSync(directory, { recursive: true, force: true });

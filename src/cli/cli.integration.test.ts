@@ -348,13 +348,13 @@ test('STRATA_PROJECT selects a project, and a misspelled name gets a suggestion'
 
 test('the data directory is found from a subdirectory', async (context) => {
   await using terminal = await RunningTerminal.open();
-  const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  symlinkSync(terminal.environment['STRATA_DATA_DIR']!, join(folder, '.strata'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-cli-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  symlinkSync(terminal.environment['STRATA_DATA_DIR']!, join(directory, '.strata'));
   delete terminal.environment['STRATA_DATA_DIR'];
-  terminal.directory = join(folder, 'a', 'b');
+  terminal.directory = join(directory, 'a', 'b');
   mkdirSync(terminal.directory, { recursive: true });
-  assert.match(await terminal.ok('status'), new RegExp(`^data +${folder}/.strata$`, 'm'));
+  assert.match(await terminal.ok('status'), new RegExp(`^data +${directory}/.strata$`, 'm'));
 });
 
 test('a branch is restored from its history, from its backup and from its parent', async () => {
@@ -739,11 +739,13 @@ test('psql receives its arguments, and gets the password only through the enviro
 test('a real psql is found on PATH', { skip: process.platform === 'win32' }, async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
-  const folder = join(terminal.world.dataDirectory, 'bin');
-  mkdirSync(folder);
-  writeFileSync(join(folder, 'psql'), '#!/bin/sh\n[ "$1" = -c ] && [ -n "$PGPASSWORD" ] && exit 7\n', { mode: 0o755 });
+  const directory = join(terminal.world.dataDirectory, 'bin');
+  mkdirSync(directory);
+  writeFileSync(join(directory, 'psql'), '#!/bin/sh\n[ "$1" = -c ] && [ -n "$PGPASSWORD" ] && exit 7\n', {
+    mode: 0o755,
+  });
   const before = { path: process.env['PATH'], data: process.env['STRATA_DATA_DIR'] };
-  process.env['PATH'] = `${folder}:${before.path ?? ''}`;
+  process.env['PATH'] = `${directory}:${before.path ?? ''}`;
   process.env['STRATA_DATA_DIR'] = terminal.world.dataDirectory;
   try {
     assert.equal(await runCli(['psql', '--', '-c', 'x'], { version: '1', start: async () => {} }), 7);

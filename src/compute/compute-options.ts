@@ -90,7 +90,7 @@ export function shimEnvironment(
   const {
     pageAddress,
     relay,
-    processors,
+    processors: cpus,
     safekeepers,
     servicePorts = [],
     allowedExtensions,
@@ -117,6 +117,6 @@ export function shimEnvironment(
     STRATA_QUESTIONS: questionSocket(options.socketDir),
     STRATA_PORTS: [...servicePorts, pageAddress.port, ...safekeeperPorts, ...(relay?.ports ?? [])].join(','),
     ...(options.environment.ownWal === undefined ? {} : { STRATA_OWN_WAL: '1' }),
-    ...(processors === undefined ? {} : { STRATA_PROCESSORS: processors.all }),
+    ...(cpus === undefined ? {} : { STRATA_PROCESSORS: cpus.all }),
   };
 }

@@ -76,7 +76,7 @@ export class FileSystemStore implements ObjectStore {
   readonly #timeoutMs: number;
   readonly #atStep: (step: PutStep, name: string) => void;
   /** Directories that are known to exist, with a durable path from the root. */
-  readonly #durableFolders = new Set<string>();
+  readonly #durableDirectories = new Set<string>();
 
   private constructor(root: string, options: FileSystemStoreOptions) {
     this.#root = root;
@@ -184,8 +184,8 @@ export class FileSystemStore implements ObjectStore {
       const objects: ListedObject[] = [];
       try {
         // Start at the prefix's own directory, because its parents may have many other entries.
-        const folder = prefix.slice(0, prefix.lastIndexOf('/') + 1);
-        for await (const name of this.#walk(folder, prefix, options.after ?? '')) {
+        const directory = prefix.slice(0, prefix.lastIndexOf('/') + 1);
+        for await (const name of this.#walk(directory, prefix, options.after ?? '')) {
           signal.throwIfAborted();
           const found = await stat(join(this.#root, name)).catch(ignoreAbsent);
           if (found === undefined || !found.isFile()) continue;
@@ -210,13 +210,13 @@ export class FileSystemStore implements ObjectStore {
     const what = `delete ${names.length === 1 ? names[0] : `${names.length} objects`} (${this.description})`;
     return withDeadline(what, options, this.#timeoutMs, async (signal) => {
       try {
-        const folders = new Set<string>();
+        const directories = new Set<string>();
         for (const name of names) {
           signal.throwIfAborted();
           const path = join(this.#root, name);
-          if (await removeFile(path)) folders.add(dirname(path));
+          if (await removeFile(path)) directories.add(dirname(path));
         }
-        for (const folder of folders) await this.#syncOrRemoveDirectory(folder);
+        for (const directory of directories) await this.#syncOrRemoveDirectory(directory);
       } catch (error) {
         throw await this.#explained(error, what);
       }
@@ -225,14 +225,14 @@ export class FileSystemStore implements ObjectStore {
   }
 
   async removeUnfinished(olderThanMs: number, options: CallOptions = {}): Promise<number> {
-    const folder = join(this.#root, PARTIAL);
+    const directory = join(this.#root, PARTIAL);
     const what = `remove unfinished puts (${this.description})`;
     return withDeadline(what, options, this.#timeoutMs, async (signal) => {
       let count = 0;
       try {
-        for (const entry of await readdir(folder)) {
+        for (const entry of await readdir(directory)) {
           signal.throwIfAborted();
-          const path = join(folder, entry);
+          const path = join(directory, entry);
           const found = await stat(path).catch(ignoreAbsent);
           // Use ctime: a hard link keeps the mtime of its source, but ctime shows when the link was created.
           if (found === undefined || Date.now() - found.ctimeMs <= olderThanMs) continue;
@@ -290,10 +290,10 @@ export class FileSystemStore implements ObjectStore {
    * Returns the directories whose entries still need an fsync.
    */
   async #moveIntoPlace(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
-    const folder = dirname(path);
+    const directory = dirname(path);
     for (let attempt = 1; ; attempt++) {
       try {
-        const way = await this.#makeDirectory(folder);
+        const way = await this.#makeDirectory(directory);
         if (ifAbsent) await link(partial, path);
         else await rename(partial, path);
         return way;
@@ -302,7 +302,7 @@ export class FileSystemStore implements ObjectStore {
         if (code === 'EEXIST' && ifAbsent)
           throw new ObjectStoreError('exists', `${name} already exists in ${this.description}`);
         if (code !== 'ENOENT' || attempt === RENAME_ATTEMPTS) throw error;
-        this.#durableFolders.delete(folder);
+        this.#durableDirectories.delete(directory);
       }
     }
   }
@@ -311,13 +311,13 @@ export class FileSystemStore implements ObjectStore {
    * Creates a directory and its parents. Returns those whose entries are not known to be durable. That can include an
    * existing directory, which a concurrent put may have created but not yet fsynced.
    */
-  async #makeDirectory(folder: string): Promise<readonly string[]> {
-    if (this.#durableFolders.has(folder)) return [];
-    const first = await makeMissingDirectories(folder, 0o700);
+  async #makeDirectory(directory: string): Promise<readonly string[]> {
+    if (this.#durableDirectories.has(directory)) return [];
+    const first = await makeMissingDirectories(directory, 0o700);
     const way: string[] = [];
-    for (let at = folder; at !== this.#root; at = dirname(at)) {
+    for (let at = directory; at !== this.#root; at = dirname(at)) {
       const isMade = first !== undefined && at.startsWith(first);
-      if (!isMade && this.#durableFolders.has(at)) break;
+      if (!isMade && this.#durableDirectories.has(at)) break;
       way.push(at);
     }
     // Also fsync the root and its parents, if they were just created.
@@ -329,21 +329,21 @@ export class FileSystemStore implements ObjectStore {
    * Fsyncs `folder` and the parent of each directory in `way`. The fsyncs run concurrently, so one disk flush may cover
    * them all.
    */
-  async #makeDurable(folder: string, way: readonly string[]): Promise<void> {
+  async #makeDurable(directory: string, way: readonly string[]): Promise<void> {
     const above = new Set(way.map((at) => dirname(at)));
-    above.delete(folder);
-    await allDone([fsyncDirectory(folder), ...Array.from(above, (at) => fsyncDirectory(at).catch(ignoreAbsent))]);
-    if (this.#durableFolders.size + way.length > DURABLE_DIRECTORIES_MAX) this.#durableFolders.clear();
-    for (const at of way) this.#durableFolders.add(at);
+    above.delete(directory);
+    await allDone([fsyncDirectory(directory), ...Array.from(above, (at) => fsyncDirectory(at).catch(ignoreAbsent))]);
+    if (this.#durableDirectories.size + way.length > DURABLE_DIRECTORIES_MAX) this.#durableDirectories.clear();
+    for (const at of way) this.#durableDirectories.add(at);
   }
 
   /**
    * Makes deletions durable: removes `folder` and its parents while they are empty, then fsyncs the first that remains.
    */
-  async #syncOrRemoveDirectory(folder: string): Promise<void> {
-    for (let at = folder; ; at = dirname(at)) {
+  async #syncOrRemoveDirectory(directory: string): Promise<void> {
+    for (let at = directory; ; at = dirname(at)) {
       if (at !== this.#root) {
-        this.#durableFolders.delete(at);
+        this.#durableDirectories.delete(at);
         const isRemoved = await rmdir(at).then(
           () => true,
           (error: unknown) => {
@@ -362,13 +362,13 @@ export class FileSystemStore implements ObjectStore {
    * Yields the names below `folder` that begin with `prefix` and sort after `after`, in byte order. `folder` is '' or
    * ends in '/'.
    */
-  async *#walk(folder: string, prefix: string, after: string): AsyncGenerator<string> {
-    const entries = await readdir(join(this.#root, folder), { withFileTypes: true }).catch(ignoreAbsent);
+  async *#walk(directory: string, prefix: string, after: string): AsyncGenerator<string> {
+    const entries = await readdir(join(this.#root, directory), { withFileTypes: true }).catch(ignoreAbsent);
     // A directory sorts as if its name ended in '/', like the object names below it. Names are ASCII, so UTF-16 order
     // equals byte order.
     const names = (entries ?? []).map(sortName).sort((a, b) => (a < b ? -1 : 1));
     for (const entry of names) {
-      const name = folder + entry;
+      const name = directory + entry;
       if (name.startsWith('.')) continue; // Skip the `.partial` directory.
       if (!entry.endsWith('/')) {
         if (name > after && name.startsWith(prefix)) yield name;
@@ -454,8 +454,8 @@ function shorter(name: string, sizeBytes: number, end: number): ObjectStoreError
   return new ObjectStoreError('damaged', `${name} ends at byte ${sizeBytes}, before ${end}`);
 }
 
-async function fsyncDirectory(folder: string): Promise<void> {
-  await using handle = await open(folder, constants.O_RDONLY | constants.O_DIRECTORY);
+async function fsyncDirectory(directory: string): Promise<void> {
+  await using handle = await open(directory, constants.O_RDONLY | constants.O_DIRECTORY);
   await handle.sync();
 }
 

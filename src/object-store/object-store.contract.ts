@@ -257,7 +257,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       const leaf = fc.constantFrom(...alphabet).map((segment) => `${segment}f`);
       const name = fc
         .tuple(fc.array(folder, { maxLength: 3 }), leaf)
-        .map(([folders, last]) => [...folders, last].join('/'));
+        .map(([directories, last]) => [...directories, last].join('/'));
       const command = fc.oneof(
         { weight: 4, arbitrary: fc.record({ kind: fc.constant('put' as const), name, size: fc.nat(40) }) },
         { weight: 1, arbitrary: fc.record({ kind: fc.constant('put-file' as const), name, size: fc.nat(5000) }) },

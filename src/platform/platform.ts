@@ -230,7 +230,7 @@ function createStorage(
 
 function agentConfig({ options, host, services, shim }: Foundation): AgentConfig {
   const { directory, installations, certificates, user, sharedMemoryDir, secrets, progress, log } = host;
-  const { safekeepers, pageserverAddress, pageAddress, supervisor, issuer, processors } = services;
+  const { safekeepers, pageserverAddress, pageAddress, supervisor, issuer, processors: cpus } = services;
   const { identity, pageserver } = services.agent;
   const { host: name = LOOPBACK } = options;
   return {
@@ -258,7 +258,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
       tokens: new TimelineCredentials({ fetch: (timelineId) => issuer.timelineTokens(timelineId), identity, log }),
       adminPassword: secrets.adminPassword,
       backpressure: backpressureLimits(options.walLimitBytes),
-      processors,
+      processors: cpus,
     },
     progress,
     log,

@@ -69,7 +69,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
   const { options, host, settings, wakeService } = config;
   const { directory, secrets, pooledPort, log } = host;
   const few = findCpus();
-  const processors = few === undefined ? undefined : new SharedCpu(few, log);
+  const cpus = few === undefined ? undefined : new SharedCpu(few, log);
   const lifetimeMs = Number(process.env['STRATA_TEST_TOKEN_SECONDS'] ?? TOKEN_SECONDS) * 1000;
   const issuer = new Issuer({ secret: secrets.platformSecret, lifetimeMs });
   const token = await ownIdentity(issuer, 'control', log, cleanup);
@@ -86,7 +86,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
   const children = new ChildRoles({
     issuer,
     logsDir: directory.logsDir,
-    processors,
+    processors: cpus,
     isPlatformStopping: () => cleanup.isRunning,
     log,
   });
@@ -109,7 +109,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
     issuer,
     token,
     agent,
-    processors,
+    processors: cpus,
   };
   await Promise.all([
     safekeepers.start(new Map(nodes.map((nodeId) => [nodeId, ports.safekeeperPorts[nodeId - 1]!]))),

@@ -30,34 +30,30 @@ const TAKEN_BYTES_MAX = 1_000_000;
 async function startOnSocket(
   context: TestContext,
 ): Promise<{ readonly led: LedTimeline; readonly socketPath: string }> {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-unread-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  const socketPath = join(folder, 'safekeeper.sock');
+  const directory = mkdtempSync(join(tmpdir(), 'strata-unread-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const socketPath = join(directory, 'safekeeper.sock');
   return { led: await startLedTimeline(context, { pgVersion: 17, socketPath }), socketPath };
 }
 
-test(
-  'a client that does not read its responses is paused until it does',
-  { timeout: 120_000 },
-  async (context) => {
-    if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {
-      context.skip('the system keeps more of what is written to a socket than this test asks');
-      return;
-    }
-    const { led, socketPath } = await startOnSocket(context);
-    for (const [name, { opening, question }] of Object.entries(await conversations(led))) {
-      const client = new Asker(context, socketPath);
-      client.socket.write(opening);
-      await once(client.socket, 'readable'); // The first response shows that the client is authenticated.
-      const asking = client.ask(question, ASKED_BYTES);
-      await client.stalled();
-      assert(client.takenBytes < TAKEN_BYTES_MAX, `${name}: ${client.takenBytes} bytes of questions were taken`);
-      client.socket.resume();
-      await asking;
-      client.socket.destroy();
-    }
-  },
-);
+test('a client that does not read its responses is paused until it does', { timeout: 120_000 }, async (context) => {
+  if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {
+    context.skip('the system keeps more of what is written to a socket than this test asks');
+    return;
+  }
+  const { led, socketPath } = await startOnSocket(context);
+  for (const [name, { opening, question }] of Object.entries(await conversations(led))) {
+    const client = new Asker(context, socketPath);
+    client.socket.write(opening);
+    await once(client.socket, 'readable'); // The first response shows that the client is authenticated.
+    const asking = client.ask(question, ASKED_BYTES);
+    await client.stalled();
+    assert(client.takenBytes < TAKEN_BYTES_MAX, `${name}: ${client.takenBytes} bytes of questions were taken`);
+    client.socket.resume();
+    await asking;
+    client.socket.destroy();
+  }
+});
 
 test('a flood of vote requests is throttled to the speed of the disk', { timeout: 120_000 }, async (context) => {
   if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {

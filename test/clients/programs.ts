@@ -91,5 +91,5 @@ export const noPromtool =
 export const noChromium = !isOnPath('chromium') && 'there is no chromium: apt install chromium';
 
 function isOnPath(program: string): boolean {
-  return (process.env['PATH'] ?? '').split(':').some((folder) => existsSync(`${folder}/${program}`));
+  return (process.env['PATH'] ?? '').split(':').some((directory) => existsSync(`${directory}/${program}`));
 }

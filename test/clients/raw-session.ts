@@ -47,8 +47,8 @@ export class RawSession {
   }
 
   static async connect({ host, port, password, parameters }: RawAddress): Promise<RawSession> {
-    const isFolder = host.startsWith('/');
-    const session = new RawSession(isFolder ? connect(`${host}/.s.PGSQL.${port}`) : connect(port, host));
+    const isDirectory = host.startsWith('/');
+    const session = new RawSession(isDirectory ? connect(`${host}/.s.PGSQL.${port}`) : connect(port, host));
     session.socket.write(encodeStartupPacket(new Map(Object.entries(parameters))));
     const scram = new ScramClient(password);
     for (;;) {

@@ -207,8 +207,8 @@ export class TestPlatform {
     const left = existsSync(killed)
       ? [(JSON.parse(readFileSync(killed, 'utf8')) as { sharedMemoryDir: string }).sharedMemoryDir]
       : [];
-    for (const folder of [this.runDir, this.dataDir, ...left])
-      rmSync(folder, { recursive: true, force: true, maxRetries: 20 });
+    for (const directory of [this.runDir, this.dataDir, ...left])
+      rmSync(directory, { recursive: true, force: true, maxRetries: 20 });
   }
 
   /**
@@ -288,10 +288,10 @@ export class TestPlatform {
   listeningPorts(name: string): number[] {
     const found = this.descendants().find((process) => process.command.endsWith(name));
     assert(found !== undefined, `no process "${name}" among ${JSON.stringify(this.descendants())}`);
-    const folder = `/proc/${found.pid}/fd`;
-    const links = readdirSync(folder).map((fd) => {
+    const directory = `/proc/${found.pid}/fd`;
+    const links = readdirSync(directory).map((fd) => {
       try {
-        return readlinkSync(join(folder, fd));
+        return readlinkSync(join(directory, fd));
       } catch {
         return ''; // The descriptor was closed meanwhile.
       }
@@ -370,10 +370,10 @@ export class TestPlatform {
 
   /** Returns the end of every log file, for a failing test's message. */
   logs(): string {
-    const folder = join(this.dataDir, 'logs');
+    const directory = join(this.dataDir, 'logs');
     try {
-      return readdirSync(folder)
-        .map((name) => `--- ${name}\n${readFileSync(join(folder, name), 'utf8').slice(-4000)}`)
+      return readdirSync(directory)
+        .map((name) => `--- ${name}\n${readFileSync(join(directory, name), 'utf8').slice(-4000)}`)
         .join('\n');
     } catch {
       return '';

@@ -203,10 +203,10 @@ export function pagesOfCluster(cluster: Cluster): (range: PageRange) => Buffer {
   };
 }
 
-function makeDirectory(folder: string, user: UnixUser | undefined): void {
-  mkdirSync(folder, { recursive: true, mode: 0o700 });
-  chmodSync(folder, 0o700);
-  own(folder, user);
+function makeDirectory(directory: string, user: UnixUser | undefined): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  chmodSync(directory, 0o700);
+  own(directory, user);
 }
 
 function own(path: string, user: UnixUser | undefined): void {

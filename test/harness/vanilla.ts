@@ -38,7 +38,7 @@ export function testsVersion(version: number, always: number): boolean {
 export class VanillaPostgres implements AsyncDisposable {
   readonly installation: PostgresInstallation;
   readonly dataDir: string;
-  readonly #folder: string;
+  readonly #directory: string;
   readonly #user = unprivilegedUser();
   readonly #clients: Client[] = [];
   #isRunning = false;
@@ -48,12 +48,12 @@ export class VanillaPostgres implements AsyncDisposable {
    * from npm.
    */
   constructor(version: number, dataDir?: string, pgBinDir?: string) {
-    this.#folder = mkdtempSync(join(tmpdir(), 'strata-vanilla-'));
-    if (this.#user !== undefined) chownSync(this.#folder, this.#user.uid, this.#user.gid);
+    this.#directory = mkdtempSync(join(tmpdir(), 'strata-vanilla-'));
+    if (this.#user !== undefined) chownSync(this.#directory, this.#user.uid, this.#user.gid);
     const found = findInstallation({ pgVersion: version, ...(pgBinDir === undefined ? {} : { pgBinDir }) });
     const staging = join(tmpdir(), `strata-vanilla-binaries-${process.geteuid?.()}`);
     this.installation = reachableInstallation(found, this.#user, staging);
-    this.dataDir = dataDir ?? join(this.#folder, 'data');
+    this.dataDir = dataDir ?? join(this.#directory, 'data');
   }
 
   async initdb(args: readonly string[] = []): Promise<void> {
@@ -65,13 +65,13 @@ export class VanillaPostgres implements AsyncDisposable {
     settings: Readonly<Record<string, string>> = {},
     env: Readonly<Record<string, string>> = {},
   ): Promise<void> {
-    const all = { listen_addresses: '', unix_socket_directories: this.#folder, ...settings };
+    const all = { listen_addresses: '', unix_socket_directories: this.#directory, ...settings };
     const options = Object.entries(all).map(([name, value]) => `-c ${name}='${value}'`);
-    const args = ['start', '-w', '-D', this.dataDir, '-l', join(this.#folder, 'log'), '-o', options.join(' ')];
+    const args = ['start', '-w', '-D', this.dataDir, '-l', join(this.#directory, 'log'), '-o', options.join(' ')];
     try {
       await this.#program('pg_ctl', args, env);
     } catch (error) {
-      const { stdout } = await run('tail', ['-n', '30', join(this.#folder, 'log')]);
+      const { stdout } = await run('tail', ['-n', '30', join(this.#directory, 'log')]);
       throw new Error(`pg_ctl start failed: ${stdout}`, { cause: error });
     }
     this.#isRunning = true;
@@ -86,7 +86,7 @@ export class VanillaPostgres implements AsyncDisposable {
   /** Opens a connection, which is closed when the server stops. */
   async connect(database = 'postgres', user = 'postgres', password?: string, port = 5432): Promise<Client> {
     const secret = password === undefined ? {} : { password };
-    const client = new Client({ host: this.#folder, port, user, database, ...secret });
+    const client = new Client({ host: this.#directory, port, user, database, ...secret });
     client.on('error', () => {});
     await client.connect();
     this.#clients.push(client);
@@ -94,7 +94,7 @@ export class VanillaPostgres implements AsyncDisposable {
   }
 
   get socketDir(): string {
-    return this.#folder;
+    return this.#directory;
   }
 
   /** Writes a file in the data directory, owned by the user that runs Postgres. */
@@ -105,13 +105,13 @@ export class VanillaPostgres implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.stop('immediate').catch(() => {});
-    rmSync(this.#folder, { recursive: true, force: true, maxRetries: 20 });
+    rmSync(this.#directory, { recursive: true, force: true, maxRetries: 20 });
   }
 
   async #program(name: string, args: readonly string[], env: Readonly<Record<string, string>> = {}): Promise<void> {
     const { installation } = this;
     await run(join(installation.binDir, name), [...args], {
-      cwd: this.#folder,
+      cwd: this.#directory,
       env: { ...installationEnvironment(installation), LC_ALL: 'C.UTF-8', ...env },
       ...(this.#user === undefined ? {} : { uid: this.#user.uid, gid: this.#user.gid }),
     });
@@ -120,11 +120,11 @@ export class VanillaPostgres implements AsyncDisposable {
 
 /** Creates a temporary directory that the Postgres user can enter, to hold exported data directories. */
 export function directoryForExports(): string {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-export-'));
-  mkdirSync(folder, { recursive: true, mode: 0o755 });
+  const directory = mkdtempSync(join(tmpdir(), 'strata-export-'));
+  mkdirSync(directory, { recursive: true, mode: 0o755 });
   const user = unprivilegedUser();
-  if (user !== undefined) chownSync(folder, user.uid, user.gid);
-  return folder;
+  if (user !== undefined) chownSync(directory, user.uid, user.gid);
+  return directory;
 }
 
 /**

@@ -14,7 +14,7 @@ export type MergeWorkers = WorkerPool<MergeService>;
 const IDLE_MS = 60_000;
 const WORKERS_MAX = 4;
 
-export function mergeWorkers(processors: SharedCpu | undefined, log: Logger): MergeWorkers {
+export function mergeWorkers(cpus: SharedCpu | undefined, log: Logger): MergeWorkers {
   return new WorkerPool({
     name: 'merge worker',
     script: join(import.meta.dirname, 'merge-worker.ts'),
@@ -22,7 +22,7 @@ export function mergeWorkers(processors: SharedCpu | undefined, log: Logger): Me
     env: withoutPgVariables(process.env),
     workersMax: WORKERS_MAX,
     idleMs: IDLE_MS,
-    onStarted: (child) => processors?.place(child, false),
+    onStarted: (child) => cpus?.place(child, false),
     log,
   });
 }

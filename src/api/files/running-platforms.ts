@@ -12,27 +12,27 @@ import { stateDirectory } from '../../base/disk/state-folder.ts';
 
 /** Records a running platform. `dataDirectory` must be absolute. Returns a function that removes the record. */
 export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.ProcessEnv): () => void {
-  const folder = folderOf(environment);
-  mkdirSync(folder, { recursive: true, mode: 0o700 });
-  for (const path of noteFiles(folder)) {
+  const directory = directoryOf(environment);
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  for (const path of noteFiles(directory)) {
     if (!existsSync(readNote(path) ?? '')) rmSync(path, { force: true });
   }
-  const note = join(folder, createHash('sha256').update(dataDirectory).digest('hex').slice(0, 12));
+  const note = join(directory, createHash('sha256').update(dataDirectory).digest('hex').slice(0, 12));
   writeFileSync(note, `${dataDirectory}\n`, { mode: 0o600 });
   return () => rmSync(note, { force: true });
 }
 
 /** Returns the data directories of platforms that are running or were killed. */
 export function notedPlatforms(environment: NodeJS.ProcessEnv): readonly string[] {
-  return noteFiles(folderOf(environment)).flatMap((path) => readNote(path) ?? []);
+  return noteFiles(directoryOf(environment)).flatMap((path) => readNote(path) ?? []);
 }
 
-function folderOf(environment: NodeJS.ProcessEnv): string {
+function directoryOf(environment: NodeJS.ProcessEnv): string {
   return join(stateDirectory(environment), 'running');
 }
 
-function noteFiles(folder: string): readonly string[] {
-  return existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
+function noteFiles(directory: string): readonly string[] {
+  return existsSync(directory) ? readdirSync(directory).map((name) => join(directory, name)) : [];
 }
 
 /** Reads the record of a running platform. Returns undefined if its file has been removed meanwhile. */

@@ -24,10 +24,10 @@ test("keepTo sets a process's CPU affinity, and ignores a process that has exite
   context.after(() => child.kill());
   const { pid } = child;
   assert(pid !== undefined);
-  const processors = findCpus() ?? { all: '0', shared: '0' };
-  for (const list of [processors.shared, processors.all]) {
+  const cpus = findCpus() ?? { all: '0', shared: '0' };
+  for (const list of [cpus.shared, cpus.all]) {
     await pinToCpus(list, pid, log);
-    if (processors.all === '0') continue; // The test may not be allowed to use CPU 0.
+    if (cpus.all === '0') continue; // The test may not be allowed to use CPU 0.
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }
   await pinToCpus('0', 2 ** 30, log);
@@ -36,7 +36,7 @@ test("keepTo sets a process's CPU affinity, and ignores a process that has exite
 test('commit-path processes share one CPU for as long as any walsender is pinned', async (context) => {
   const found = findCpus();
   if (found === undefined) return context.skip('there are not few processors');
-  const processor = new SharedCpu(found, log);
+  const cpu = new SharedCpu(found, log);
   const children = [spawn('sleep', ['60']), spawn('sleep', ['60'])];
   context.after(() => children.forEach((child) => child.kill()));
   const isOn = async (list: string, pid = process.pid): Promise<void> => {
@@ -49,11 +49,11 @@ test('commit-path processes share one CPU for as long as any walsender is pinned
   const service = (isSharing: boolean): number => {
     const child = spawn('sleep', ['60']);
     context.after(() => child.kill());
-    processor.place(child, isSharing);
+    cpu.place(child, isSharing);
     return child.pid!;
   };
   const early = service(true);
-  const [first, second] = children.map(({ pid }) => processor.pinSender(pid!));
+  const [first, second] = children.map(({ pid }) => cpu.pinSender(pid!));
   for (const pid of [process.pid, early, ...children.map((child) => child.pid)]) await isOn(found.shared, pid);
   const late = service(true);
   await isOn(found.all, service(false));

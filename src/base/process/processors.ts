@@ -12,10 +12,10 @@ import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Logger } from '../log.ts';
 
-const MOST_PROCESSORS = 4;
+const MOST_CPUS = 4;
 
 /** CPU lists in the kernel's format, such as `0-1,4`. */
-export interface Processors {
+export interface Cpus {
   /** All CPUs that this process was allowed at its start. */
   readonly all: string;
   /** The CPU that the commit path shares. */
@@ -26,7 +26,7 @@ export interface Processors {
  * Pins the commit path to the shared CPU, but only while some Postgres has commits that wait for safekeepers. Pinning
  * slows down other work: starting a Postgres takes 50% longer.
  */
-export class SharedCpu implements Processors {
+export class SharedCpu implements Cpus {
   readonly all: string;
   readonly shared: string;
   readonly #log: Logger;
@@ -34,7 +34,7 @@ export class SharedCpu implements Processors {
   #senderCount = 0;
   #moved: Promise<void> = Promise.resolve();
 
-  constructor({ all, shared }: Processors, log: Logger) {
+  constructor({ all, shared }: Cpus, log: Logger) {
     this.all = all;
     this.shared = shared;
     this.#log = log;
@@ -68,9 +68,9 @@ export class SharedCpu implements Processors {
   }
 
   /** Affinity changes are serialized, so that the last one wins. */
-  #move(processors: string, pids: Iterable<number> = this.#sharing): void {
+  #move(cpus: string, pids: Iterable<number> = this.#sharing): void {
     this.#moved = this.#moved.then(async () => {
-      for (const pid of pids) await pinToCpus(processors, pid, this.#log);
+      for (const pid of pids) await pinToCpus(cpus, pid, this.#log);
     });
   }
 }
@@ -79,7 +79,7 @@ export class SharedCpu implements Processors {
  * Returns the CPUs to use, or undefined to leave placement to the scheduler. Must be called before this process is
  * pinned.
  */
-export function findCpus(): Processors | undefined {
+export function findCpus(): Cpus | undefined {
   try {
     const status = readFileSync('/proc/self/status', 'latin1');
     return shareOf(/^Cpus_allowed_list:\s*(\S+)$/m.exec(status)?.[1] ?? '');
@@ -89,20 +89,20 @@ export function findCpus(): Processors | undefined {
 }
 
 /** Chooses the last CPU to share, because interrupts and other CPU-bound work usually go to the first. */
-export function shareOf(all: string): Processors | undefined {
+export function shareOf(all: string): Cpus | undefined {
   const ranges = all.split(',').map((range) => range.split('-').map(Number));
   const count = ranges.reduce((sum, [first = Number.NaN, last = first]) => sum + last - first + 1, 0);
-  return count >= 2 && count <= MOST_PROCESSORS ? { all, shared: String(ranges.at(-1)!.at(-1)) } : undefined;
+  return count >= 2 && count <= MOST_CPUS ? { all, shared: String(ranges.at(-1)!.at(-1)) } : undefined;
 }
 
 /**
  * Pins all threads of a process, and its future children, to a list of CPUs. A failure, for example without `taskset`,
  * only costs performance.
  */
-export async function pinToCpus(processors: string, pid: number, log?: Logger): Promise<void> {
+export async function pinToCpus(cpus: string, pid: number, log?: Logger): Promise<void> {
   try {
-    await promisify(execFile)('taskset', ['-a', '-c', '-p', processors, String(pid)]);
+    await promisify(execFile)('taskset', ['-a', '-c', '-p', cpus, String(pid)]);
   } catch (error) {
-    log?.debug({ pid, processors, err: error }, 'could not set the CPU affinity of a process');
+    log?.debug({ pid, processors: cpus, err: error }, 'could not set the CPU affinity of a process');
   }
 }

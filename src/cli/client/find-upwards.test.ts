@@ -8,13 +8,13 @@ import { findUpwards } from './find-upwards.ts';
 const NOBODY = 65534;
 
 test('findUpwards finds nothing in a directory that the user has no permission to enter', (context) => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
-  context.after(() => rmdirSync(folder));
-  chmodSync(folder, 0);
+  const directory = mkdtempSync(join(tmpdir(), 'strata-cli-'));
+  context.after(() => rmdirSync(directory));
+  chmodSync(directory, 0);
   const isRoot = process.geteuid?.() === 0;
   if (isRoot) process.seteuid?.(NOBODY);
   try {
-    assert.equal(findUpwards(folder, '.strata-none'), undefined);
+    assert.equal(findUpwards(directory, '.strata-none'), undefined);
   } finally {
     if (isRoot) process.seteuid?.(0);
   }

@@ -71,11 +71,11 @@ class Terminal implements AsyncDisposable {
 
 test('strata use selects a project for a directory and its subdirectories', async (context) => {
   await using terminal = await Terminal.open();
-  const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  const below = join(folder, 'a', 'b');
+  const directory = mkdtempSync(join(tmpdir(), 'strata-cli-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const below = join(directory, 'a', 'b');
   mkdirSync(below, { recursive: true });
-  terminal.directory = folder;
+  terminal.directory = directory;
   const branchesOf = async (...words: string[]): Promise<string> =>
     (await terminal.json<{ project_id: string }[]>('branches', 'list', ...words))[0]!.project_id;
   const ids: string[] = [];
@@ -85,14 +85,14 @@ test('strata use selects a project for a directory and its subdirectories', asyn
   }
   const [shop, blog] = ids;
   await terminal.fails(2, ['several projects', 'strata use PROJECT', 'shop', 'blog'], 'use');
-  assert.match(await terminal.ok('use', 'shop'), new RegExp(`is ${shop} \\(shop\\) in ${folder} and`));
+  assert.match(await terminal.ok('use', 'shop'), new RegExp(`is ${shop} \\(shop\\) in ${directory} and`));
   assert.equal(await branchesOf(), shop);
   terminal.directory = below;
   assert.equal(await branchesOf(), shop);
-  assert.match(await terminal.ok('use'), new RegExp(`\\(shop\\), from ${folder}/.strata-project; change it`));
+  assert.match(await terminal.ok('use'), new RegExp(`\\(shop\\), from ${directory}/.strata-project; change it`));
   await terminal.ok('use', blog!);
   assert.equal(await branchesOf(), blog);
-  terminal.directory = folder;
+  terminal.directory = directory;
   assert.equal(await branchesOf(), shop);
   terminal.environment['STRATA_PROJECT'] = 'blog';
   assert.equal(await branchesOf(), blog);
@@ -101,12 +101,12 @@ test('strata use selects a project for a directory and its subdirectories', asyn
   await terminal.fails(1, ['"blgo" (from STRATA_PROJECT), did you mean "blog"?'], 'branches', 'list');
   delete terminal.environment['STRATA_PROJECT'];
   await terminal.ok('projects', 'delete', 'shop');
-  await terminal.fails(1, [`${folder}/.strata-project`, `"shop" (${shop})`, 'strata use PROJECT', 'blog'], 'psql');
-  terminal.directory = join(folder, 'none');
+  await terminal.fails(1, [`${directory}/.strata-project`, `"shop" (${shop})`, 'strata use PROJECT', 'blog'], 'psql');
+  terminal.directory = join(directory, 'none');
   await terminal.fails(1, ['could not write', 'none/.strata-project (ENOENT)', '--project'], 'use', 'blog');
-  terminal.directory = folder;
-  writeFileSync(join(folder, '.strata-project'), 'x');
-  await terminal.fails(1, [`${folder}/.strata-project`, 'strata use PROJECT'], 'psql');
+  terminal.directory = directory;
+  writeFileSync(join(directory, '.strata-project'), 'x');
+  await terminal.fails(1, [`${directory}/.strata-project`, 'strata use PROJECT'], 'psql');
 });
 
 test('options can precede or follow a command name, and short aliases work', async () => {

@@ -11,10 +11,10 @@ after(() => rmSync(root, { recursive: true, force: true }));
 const key = { timelineId: '0'.repeat(32), endLsn: 8, fullVersion: '17.5' };
 
 function keep(name: string): string {
-  const folder = join(root, name);
-  mkdirSync(folder, { recursive: true });
-  keepCache(folder, newInstance(folder), key, 0);
-  return folder;
+  const directory = join(root, name);
+  mkdirSync(directory, { recursive: true });
+  keepCache(directory, newInstance(directory), key, 0);
+  return directory;
 }
 
 test('a kept cache is removed completely, unless a start has taken it', async () => {

@@ -220,7 +220,7 @@ function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFile
   const owned = new OwnedFiles(user);
   owned.adopt(instanceDir);
   owned.folder(dataDir);
-  for (const folder of DATA_SUBDIRECTORIES) owned.folder(join(dataDir, folder));
+  for (const directory of DATA_SUBDIRECTORIES) owned.folder(join(dataDir, directory));
   for (const { db } of basebackup.databases) if (db !== 0) owned.folder(join(dataDir, 'base', String(db)));
   for (const { path, bytes } of basebackup.files) owned.file(join(dataDir, path), bytes);
   for (const { path, length } of basebackup.absentFiles) owned.absentFile(join(dataDir, path), length);

@@ -417,15 +417,15 @@ export function createSparseRelationFiles(
   relations: readonly RelationFork[],
   owner?: FileOwner,
 ): void {
-  const folders = new Set<string>();
+  const directories = new Set<string>();
   for (const relation of relations) {
     const segmentCount = Math.max(1, Math.ceil(relation.blocks / BLOCKS_PER_SEGMENT));
     for (let segment = 0; segment < segmentCount; segment++) {
       const path = join(dataDir, relationSegmentPath({ ...relation, segment }, pgVersion));
-      const folder = dirname(path);
-      if (!folders.has(folder)) {
-        makeDirectory(folder, owner);
-        folders.add(folder);
+      const directory = dirname(path);
+      if (!directories.has(directory)) {
+        makeDirectory(directory, owner);
+        directories.add(directory);
       }
       const blocks = Math.min(relation.blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT);
       const file = openSync(path, 'w', 0o600);
@@ -449,13 +449,13 @@ export function createRelationDirectories(
   const firsts = relations.filter(
     ({ spc, db }, at) => at === 0 || spc !== relations[at - 1]!.spc || db !== relations[at - 1]!.db,
   );
-  const folders = new Set(firsts.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
-  for (const folder of folders) makeDirectory(join(dataDir, folder), owner);
+  const directories = new Set(firsts.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
+  for (const directory of directories) makeDirectory(join(dataDir, directory), owner);
 }
 
-function makeDirectory(folder: string, owner: FileOwner | undefined): void {
-  if (mkdirSync(folder, { recursive: true, mode: 0o700 }) === undefined || owner === undefined) return;
-  const file = openSync(folder, 'r');
+function makeDirectory(directory: string, owner: FileOwner | undefined): void {
+  if (mkdirSync(directory, { recursive: true, mode: 0o700 }) === undefined || owner === undefined) return;
+  const file = openSync(directory, 'r');
   try {
     fchownSync(file, owner.uid, owner.gid);
   } finally {

@@ -47,7 +47,7 @@ test('a build given by path reports its own major and needs no LD_LIBRARY_PATH',
 test('a container keeps using the builds that an earlier image downloaded to its volume', (context) => {
   const [volume, image] = [join(directory, 'volume'), join(directory, 'image')];
   const downloaded = join(volume, 'cache/strata/postgres/17.10.0-beta.17-x64');
-  for (const folder of [image, downloaded]) mkdirSync(folder, { recursive: true });
+  for (const directory of [image, downloaded]) mkdirSync(directory, { recursive: true });
   for (const major of ['16', '17'])
     symlinkSync(dirname(fakeInstallation(`image-${major}`, `${major}.1`)), join(image, major));
   symlinkSync(dirname(findInstallation({}).binDir), join(downloaded, 'native'));

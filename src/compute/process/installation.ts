@@ -287,13 +287,13 @@ export function installationEnvironment(installation: PostgresInstallation): Rea
 
 /** Returns true if `user` may enter `path` and every directory above it. Checks only mode bits, not ACLs. */
 export function isReachableBy(user: UnixUser, path: string): boolean {
-  for (let folder = resolve(path); ; folder = dirname(folder)) {
-    const status = statSync(folder, { throwIfNoEntry: false });
+  for (let directory = resolve(path); ; directory = dirname(directory)) {
+    const status = statSync(directory, { throwIfNoEntry: false });
     if (status !== undefined) {
       const bit = status.uid === user.uid ? 0o100 : status.gid === user.gid ? 0o010 : 0o001;
       if ((status.mode & bit) === 0) return false;
     }
-    if (folder === dirname(folder)) return true;
+    if (directory === dirname(directory)) return true;
   }
 }
 

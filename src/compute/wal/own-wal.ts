@@ -166,31 +166,31 @@ export class OwnWal {
   }
 
   /** Like `bring`, for every marked instance below a directory that is about to be removed. */
-  async flushFinalWalIn(folder: string): Promise<void> {
+  async flushFinalWalIn(directory: string): Promise<void> {
     for (const timelineId of this.#timelines()) {
-      if (this.#isIn(timelineId, folder)) await this.flushFinalWal(timelineId);
+      if (this.#isIn(timelineId, directory)) await this.flushFinalWal(timelineId);
     }
   }
 
   /** Whether an instance below the directory may hold commits that no safekeeper has. */
-  isAheadIn(folder: string): boolean {
-    return this.#timelines().some((timelineId) => this.#isIn(timelineId, folder));
+  isAheadIn(directory: string): boolean {
+    return this.#timelines().some((timelineId) => this.#isIn(timelineId, directory));
   }
 
   /**
    * Frees disk space for the final WAL by removing the pages of the stopped, marked instances below the directory. No
    * start reuses those pages.
    */
-  async removePagesIn(folder: string): Promise<void> {
-    const marks = this.#timelines().flatMap((id) => (this.#isIn(id, folder) ? [this.#read(id)!] : []));
+  async removePagesIn(directory: string): Promise<void> {
+    const marks = this.#timelines().flatMap((id) => (this.#isIn(id, directory) ? [this.#read(id)!] : []));
     for (const { instanceDir } of marks) {
       await killServer(join(instanceDir, 'data'));
       await rm(join(instanceDir, 'data', 'base'), { recursive: true, force: true });
     }
   }
 
-  #isIn(timelineId: string, folder: string): boolean {
-    return this.#read(timelineId)?.instanceDir.startsWith(`${folder}/`) === true;
+  #isIn(timelineId: string, directory: string): boolean {
+    return this.#read(timelineId)?.instanceDir.startsWith(`${directory}/`) === true;
   }
 
   /** After a crash, sends the final WAL of every marked instance. Failures are only logged. */

@@ -108,11 +108,11 @@ interface FoundFile {
 }
 
 function relationFiles(dataDir: string): FoundFile[] {
-  const folders = ['global', ...readdirSync(join(dataDir, 'base')).map((name) => `base/${name}`)];
-  return folders.flatMap((folder) =>
-    readdirSync(join(dataDir, folder)).flatMap((name) => {
-      const file = parseRelationPath(`${folder}/${name}`);
-      return file === undefined ? [] : [{ file, path: join(dataDir, folder, name) }];
+  const directories = ['global', ...readdirSync(join(dataDir, 'base')).map((name) => `base/${name}`)];
+  return directories.flatMap((directory) =>
+    readdirSync(join(dataDir, directory)).flatMap((name) => {
+      const file = parseRelationPath(`${directory}/${name}`);
+      return file === undefined ? [] : [{ file, path: join(dataDir, directory, name) }];
     }),
   );
 }

@@ -37,7 +37,7 @@ const SECRET = randomBytes(32);
 const PGBENCH = '/usr/bin/pgbench';
 const USER = 'strata_admin';
 const log = createLog({ name: 'test', level: 'silent' });
-const processors = findCpus();
+const cpus = findCpus();
 const XACT_OPERATION_MASK = 0x70;
 const XACT_COMMIT = 0x00;
 
@@ -76,7 +76,7 @@ test('commits continue with one of three safekeepers down, wait with two, and su
     password: 'secret',
     slotName: 'strata',
     proposer,
-    processor: processors === undefined ? undefined : new SharedCpu(processors, log),
+    processor: cpus === undefined ? undefined : new SharedCpu(cpus, log),
   });
   await query(socketDir, `ALTER SYSTEM SET synchronous_standby_names = 'strata_proposer'`);
   await query(socketDir, `SELECT pg_reload_conf()`);
@@ -137,10 +137,10 @@ test('commits continue with one of three safekeepers down, wait with two, and su
 
 /** Waits until the walsender is pinned to the shared CPU. */
 async function senderIsKept(socketDir: string): Promise<void> {
-  if (processors === undefined) return;
+  if (cpus === undefined) return;
   const pid = (await query(socketDir, 'SELECT pid FROM pg_stat_replication'))[0]?.['pid'] as number;
   const isKept = (): boolean =>
-    new RegExp(`^Cpus_allowed_list:\\s*${processors.shared}$`, 'm').test(readFileSync(`/proc/${pid}/status`, 'latin1'));
+    new RegExp(`^Cpus_allowed_list:\\s*${cpus.shared}$`, 'm').test(readFileSync(`/proc/${pid}/status`, 'latin1'));
   for (const deadline = Date.now() + 20_000; !isKept(); await sleep(20)) {
     assert(Date.now() < deadline, 'it still runs where the scheduler wants it to');
   }

@@ -87,7 +87,7 @@ export class WalPush {
   #keepTimer: NodeJS.Timeout | undefined;
   #followTimer: NodeJS.Timeout | undefined;
   #heardAtMs = 0;
-  #leaveProcessor: (() => void) | undefined;
+  #leaveCpu: (() => void) | undefined;
   #ended = false;
 
   constructor(options: WalPushOptions) {
@@ -173,20 +173,20 @@ export class WalPush {
   }
 
   #pinSenderSoon(client: ReplicationClient): void {
-    const { processor } = this.#options;
+    const { processor: cpu } = this.#options;
     const { serverPid } = client;
     this.#leaveSender();
-    if (processor === undefined || serverPid === undefined) return;
+    if (cpu === undefined || serverPid === undefined) return;
     this.#keepTimer = setTimeout(() => {
-      if (this.#client === client) this.#leaveProcessor = processor.pinSender(serverPid);
+      if (this.#client === client) this.#leaveCpu = cpu.pinSender(serverPid);
     }, KEEP_AFTER_MS);
     this.#keepTimer.unref();
   }
 
   #leaveSender(): void {
     clearTimeout(this.#keepTimer);
-    this.#leaveProcessor?.();
-    this.#leaveProcessor = undefined;
+    this.#leaveCpu?.();
+    this.#leaveCpu = undefined;
   }
 
   #slow(waitMs: number): void {

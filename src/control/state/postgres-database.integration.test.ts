@@ -19,13 +19,13 @@ import { Metadata } from './state.ts';
 const FIRST_VERSION = 26;
 
 let server: VanillaPostgres;
-let folder: string;
+let directory: string;
 let admin: Client;
 let schemas: string[];
 const urlOf = (socketDir: string): string => `postgres://postgres@/postgres?host=${encodeURIComponent(socketDir)}`;
 
 before(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'strata-state-'));
+  directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   server = new VanillaPostgres(17);
   await server.initdb();
   await server.start();
@@ -34,12 +34,12 @@ before(async () => {
 });
 after(async () => {
   await server[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true });
+  rmSync(directory, { recursive: true });
 });
 
 function open(schema: string, onLost?: (reason: string) => void, socketDir = server.socketDir) {
   const database = openPostgres(urlOf(socketDir), schema, onLost);
-  return { database, metadata: new Metadata(database, join(folder, schema)) };
+  return { database, metadata: new Metadata(database, join(directory, schema)) };
 }
 
 /** Returns the columns, constraints and indexes of a schema, as Postgres describes them. */
@@ -101,13 +101,13 @@ test('an old metadata schema is copied and then migrated to match a new one', as
   const { database, metadata } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
   // Copy once before the migration, so that the second copy reuses statements that were prepared for the old schema.
-  database.copyTo(join(folder, 'copy'), MIGRATIONS);
+  database.copyTo(join(directory, 'copy'), MIGRATIONS);
   database.migrate([...MIGRATIONS, more]);
   assert.equal(database.version, MIGRATIONS.length + 1);
   database.run('INSERT INTO notes (text) VALUES (?)', ['first']);
   assert.deepEqual(database.all('SELECT * FROM notes', []), [{ id: 1, text: 'first' }]);
-  database.copyTo(join(folder, 'copy'), [...MIGRATIONS, more]);
-  const copy = new DatabaseSync(join(folder, 'copy'));
+  database.copyTo(join(directory, 'copy'), [...MIGRATIONS, more]);
+  const copy = new DatabaseSync(join(directory, 'copy'));
   assert.deepEqual({ ...copy.prepare('SELECT * FROM settings').get() }, { name: 'kept', value: 'yes', size: null });
   assert.deepEqual({ ...copy.prepare('PRAGMA user_version').get() }, { user_version: MIGRATIONS.length + 1 });
   copy.close();
@@ -129,7 +129,7 @@ test('values round-trip through Postgres with the same types as in SQLite', () =
     ];
   };
   const { metadata } = open(schemas.pop()!);
-  const other = Metadata.open(join(folder, 'values'));
+  const other = Metadata.open(join(directory, 'values'));
   assert.deepEqual(
     ask(metadata),
     ask(other).map((row) => (typeof row === 'object' ? { ...row } : row)),
@@ -156,10 +156,10 @@ test('a second platform cannot open the metadata database, and the error names t
 test('a session lost at any moment is replaced, and each transaction commits exactly once', async () => {
   const moment = new Int32Array(new SharedArrayBuffer(4));
   const relay = new Worker(new URL('../../../test/cutting-relay.ts', import.meta.url), {
-    workerData: { folder, target: server.socketDir, moment } satisfies Relay,
+    workerData: { folder: directory, target: server.socketDir, moment } satisfies Relay,
   });
   await once(relay, 'message');
-  const { metadata } = open(schemas.pop()!, undefined, folder);
+  const { metadata } = open(schemas.pop()!, undefined, directory);
   metadata.run(rawSql("INSERT INTO settings (name, value) VALUES ('count', '0'), ('mark', '')"));
   const add = (): void => {
     const next = `UPDATE settings SET value = CAST(CAST(value AS INTEGER) + 1 AS TEXT) WHERE name = 'count'`;

@@ -18,7 +18,7 @@ import { BackupDirectory, type BackupFile, endBackup, openBackup } from './backu
 
 const FILE: BackupFile = { version: 1, platform: 'ours', strataVersion: '1', startedAtMs: 1 };
 
-class Folder {
+class Directory {
   readonly parent = mkdtempSync(join(tmpdir(), 'strata-backup-'));
   readonly path = join(this.parent, 'new', 'backup');
 
@@ -53,27 +53,27 @@ class Folder {
 }
 
 test('a newer backup completely replaces the older one', async () => {
-  using folder = new Folder();
-  await folder.make('a', 10);
-  assert.equal(statSync(folder.path).mode & 0o777, 0o700);
-  assert.deepEqual(folder.content(), [10, 'a', 'a', 'a']);
-  await folder.make('b', 20);
-  assert.deepEqual(folder.content(), [20, 'b', 'b', 'b']);
-  assert(!existsSync(join(folder.path, 'tls/a')) && !existsSync(join(folder.path, 'object-store/indexes/a')));
+  using directory = new Directory();
+  await directory.make('a', 10);
+  assert.equal(statSync(directory.path).mode & 0o777, 0o700);
+  assert.deepEqual(directory.content(), [10, 'a', 'a', 'a']);
+  await directory.make('b', 20);
+  assert.deepEqual(directory.content(), [20, 'b', 'b', 'b']);
+  assert(!existsSync(join(directory.path, 'tls/a')) && !existsSync(join(directory.path, 'object-store/indexes/a')));
 });
 
 test('starting from a hard-linked copy of a backup does not modify other copies', async () => {
-  using folder = new Folder();
-  await folder.make('a', 10);
-  const state = join(folder.path, 'state.db');
-  linkSync(state, join(folder.parent, 'state.db'));
-  openBackup(folder.path);
+  using directory = new Directory();
+  await directory.make('a', 10);
+  const state = join(directory.path, 'state.db');
+  linkSync(state, join(directory.parent, 'state.db'));
+  openBackup(directory.path);
   appendFileSync(state, 'b');
-  assert.equal(readFileSync(join(folder.parent, 'state.db'), 'utf8'), 'a');
+  assert.equal(readFileSync(join(directory.parent, 'state.db'), 'utf8'), 'a');
 });
 
 test('an interrupted backup leaves the older backup, or the newer one if it was committed', async () => {
-  using folder = new Folder();
+  using folder = new Directory();
   await folder.make('a', 10);
   const directory = await BackupDirectory.open(folder.path, FILE);
   folder.write(directory, 'b');
@@ -100,7 +100,7 @@ test('an interrupted backup leaves the older backup, or the newer one if it was 
 });
 
 test('an interrupted first backup is reported as unfinished, and can be resumed', async () => {
-  using folder = new Folder();
+  using folder = new Directory();
   const directory = await BackupDirectory.open(folder.path, FILE);
   folder.write(directory, 'a');
   directory.close();
@@ -110,24 +110,27 @@ test('an interrupted first backup is reported as unfinished, and can be resumed'
 });
 
 test("a directory with anything but this platform's backup is rejected and left unchanged", async () => {
-  using folder = new Folder();
+  using directory = new Directory();
   const refused = (message: RegExp, file = FILE): Promise<void> =>
-    assert.rejects(BackupDirectory.open(folder.path, file), { code: 'conflict', message });
-  await folder.make('a', 10);
+    assert.rejects(BackupDirectory.open(directory.path, file), { code: 'conflict', message });
+  await directory.make('a', 10);
   await refused(/of another platform/, { ...FILE, platform: 'theirs' });
-  const writer = await BackupDirectory.open(folder.path, FILE);
+  const writer = await BackupDirectory.open(directory.path, FILE);
   await refused(/in use/);
   writer.close();
-  mkdirSync(join(folder.path, 'pageserver'));
+  mkdirSync(join(directory.path, 'pageserver'));
   await refused(/data directory of a platform/);
-  endBackup(folder.path);
+  endBackup(directory.path);
   await refused(/data directory of a platform/);
-  rmSync(join(folder.path, 'pageserver'), { recursive: true });
+  rmSync(join(directory.path, 'pageserver'), { recursive: true });
   await refused(/files that are not a backup/);
-  assert.equal(readFileSync(join(folder.path, 'state.db'), 'utf8'), 'a');
-  assert.equal(openBackup(folder.path), undefined);
+  assert.equal(readFileSync(join(directory.path, 'state.db'), 'utf8'), 'a');
+  assert.equal(openBackup(directory.path), undefined);
 
-  rmSync(folder.path, { recursive: true });
-  writeFileSync(folder.path, '');
-  await assert.rejects(BackupDirectory.open(folder.path, FILE), { code: 'bad-request', message: /another directory/ });
+  rmSync(directory.path, { recursive: true });
+  writeFileSync(directory.path, '');
+  await assert.rejects(BackupDirectory.open(directory.path, FILE), {
+    code: 'bad-request',
+    message: /another directory/,
+  });
 });

@@ -30,8 +30,8 @@ async function backUp(
   context: TestContext,
   afterPoints: (branch: Branch, lsn: number) => unknown,
 ): Promise<Record<string, number>> {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-backup-run-'));
-  const store = await FileSystemStore.open(join(folder, 'store'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-backup-run-'));
+  const store = await FileSystemStore.open(join(directory, 'store'));
   let [sequence, lastLsn] = [0, 0];
   const upload = async (name: string, lsn: number): Promise<void> => {
     const own = { tenantId, timelineId: idOf(name), generation: 1, sequence: ++sequence, isDeleted: false };
@@ -63,10 +63,10 @@ async function backUp(
     },
   };
   const file = { version: 1, platform: 'ours', strataVersion: '1', startedAtMs: 1 } as const;
-  const target = await BackupDirectory.open(join(folder, 'backup'), file);
+  const target = await BackupDirectory.open(join(directory, 'backup'), file);
   context.after(() => {
     target.close();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
   await new BackupRun(source, target, new AbortController().signal).run();
   const written = await FileSystemStore.open(target.partial);

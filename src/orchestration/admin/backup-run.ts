@@ -271,13 +271,13 @@ export class BackupRun {
 
   async #writeFiles(): Promise<void> {
     const { partial } = this.#target;
-    const folders = new Set(Array.from(this.#taken.values(), ({ name }) => dirname(join(partial, name))));
-    for (const folder of folders) makeDirectories(folder, 0o700);
+    const directories = new Set(Array.from(this.#taken.values(), ({ name }) => dirname(join(partial, name))));
+    for (const directory of directories) makeDirectories(directory, 0o700);
     await forEachLimited(this.#taken.values(), TIMELINES_AT_A_TIME, ({ name, bytes }) =>
       replaceFile(join(partial, name), bytes),
     );
     makeDirectories(join(partial, 'tls'), 0o700);
     for (const [name, bytes] of await this.#source.readKeys()) await replaceFile(join(partial, name), bytes);
-    for (const folder of [INDEXES_PREFIX, '.']) await syncDirectory(join(partial, folder));
+    for (const directory of [INDEXES_PREFIX, '.']) await syncDirectory(join(partial, directory));
   }
 }

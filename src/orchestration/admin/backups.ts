@@ -136,8 +136,8 @@ export function realPathOf(path: string): string {
   return existsSync(path) ? realpathSync(path) : join(realPathOf(dirname(path)), path.slice(dirname(path).length));
 }
 
-export function contains(folder: string, path: string): boolean {
-  const way = relative(folder, path);
+export function contains(directory: string, path: string): boolean {
+  const way = relative(directory, path);
   return way === '' || (way !== '..' && !way.startsWith(`..${sep}`));
 }
 

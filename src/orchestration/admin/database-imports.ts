@@ -53,14 +53,14 @@ const NOTES_MAX = 100;
 
 export class DatabaseImports implements DatabaseImportAdmin {
   readonly #options: DatabaseImportsOptions;
-  readonly #folder: string;
+  readonly #directory: string;
   readonly #imports = new Map<string, Import>();
   readonly #watchers = new Set<() => void>();
 
   constructor(options: DatabaseImportsOptions) {
     this.#options = options;
-    this.#folder = join(options.dataDirectory, 'imports');
-    rmSync(this.#folder, { recursive: true, force: true }); // Remove leftovers from a crashed platform.
+    this.#directory = join(options.dataDirectory, 'imports');
+    rmSync(this.#directory, { recursive: true, force: true }); // Remove leftovers from a crashed platform.
   }
 
   list(): readonly DatabaseImportStatus[] {
@@ -85,11 +85,11 @@ export class DatabaseImports implements DatabaseImportAdmin {
     }
     const id = randomUUID();
     const state = connectionString === undefined ? 'receiving' : 'running';
-    const folder = join(this.#folder, id);
-    mkdirSync(folder, { recursive: true, mode: 0o700 });
+    const directory = join(this.#directory, id);
+    mkdirSync(directory, { recursive: true, mode: 0o700 });
     const into = target === undefined ? {} : { projectId: target.projectId, branchId: target.branchId };
     const status = { id, name, state, startedAtMs: Date.now(), ...into } as const;
-    const made: Import = { status, target, folder, isReceiving: false };
+    const made: Import = { status, target, folder: directory, isReceiving: false };
     this.#imports.set(id, made);
     for (const each of [...this.#imports.values()].slice(0, -REMEMBERED_MAX)) {
       if (!isUnderway(each.status)) this.#imports.delete(each.status.id);

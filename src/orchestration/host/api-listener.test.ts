@@ -13,9 +13,9 @@ import { assertOwnHost, listenForApi } from './api-listener.ts';
 import { openClientAuthority } from './client-authority.ts';
 
 test('the API port accepts HTTPS from anywhere, but plain HTTP only from loopback', async (context) => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-api-listener-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  const authority = await openClientAuthority(folder);
+  const directory = mkdtempSync(join(tmpdir(), 'strata-api-listener-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const authority = await openClientAuthority(directory);
   const ca = authority.cert;
   const api = fastify();
   api.post('/length', async (request) => ({ length: String(request.body).length }));
@@ -41,7 +41,7 @@ test('the API port accepts HTTPS from anywhere, but plain HTTP only from loopbac
   assert.deepEqual(await ask(httpsRequest, { host: 'localhost', ca }), answer);
 
   // Simulate a remote client with a Unix socket, which has no loopback address.
-  const socketPath = join(folder, 'socket');
+  const socketPath = join(directory, 'socket');
   const outside = createServer((socket) => api.server.emit('connection', socket));
   await new Promise<void>((resolve) => outside.listen(socketPath, resolve));
   context.after(() => outside.close());

@@ -22,10 +22,10 @@ import { openClientAuthority } from './client-authority.ts';
 import type { CertificateFiles } from './certificate-files.ts';
 import { type Certificates, openCertificates } from './certificates.ts';
 
-function temporaryFolder(context: TestContext): string {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-certificates-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  return folder;
+function temporaryDirectory(context: TestContext): string {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-certificates-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  return directory;
 }
 
 async function open(context: TestContext, dataDirectory: string, files?: CertificateFiles) {
@@ -37,10 +37,10 @@ async function open(context: TestContext, dataDirectory: string, files?: Certifi
 }
 
 test('the CA is created once, and its certificates verify for each requested name', async (context) => {
-  const folder = temporaryFolder(context);
-  const { certificates } = await open(context, folder);
-  const root = new X509Certificate(readFileSync(join(folder, 'tls/cert.pem')));
-  assert.equal(statSync(join(folder, 'tls/key.pem')).mode & 0o777, 0o600);
+  const directory = temporaryDirectory(context);
+  const { certificates } = await open(context, directory);
+  const root = new X509Certificate(readFileSync(join(directory, 'tls/cert.pem')));
+  assert.equal(statSync(join(directory, 'tls/key.pem')).mode & 0o777, 0o600);
   const names = ['127.16.0.7', 'ep-calm-sea-12345678.db.localhost', '*.db.localhost', '::1'];
   const issued = await certificates.for(names);
   const leaf = new X509Certificate(issued.cert);
@@ -51,29 +51,29 @@ test('the CA is created once, and its certificates verify for each requested nam
   assert.equal(leaf.checkHost('localhost'), undefined);
   assert.equal(await certificates.for(names), issued);
 
-  const { certificates: later } = await open(context, folder);
+  const { certificates: later } = await open(context, directory);
   assert(new X509Certificate((await later.for(['localhost'])).cert).verify(root.publicKey));
-  rmSync(join(folder, 'tls/key.pem'));
-  await assert.rejects(open(context, folder), { code: 'conflict', message: /cert\.pem.*key\.pem.*remove both/ });
+  rmSync(join(directory, 'tls/key.pem'));
+  await assert.rejects(open(context, directory), { code: 'conflict', message: /cert\.pem.*key\.pem.*remove both/ });
 });
 
 test('a self-signed certificate from an earlier release stays in use', async (context) => {
-  const folder = temporaryFolder(context);
+  const directory = temporaryDirectory(context);
   const name = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
   const keys = await webcrypto.subtle.generateKey(name, true, ['sign', 'verify']);
   const made = await X509CertificateGenerator.createSelfSigned({ name: 'CN=localhost', signingAlgorithm: name, keys });
   const key = PemConverter.encode(await webcrypto.subtle.exportKey('pkcs8', keys.privateKey), 'PRIVATE KEY');
-  mkdirSync(join(folder, 'tls'));
-  writeFileSync(join(folder, 'tls/cert.pem'), made.toString('pem'));
-  writeFileSync(join(folder, 'tls/key.pem'), key);
-  const { certificates } = await open(context, folder);
+  mkdirSync(join(directory, 'tls'));
+  writeFileSync(join(directory, 'tls/cert.pem'), made.toString('pem'));
+  writeFileSync(join(directory, 'tls/key.pem'), key);
+  const { certificates } = await open(context, directory);
   assert.deepEqual(await certificates.for(['127.16.0.7']), { cert: made.toString('pem'), key });
 });
 
 test('unusable certificate files are rejected with the reason', async (context) => {
-  const folder = temporaryFolder(context);
-  const files = { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
-  const authority = await openClientAuthority(join(folder, 'authority'));
+  const directory = temporaryDirectory(context);
+  const files = { certFile: join(directory, 'cert.pem'), keyFile: join(directory, 'key.pem') };
+  const authority = await openClientAuthority(join(directory, 'authority'));
   const [pair, other] = [await authority.issue(['one']), await authority.issue(['other'])];
   for (const [{ cert, key }, reason] of [
     [{ cert: pair.cert, key: other.key }, /key does not match the certificate/],
@@ -83,29 +83,29 @@ test('unusable certificate files are rejected with the reason', async (context) 
   ] as const) {
     writeFileSync(files.certFile, cert);
     writeFileSync(files.keyFile, key);
-    await assert.rejects(open(context, folder, files), { code: 'conflict', message: reason });
+    await assert.rejects(open(context, directory, files), { code: 'conflict', message: reason });
   }
 });
 
 test('a renewed certificate is loaded once it is complete, however its files are replaced', async (context) => {
-  const folder = temporaryFolder(context);
-  const authority = await openClientAuthority(join(folder, 'authority'));
+  const directory = temporaryDirectory(context);
+  const authority = await openClientAuthority(join(directory, 'authority'));
   const [first, second, third, fourth] = await Promise.all(['1', '2', '3', '4'].map((name) => authority.issue([name])));
   const archive = (number: number, { cert, key }: Certificate): void => {
-    writeFileSync(join(folder, `cert${number}.pem`), cert);
-    writeFileSync(join(folder, `key${number}.pem`), key);
+    writeFileSync(join(directory, `cert${number}.pem`), cert);
+    writeFileSync(join(directory, `key${number}.pem`), key);
   };
   // Use certbot's layout: symlinks to the newest files in an archive.
-  const files = { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
+  const files = { certFile: join(directory, 'cert.pem'), keyFile: join(directory, 'key.pem') };
   const link = (number: number): void => {
     for (const name of ['cert', 'key']) {
-      symlinkSync(`${name}${number}.pem`, join(folder, 'new'));
-      renameSync(join(folder, 'new'), join(folder, `${name}.pem`));
+      symlinkSync(`${name}${number}.pem`, join(directory, 'new'));
+      renameSync(join(directory, 'new'), join(directory, `${name}.pem`));
     }
   };
   archive(1, first!);
   link(1);
-  const { certificates, said } = await open(context, folder, files);
+  const { certificates, said } = await open(context, directory, files);
   let changes = 0;
   certificates.watch(() => changes++);
   assert.deepEqual(await certificates.for(['any']), first);
@@ -115,7 +115,7 @@ test('a renewed certificate is loaded once it is complete, however its files are
   await shown(certificates, second!);
   assert.equal(changes, 1);
 
-  copyFileSync(join(folder, 'cert1.pem'), join(folder, 'cert2.pem'));
+  copyFileSync(join(directory, 'cert1.pem'), join(directory, 'cert2.pem'));
   while (said.length === 0) await sleep(50);
   assert.match(said[0]!, /cert\.pem with key .*key\.pem .*key does not match the certificate.*stays in use/);
   assert.deepEqual(await certificates.for(['any']), second);

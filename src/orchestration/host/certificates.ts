@@ -33,15 +33,15 @@ const REPLACE = 'restore them from a backup, or remove both, restart the platfor
 /** Opens the certificate source. Throws `conflict` if the certificate files are not usable for TLS. */
 export async function openCertificates(options: CertificatesOptions): Promise<Certificates> {
   if (options.files !== undefined) return certificateOfFiles(options.files, 'check --tls-cert and --tls-key', options);
-  const folder = join(options.dataDirectory, 'tls');
+  const directory = join(options.dataDirectory, 'tls');
   const { authorityFiles, isRoot, openClientAuthority } = await import('./client-authority.ts');
-  const own = authorityFiles(folder);
+  const own = authorityFiles(directory);
   // A data directory that predates the CA has a self-signed certificate. Keep using it, because clients may have pinned
   // it.
   if (existsSync(own.certFile) && !isRoot(readCertificate(own, REPLACE).cert)) {
     return certificateOfFiles(own, REPLACE, options);
   }
-  const authority = await openClientAuthority(folder, REPLACE);
+  const authority = await openClientAuthority(directory, REPLACE);
   const listeners: (() => void)[] = [];
   const timer = setInterval(() => listeners.forEach((listener) => listener()), RENEWAL_CHECK_MS);
   timer.unref();

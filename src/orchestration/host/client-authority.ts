@@ -19,19 +19,22 @@ const ROOT_NAME = 'Strata';
  * Opens the CA, creating it if necessary. Throws `conflict`, with the hint `next`, if the files are not a matching
  * pair.
  */
-export async function openClientAuthority(folder: string, next = 'remove both files'): Promise<CertificateAuthority> {
-  const { certFile, keyFile } = authorityFiles(folder);
+export async function openClientAuthority(
+  directory: string,
+  next = 'remove both files',
+): Promise<CertificateAuthority> {
+  const { certFile, keyFile } = authorityFiles(directory);
   if (!existsSync(certFile)) {
     const { cert, key } = await makeRoot(ROOT_NAME);
-    makeDirectories(folder, 0o700);
+    makeDirectories(directory, 0o700);
     writeFileDurably(keyFile, key, 0o600);
     writeFileDurably(certFile, cert, 0o644);
   }
   return CertificateAuthority.of(readCertificate({ certFile, keyFile }, next));
 }
 
-export function authorityFiles(folder: string): CertificateFiles {
-  return { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
+export function authorityFiles(directory: string): CertificateFiles {
+  return { certFile: join(directory, 'cert.pem'), keyFile: join(directory, 'key.pem') };
 }
 
 /** Returns true if `cert` is the root certificate of a Strata CA. */

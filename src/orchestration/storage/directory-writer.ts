@@ -44,7 +44,7 @@ export function writeSmallFiles(job: DirectoryJob, basebackup: Basebackup, files
   const { staging, user, dataChecksums } = job;
   if (user !== undefined) chownSync(staging, user.uid, user.gid);
   files.write(join(staging, GIT_IGNORE_FILE_NAME), Buffer.from(`${EVERYTHING}\n`));
-  for (const folder of DATA_SUBDIRECTORIES) files.folder(join(staging, folder));
+  for (const directory of DATA_SUBDIRECTORIES) files.folder(join(staging, directory));
   for (const { db } of basebackup.databases) if (db !== 0) files.folder(join(staging, 'base', String(db)));
   for (const { path, bytes } of basebackup.files) files.write(join(staging, path), bytes);
   const forged = forgeShutdownCheckpoint({

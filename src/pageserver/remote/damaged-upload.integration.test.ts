@@ -65,9 +65,9 @@ for (const [when, isSeenThen] of [
   });
 
 /** Corrupts all delta layers, which can be rebuilt from WAL. */
-function damageDeltas(folder: string): void {
+function damageDeltas(directory: string): void {
   let count = 0;
-  for (const entry of readdirSync(folder, { recursive: true, withFileTypes: true })) {
+  for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
     if (!/__[0-9A-F]{16}-[0-9A-F]{16}$/.test(entry.name)) continue;
     const path = join(entry.parentPath, entry.name);
     const bytes = readFileSync(path);

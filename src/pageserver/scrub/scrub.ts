@@ -129,13 +129,13 @@ class Scrub {
   async remote(store: ObjectStore): Promise<void> {
     const { isWanted, generation } = this.#options;
     const timelines = new Map<string, string>();
-    const folder = this.#options.tenantId === undefined ? '' : `${this.#options.tenantId}/`;
+    const directory = this.#options.tenantId === undefined ? '' : `${this.#options.tenantId}/`;
     let highest = 0;
     for (const [prefix, parse] of [
       [INDEXES_PREFIX, parseIndexName],
       [LAYERS_PREFIX, parseLayerName],
     ] as const) {
-      for await (const { name } of listAll(store, prefix + folder)) {
+      for await (const { name } of listAll(store, prefix + directory)) {
         const parsed = parse(name);
         if (parsed === undefined) continue;
         highest = Math.max(highest, parsed.generation);

@@ -230,14 +230,14 @@ export class Timelines {
    */
   static async open(dataDir: string, options: TimelinesOptions): Promise<Timelines> {
     const timelines = new Timelines(dataDir, options);
-    let folders = findTimelineDirectories(timelines.#directory);
-    const wanted = new Set([...folders.broken.keys(), ...missingAncestors(folders)]);
+    let directories = findTimelineDirectories(timelines.#directory);
+    const wanted = new Set([...directories.broken.keys(), ...missingAncestors(directories)]);
     if (options.takeDamaged !== undefined && wanted.size > 0) {
       await options.takeDamaged([...wanted]);
-      folders = findTimelineDirectories(timelines.#directory);
+      directories = findTimelineDirectories(timelines.#directory);
     }
-    for (const directory of folders.deleted) await removeTimelineDirectory(directory);
-    timelines.load(folders, options.brokenInStore);
+    for (const directory of directories.deleted) await removeTimelineDirectory(directory);
+    timelines.load(directories, options.brokenInStore);
     return timelines;
   }
 

@@ -200,15 +200,15 @@ export class Tenants implements TenantService {
     const localIds = this.#onDisk.get(tenantId) ?? [];
     const ids = [...new Set([...localIds, ...newest.map(({ timelineId }) => timelineId)])];
     this.#onDisk.set(tenantId, ids);
-    const { folders, broken } = await this.#adopt(newest, ids);
-    await this.#loadTemplates(missingAncestors(folders));
+    const { folders: directories, broken } = await this.#adopt(newest, ids);
+    await this.#loadTemplates(missingAncestors(directories));
     if (this.#isClosed) throw new StrataError('unavailable', 'the pageserver is stopping');
     timelines.retention.set(tenantId, retentionMs);
     timelines.garbage.pause(tenantId);
     const mayDelete = Promise.withResolvers<unknown>();
     const remote = remotes.open(request, mayDelete.promise);
     for (const { timelineId, holder, lsn } of handover?.leases ?? []) timelines.leases.take(timelineId, holder, lsn);
-    const loaded = timelines.load(folders, broken);
+    const loaded = timelines.load(directories, broken);
     for (const timeline of loaded) {
       repairs.forget(timeline);
       receiver.timelineAdded(timeline.timelineId);
@@ -237,8 +237,8 @@ export class Tenants implements TenantService {
       await this.#locks.run(id, async () => {
         const newest = newestIndex(await indexesInStore(store, TEMPLATE_TENANT_ID, id));
         if (timelines.find(id) !== undefined) return;
-        const { folders, broken } = await this.#adopt(newest === undefined ? [] : [newest], [id]);
-        timelines.load(folders, broken);
+        const { folders: directories, broken } = await this.#adopt(newest === undefined ? [] : [newest], [id]);
+        timelines.load(directories, broken);
       });
     }
   }

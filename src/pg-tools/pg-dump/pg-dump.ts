@@ -114,23 +114,23 @@ async function startInstalled(
   { database, environment }: LentSession,
   serve: (socket: Duplex) => void,
 ): Promise<StartedDump> {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-dump-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-dump-'));
   const server = createServer(serve);
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
-    server.listen(join(folder, '.s.PGSQL.5432'), resolve);
+    server.listen(join(directory, '.s.PGSQL.5432'), resolve);
   });
   const child = spawn(path, [...options, '--no-password'], {
     ...SPAWN_OPTIONS,
     stdio: ['ignore', 'pipe', 'pipe'],
     env: {
       ...withoutPgVariables(environment),
-      ...{ PGHOST: folder, PGPORT: '5432', PGUSER: 'strata', PGDATABASE: database },
+      ...{ PGHOST: directory, PGPORT: '5432', PGUSER: 'strata', PGDATABASE: database },
     },
   });
   const clean = (): void => {
     server.close();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   };
   return { child, clean };
 }

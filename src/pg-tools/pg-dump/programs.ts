@@ -66,20 +66,20 @@ export async function installedPgDumps(
   path: string | undefined,
 ): Promise<readonly PgDumpProgram[]> {
   if (named !== undefined) {
-    const isFolder = statSync(named, { throwIfNoEntry: false })?.isDirectory() === true;
-    const program = await inspect(isFolder ? join(named, 'pg_dump') : named);
+    const isDirectory = statSync(named, { throwIfNoEntry: false })?.isDirectory() === true;
+    const program = await inspect(isDirectory ? join(named, 'pg_dump') : named);
     if (program !== undefined) return [program];
     throw new CliError(`invalid --pg-dump ${named}: expected the path of pg_dump or of its directory`, 2);
   }
-  const folders = VERSION_DIRECTORIES.flatMap(({ parent, name }) =>
+  const directories = VERSION_DIRECTORIES.flatMap(({ parent, name }) =>
     existsSync(parent)
       ? readdirSync(parent)
           .filter((each) => name.test(each))
           .flatMap((each) => [join(parent, each, 'bin'), join(parent, each)])
       : [],
   );
-  const candidates = [...(path ?? '').split(':').filter((folder) => folder !== ''), ...folders]
-    .map((folder) => join(folder, 'pg_dump'))
+  const candidates = [...(path ?? '').split(':').filter((directory) => directory !== ''), ...directories]
+    .map((directory) => join(directory, 'pg_dump'))
     .filter((file) => existsSync(file));
   return (await Promise.all([...new Set(candidates)].map(inspect))).filter((each) => each !== undefined);
 }

@@ -218,7 +218,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
     },
     __syscall_faccessat: () => 0,
     __syscall_readlinkat: () => -INVALID,
-    __syscall_openat: (_folder: number, path: number, flags: number) => {
+    __syscall_openat: (_directory: number, path: number, flags: number) => {
       if ((flags & O_CREAT) !== 0) return rejectNewFile();
       return textAt(path) === '/dev/urandom' ? RANDOM : -NO_ENTRY;
     },

@@ -76,8 +76,8 @@ export function filesData(open: OpenFile): ArchiveData {
   };
 }
 
-export function directoryFiles(folder: string): OpenFile {
-  return (name) => (existsSync(join(folder, name)) ? createReadStream(join(folder, name)) : undefined);
+export function directoryFiles(directory: string): OpenFile {
+  return (name) => (existsSync(join(directory, name)) ? createReadStream(join(directory, name)) : undefined);
 }
 
 /** Indexes the members of a tar file by base name, ignoring the directory that they were packed from. */

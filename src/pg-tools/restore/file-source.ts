@@ -157,9 +157,9 @@ async function openFiles(open: OpenFile): Promise<DumpScript> {
  * process exits.
  */
 async function unpacked(chunks: AsyncIterable<Buffer>): Promise<string> {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-dump-'));
-  process.once('exit', () => rmSync(folder, { recursive: true, force: true }));
-  const path = join(folder, 'dump.tar');
+  const directory = mkdtempSync(join(tmpdir(), 'strata-dump-'));
+  process.once('exit', () => rmSync(directory, { recursive: true, force: true }));
+  const path = join(directory, 'dump.tar');
   await pipeline(chunks, createWriteStream(path, { mode: 0o600 }));
   return path;
 }

@@ -30,8 +30,8 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
   if (given['host'] !== undefined && given['hostaddr'] === undefined) delete all['hostaddr'];
   all['port'] ??= '5432';
   const { port } = all;
-  const folder = SOCKET_DIRECTORIES.find((each) => existsSync(join(each, `.s.PGSQL.${port}`)));
-  all['host'] ??= all['hostaddr'] ?? folder ?? 'localhost';
+  const directory = SOCKET_DIRECTORIES.find((each) => existsSync(join(each, `.s.PGSQL.${port}`)));
+  all['host'] ??= all['hostaddr'] ?? directory ?? 'localhost';
   all['user'] ??= userInfo().username;
   return all;
 }

@@ -108,13 +108,13 @@ function connecting(
 }
 
 function openServiceFile(parameters: ConnectionParameters): number {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-service-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-service-'));
   try {
-    const file = openSync(join(folder, 'file'), 'wx+', 0o600);
+    const file = openSync(join(directory, 'file'), 'wx+', 0o600);
     writeSync(file, serviceLines(parameters).join('\n'));
     return file;
   } finally {
-    rmSync(folder, { recursive: true });
+    rmSync(directory, { recursive: true });
   }
 }
 

@@ -70,7 +70,7 @@ export class ChildRoles {
   }
 
   async #start(role: ProcessRole, config: () => object, { id, onFailure }: ChildOptions): Promise<ChildService> {
-    const { issuer, logsDir, processors, isPlatformStopping, log } = this.#options;
+    const { issuer, logsDir, processors: cpus, isPlatformStopping, log } = this.#options;
     const command = id === undefined ? [role] : [role, String(id)];
     const name = command.join('-');
     let credentials = await issuer.credentials(role);
@@ -80,7 +80,7 @@ export class ChildRoles {
       config: () => ({ ...config(), credentials }),
       logFile: join(logsDir, `${name}.log`),
       log,
-      onStarted: (child) => processors?.place(child, role === 'safekeeper'),
+      onStarted: (child) => cpus?.place(child, role === 'safekeeper'),
       nodeFlags: NODE_FLAGS[role],
       isPlatformStopping,
     };

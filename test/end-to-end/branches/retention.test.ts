@@ -71,8 +71,8 @@ describe('history retention', () => {
   /** Returns the total size of all layers on disk. Timelines may be deleted concurrently. */
   function bytesOnDisk(): number {
     const root = join(platform!.dataDir, 'pageserver', 'timelines');
-    const folders = readdirSync(root).map((folder) => join(root, folder));
-    const files = folders.flatMap((folder) => listIfExists(folder).map((name) => join(folder, name)));
+    const directories = readdirSync(root).map((directory) => join(root, directory));
+    const files = directories.flatMap((directory) => listIfExists(directory).map((name) => join(directory, name)));
     const sizeOf = (file: string): number => statSync(file, { throwIfNoEntry: false })?.size ?? 0;
     return files.filter((file) => /__[0-9A-F]{16}/.test(file)).reduce((sum, file) => sum + sizeOf(file), 0);
   }

@@ -24,17 +24,17 @@ const FILL = `CREATE TABLE filling AS
 const NOTES = `SELECT string_agg(note, ',' ORDER BY note) FROM notes`;
 
 void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
-  let folder: string;
+  let directory: string;
   let cluster: TestCluster;
   let main: string;
   let original: { readonly apiKey: string; readonly password: string; readonly otherKey: string };
   const history = new History();
   let promised: ReturnType<History['snapshot']>;
   const backUp = async () =>
-    JSON.parse((await cluster.cli(['backup', join(folder, 'cluster'), '-o', 'json'])).stdout) as Backup;
+    JSON.parse((await cluster.cli(['backup', join(directory, 'cluster'), '-o', 'json'])).stdout) as Backup;
 
   before(async () => {
-    folder = mkdtempSync(join(tmpdir(), 'strata-test-backup-'));
+    directory = mkdtempSync(join(tmpdir(), 'strata-test-backup-'));
     const platform = await TestPlatform.start();
     try {
       await platform.psql(`CREATE TABLE notes AS SELECT 'a' AS note`);
@@ -43,7 +43,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
       await platform.psql(`INSERT INTO notes VALUES ('b')`);
       const { key } = (await platform.api('POST', '/api_keys', { key_name: 'other' })).body as { key: string };
       original = { apiKey: platform.apiKey, password: new URL(platform.connectionString).password, otherKey: key };
-      await platform.cli(['backup', join(folder, 'machine')]);
+      await platform.cli(['backup', join(directory, 'machine')]);
     } finally {
       await platform.destroy();
     }
@@ -53,7 +53,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
   });
   after(async () => {
     await cluster?.destroy();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
 
   async function setUp(empty: TestCluster): Promise<void> {
@@ -63,10 +63,10 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
       await command.exited;
       assert.match(command.output, expected);
     };
-    const [backup, damaged] = [join(folder, 'machine'), join(folder, 'damaged')];
+    const [backup, damaged] = [join(directory, 'machine'), join(directory, 'damaged')];
     cpSync(backup, damaged, { recursive: true });
     truncateSync(filesOf(join(damaged, 'object-store/layers'))[0]!.path, 10);
-    await run(['load', folder], /holds no backup/);
+    await run(['load', directory], /holds no backup/);
     await run(['load', damaged], /is damaged \(layers\S+ is corrupt/);
     // Loading into a missing bucket fails only after the metadata database has been filled.
     await run(['load', backup], /check the name of the bucket/, empty.objectStoreUrl('missing'));
@@ -76,9 +76,9 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
   }
 
   test('a cluster is loaded from a single-machine backup, even after failed attempts', async () => {
-    const files = filesOf(join(folder, 'machine'));
+    const files = filesOf(join(directory, 'machine'));
     cluster = await TestCluster.start({ pageservers: 2, setUp });
-    assert.deepEqual(filesOf(join(folder, 'machine')), files);
+    assert.deepEqual(filesOf(join(directory, 'machine')), files);
     main = await cluster.connectionString();
     assert.deepEqual([cluster.apiKey, new URL(main).password], [original.apiKey, original.password]);
     await cluster.api('GET', '/projects', undefined, original.otherKey);
@@ -112,7 +112,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
       promised = history.snapshot();
       const second = await backUp();
       assert(second.done_bytes < second.size_bytes!, JSON.stringify(second));
-      assert(filesOf(join(folder, 'cluster')).some(({ path }) => statSync(path).size > OBJECT_PART_BYTES));
+      assert(filesOf(join(directory, 'cluster')).some(({ path }) => statSync(path).size > OBJECT_PART_BYTES));
     };
     await Promise.all([keepMoving(), backUpTwice().finally(() => done.abort())]).finally(() => writers.stop());
   });
@@ -127,7 +127,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
         const isGone = String(query.name).startsWith('layers/') && missCount-- > 0;
         return read(route, { query: { ...query, name: `${query.name}${isGone ? '-gone' : ''}` } });
       }) as unknown as typeof read;
-      const job = await pullBackup(api, join(folder, 'retried'));
+      const job = await pullBackup(api, join(directory, 'retried'));
       await waitUntil(async () => (await job.status()).backup.state !== 'running', 'the backup has ended', 240_000);
       return (await job.status()).backup;
     };
@@ -136,7 +136,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
   });
 
   test('a single machine starts from a cluster backup with its data, passwords and keys', async () => {
-    const platform = await TestPlatform.start({ dataDir: join(folder, 'cluster') });
+    const platform = await TestPlatform.start({ dataDir: join(directory, 'cluster') });
     const uriOf = async (project: string): Promise<string> =>
       (await platform.cli(['connection-string', '--project', project])).stdout.trim();
     try {
@@ -160,7 +160,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.api('POST', '/backup_source/metadata'), /cannot back up sharded branches/);
     const url = await cluster.connectionString('ledger');
     const writers = new LedgerWriters(() => cluster.connect(url));
-    const dataDir = join(folder, 'sharded');
+    const dataDir = join(directory, 'sharded');
     const backUpWritten = async (): Promise<Counts> => {
       const counts = await writers.progress();
       await cluster.cli(['backup', dataDir]);

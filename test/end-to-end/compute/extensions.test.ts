@@ -168,16 +168,16 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
 });
 
 test('a preload library that breaks startup can be removed, and allowed output plugins work', async (context) => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-library-'));
-  cpSync(join(findPackage(17)!, 'native'), folder, { recursive: true, verbatimSymlinks: true });
-  writeFileSync(join(folder, 'lib/postgresql/unfit.so'), 'no library');
-  const modules = join(folder, 'lib/postgresql');
+  const directory = mkdtempSync(join(tmpdir(), 'strata-library-'));
+  cpSync(join(findPackage(17)!, 'native'), directory, { recursive: true, verbatimSymlinks: true });
+  writeFileSync(join(directory, 'lib/postgresql/unfit.so'), 'no library');
+  const modules = join(directory, 'lib/postgresql');
   for (const plugin of ['allowed', 'other']) cpSync(join(modules, 'pgoutput.so'), join(modules, `${plugin}.so`));
-  const args = ['--pg-version', '17', '--pg-bin-dir', join(folder, 'bin'), '--allow-extensions', 'unfit,allowed'];
+  const args = ['--pg-version', '17', '--pg-bin-dir', join(directory, 'bin'), '--allow-extensions', 'unfit,allowed'];
   const platform = await TestPlatform.start({ args });
   context.after(async () => {
     await platform.destroy();
-    rmSync(folder, { recursive: true });
+    rmSync(directory, { recursive: true });
   });
   const [{ name }] = await platform.cliJson<[{ name: string }]>(['projects', 'list']);
   await assert.rejects(platform.cli(['projects', 'update', name, '--preload', 'unfit']), /unfit/);

@@ -109,18 +109,18 @@ test(
   'a missing C.UTF-8 locale is reported with what to install',
   { skip: !canHideLocales && 'only root can hide the locales' },
   async () => {
-    const folder = mkdtempSync(join(tmpdir(), 'strata-no-locales-'));
-    const start = [join(import.meta.dirname, '../../../bin/strata'), 'start', '--data-dir', join(folder, 'data')];
+    const directory = mkdtempSync(join(tmpdir(), 'strata-no-locales-'));
+    const start = [join(import.meta.dirname, '../../../bin/strata'), 'start', '--data-dir', join(directory, 'data')];
     const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
     const hide = `mkdir "$0/none" && mount --bind "$0/none" ${LOCALES} && exec "$@"`;
     try {
-      const { status, stderr } = spawnSync('unshare', ['-m', 'sh', '-c', hide, folder, ...start, ...ports], {
+      const { status, stderr } = spawnSync('unshare', ['-m', 'sh', '-c', hide, directory, ...start, ...ports], {
         encoding: 'utf8',
       });
       assert.equal(status, 1);
       assert.match(stderr, /this machine has no locale C.UTF-8, .*: install it \(Debian: libc-bin/);
     } finally {
-      rmSync(folder, { recursive: true, force: true, maxRetries: 20 });
+      rmSync(directory, { recursive: true, force: true, maxRetries: 20 });
     }
   },
 );

@@ -226,7 +226,7 @@ test('outgoing connections can reach other branches, but no internal service', a
   await platform.cli(['branches', 'create', '--name', 'far']);
   const { stdout: uri } = await platform.cli(['connection-string', 'far']);
   const { hostname, port, username, password } = new URL(uri.trim());
-  const folder = mkdtempSync(join(tmpdir(), 'strata-owner-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-owner-'));
   await withClient(async (client) => {
     await client.query('CREATE EXTENSION IF NOT EXISTS dblink');
     const ask = (parameters: string) =>
@@ -259,12 +259,12 @@ test('outgoing connections can reach other branches, but no internal service', a
     assert.match(refused.message + refused.detail, /Permission denied/);
     assert.match(refused.where ?? '', /parallel worker/);
     if (major >= 18) {
-      const file = join(folder, 'keys');
+      const file = join(directory, 'keys');
       await ask(`host=${hostname} port=${port} sslmode=require sslkeylogfile=${file}`).catch(() => {});
       assert(!existsSync(file));
     }
   });
-  rmSync(folder, { recursive: true });
+  rmSync(directory, { recursive: true });
 });
 
 test('missing owner privileges are restored, regardless of database-level settings', async () => {

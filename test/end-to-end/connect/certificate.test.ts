@@ -94,10 +94,10 @@ describe('the platform’s own CA', () => {
 });
 
 test("all servers present the operator's certificate, and reload it when it is renewed", async (context) => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-certificate-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  const authority = await openClientAuthority(join(folder, 'authority'));
-  const files = [join(folder, 'cert.pem'), join(folder, 'key.pem')] as const;
+  const directory = mkdtempSync(join(tmpdir(), 'strata-certificate-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const authority = await openClientAuthority(join(directory, 'authority'));
+  const files = [join(directory, 'cert.pem'), join(directory, 'key.pem')] as const;
   const write = ({ cert, key }: Certificate): void => {
     writeFileSync(files[0], cert);
     writeFileSync(files[1], key);
@@ -108,7 +108,7 @@ test("all servers present the operator's certificate, and reload it when it is r
 
   const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
   const refusal = async (...args: string[]): Promise<string> => {
-    const start = run(executable, ['start', '--data-dir', join(folder, 'data'), ...ports, ...args]);
+    const start = run(executable, ['start', '--data-dir', join(directory, 'data'), ...ports, ...args]);
     return start.then(
       () => assert.fail('it started'),
       (error: { stderr: string }) => error.stderr,

@@ -146,8 +146,8 @@ suite('a wake', () => {
   test('a wake rebuilds a missing shim, and keeps unlogged tables of an old-format cache', async () => {
     await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 7');
     await suspend();
-    for (const folder of [platform.dataDir, platform.runDir]) {
-      for (const name of readdirSync(folder)) if (name.startsWith('strata-shim-')) rmSync(join(folder, name));
+    for (const directory of [platform.dataDir, platform.runDir]) {
+      for (const name of readdirSync(directory)) if (name.startsWith('strata-shim-')) rmSync(join(directory, name));
     }
     const mark = JSON.parse(readFileSync(join(cacheDir, 'cache.json'), 'utf8')) as { instance: string };
     const { instance } = mark;
@@ -188,10 +188,10 @@ suite('a wake', () => {
 });
 
 /** Returns the pids of the Postgres servers whose data directory is under `folder`, including orphaned ones. */
-function postgresBelow(folder: string): string[] {
+function postgresBelow(directory: string): string[] {
   return readdirSync('/proc').filter((pid) => {
     try {
-      return /^\d+$/.test(pid) && readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`-D\0${folder}/`);
+      return /^\d+$/.test(pid) && readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`-D\0${directory}/`);
     } catch {
       return false;
     }

@@ -53,11 +53,11 @@ const CONTENT = `
   GRANT SELECT ON LARGE OBJECT 90003 TO reader`;
 
 describe('dumps and their source servers', () => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-dumps-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-dumps-'));
   const server = new VanillaPostgres(17);
   let port: number;
 
-  const file = (name: string) => join(folder, name);
+  const file = (name: string) => join(directory, name);
   const open = (database: string) => async (): Promise<Client> => server.connect(database, 'postgres', undefined, port);
   /** Dumps a database to the file `name`, with the bundled pg_dump or the one at `path`. */
   const dump = async (name: string, options: readonly string[], path?: string, database = 'shop'): Promise<void> => {
@@ -83,7 +83,7 @@ describe('dumps and their source servers', () => {
   });
   after(async () => {
     await server[Symbol.asyncDispose]();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
 
   test('a dump in any format is restored completely', async () => {
@@ -136,7 +136,7 @@ describe('dumps and their source servers', () => {
       await run(PG_DUMP_15, ['-Ft', '-f', file('dump.tar'), ...connection]);
       await run(PG_DUMP_15, ['-Fc', '-f', file('old.dump'), ...connection]);
       execFileSync('gzip', ['--keep', file('dump.tar')]);
-      execFileSync('tar', ['-C', folder, '-czf', file('packed.tgz'), 'folder']);
+      execFileSync('tar', ['-C', directory, '-czf', file('packed.tgz'), 'folder']);
       for (const name of [
         'folder',
         'plain-folder',

@@ -98,19 +98,19 @@ async function checkExport(
 
 describe('strata export', () => {
   let platform: TestPlatform;
-  let folder: string;
+  let directory: string;
 
   before(async () => {
     platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
-    folder = directoryForExports();
+    directory = directoryForExports();
   });
   after(async () => {
     await platform.destroy();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
 
   const exportTo = (name: string, project: Project, args: readonly string[] = []): Promise<Exported> =>
-    platform.cliJson<Exported>(['export', '--project', project.id, '--pgdata', join(folder, name), ...args]);
+    platform.cliJson<Exported>(['export', '--project', project.id, '--pgdata', join(directory, name), ...args]);
 
   for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 18)) continue;
@@ -198,28 +198,28 @@ describe('strata export', () => {
   test('an export rejects an unusable target or point, and leaves nothing behind', async () => {
     const project = (await platform.cliJson<{ id: string; name: string }[]>(['projects', 'list']))[0]!;
     const attempt = (...args: string[]) => platform.cli(['export', '--project', project.id, ...args]);
-    mkdirSync(join(folder, 'full'));
-    writeFileSync(join(folder, 'full', 'mine'), 'x');
-    await assert.rejects(attempt('--pgdata', join(folder, 'full')), /is not empty: choose a directory/);
-    await assert.rejects(attempt('--pgdata', join(folder, 'full', 'mine')), /is not a directory/);
+    mkdirSync(join(directory, 'full'));
+    writeFileSync(join(directory, 'full', 'mine'), 'x');
+    await assert.rejects(attempt('--pgdata', join(directory, 'full')), /is not empty: choose a directory/);
+    await assert.rejects(attempt('--pgdata', join(directory, 'full', 'mine')), /is not a directory/);
     await assert.rejects(attempt('--pgdata', '/proc/strata'), /could not create/);
     await assert.rejects(attempt('--pgdata', ''), /--pgdata must not be an empty string/);
-    const target = join(folder, 'never');
+    const target = join(directory, 'never');
     await assert.rejects(attempt('--pgdata', target, '--lsn', 'FFFF/0'), /is in the future of branch/);
     await assert.rejects(attempt('--pgdata', target, '--lsn', 'x'), /is not an LSN/);
     await assert.rejects(attempt('--pgdata', target, '--lsn', '0/1', '--at', '0/1'), /cannot be used together/);
     await assert.rejects(attempt('--pgdata', target, '--superuser', 'pg_x'), /cannot be the name of a superuser/);
     assert.equal(existsSync(target), false);
-    mkdirSync(join(folder, 'left', 'unfinished-export'), { recursive: true });
-    await assert.rejects(attempt('--pgdata', join(folder, 'left')), /contains an interrupted export/);
-    assert.deepEqual(readdirSync(join(folder, 'full')), ['mine']);
+    mkdirSync(join(directory, 'left', 'unfinished-export'), { recursive: true });
+    await assert.rejects(attempt('--pgdata', join(directory, 'left')), /contains an interrupted export/);
+    assert.deepEqual(readdirSync(join(directory, 'full')), ['mine']);
   });
 
   test('an export that is interrupted leaves no directory that a Postgres would start from', async () => {
     const project = (await platform.cliJson<{ id: string; name: string }[]>(['projects', 'list'])).find(
       ({ name }) => name === 'of-17',
     )!;
-    const target = join(folder, 'interrupted');
+    const target = join(directory, 'interrupted');
     const command = `bin/strata export --data-dir "${platform.dataDir}" --project ${project.id} --pgdata "${target}"`;
     const interrupt = (signal: string): void => {
       const script = `${command} & pid=$!; while [ ! -e "${target}/unfinished-export/base" ]; do sleep 0.01; done; kill -${signal} $pid; wait $pid`;

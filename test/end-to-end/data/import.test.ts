@@ -108,15 +108,15 @@ function inDatabase(uri: string, database: string, user?: string, password?: str
 
 describe('strata import --pgdata', () => {
   let platform: TestPlatform;
-  let folder: string;
+  let directory: string;
 
   before(async () => {
     platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
-    folder = directoryForExports();
+    directory = directoryForExports();
   });
   after(async () => {
     await platform.destroy();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
 
   const projects = () => platform.cliJson<{ id: string; name: string }[]>(['projects', 'list']);
@@ -251,7 +251,7 @@ describe('strata import --pgdata', () => {
         'SELECT count(*) FROM items',
       ]);
       assert.equal(child.stdout.trim(), expected.get('shop')!['public.items']!.split(' ')[0]);
-      const target = join(folder, `again-${version}`);
+      const target = join(directory, `again-${version}`);
       await platform.cli(['export', '--project', imported.project_id, '--pgdata', target]);
       await using again = new VanillaPostgres(version, target);
       await again.start();
@@ -380,10 +380,10 @@ describe('strata import --pgdata', () => {
     await server.start({ max_prepared_transactions: '10' });
     await (await server.connect()).query("ROLLBACK PREPARED 'held'");
     await server.stop();
-    await assert.rejects(platform.cli(['import', '--pgdata', folder]), /is not a Postgres data directory/);
+    await assert.rejects(platform.cli(['import', '--pgdata', directory]), /is not a Postgres data directory/);
     await assert.rejects(platform.cli(['import']), /no source specified/);
     const path = join(server.dataDir, rows[0]!.path);
-    copyFileSync(path, join(folder, 'whole'));
+    copyFileSync(path, join(directory, 'whole'));
     const file = openSync(path, 'r+');
     writeSync(file, Buffer.from('damage'), 0, 6, 5 * 8192 + 4000);
     await assert.rejects(attempt(), (error: Error) => {
@@ -396,7 +396,7 @@ describe('strata import --pgdata', () => {
     await waitUntil(async () => (await projects()).length === before.length, 'the project is gone');
     const timelines = join(platform.dataDir, 'pageserver', 'timelines');
     const count = readdirSync(timelines).length;
-    copyFileSync(join(folder, 'whole'), path);
+    copyFileSync(join(directory, 'whole'), path);
     const { project_id: id } = await platform.cliJson<Imported>(['import', '--pgdata', server.dataDir]);
     assert.equal(readdirSync(timelines).length, count + 1, 'the failed one had left nothing');
     await platform.cli(['projects', 'delete', id]);
@@ -412,9 +412,9 @@ describe('strata import --pgdata', () => {
     await server.stop();
     const before = await projects();
     const timelines = join(platform.dataDir, 'pageserver', 'timelines');
-    const folders = () => readdirSync(timelines).filter((name) => !existsSync(join(timelines, name, 'index')));
+    const directories = () => readdirSync(timelines).filter((name) => !existsSync(join(timelines, name, 'index')));
     const isReading = () =>
-      folders().some((name) =>
+      directories().some((name) =>
         readdirSync(join(timelines, name)).some((file) => statSync(join(timelines, name, file)).size > 1e6),
       );
 
@@ -430,7 +430,7 @@ describe('strata import --pgdata', () => {
     assert.equal(await exited, 1);
     assert.match(said, /interrupted; the new project was removed/);
     await waitUntil(async () => (await projects()).length === before.length, 'the project is gone');
-    assert.deepEqual(folders(), []);
+    assert.deepEqual(directories(), []);
 
     let attempt = platform.cli(['import', '--pgdata', server.dataDir]);
     attempt.catch(() => {});
@@ -438,7 +438,7 @@ describe('strata import --pgdata', () => {
     platform.killService('pageserver');
     await assert.rejects(attempt, /the new project was removed/);
     await waitUntil(async () => (await projects()).length === before.length, 'the project is gone');
-    await waitUntil(() => folders().length === 0, 'its folder is gone');
+    await waitUntil(() => directories().length === 0, 'its folder is gone');
 
     attempt = platform.cli(['import', '--pgdata', server.dataDir]);
     attempt.catch(() => {});
@@ -447,7 +447,7 @@ describe('strata import --pgdata', () => {
     await assert.rejects(attempt);
     await platform.start();
     await waitUntil(async () => (await projects()).length === before.length, 'the project is gone');
-    assert.deepEqual(folders(), []);
+    assert.deepEqual(directories(), []);
 
     const imported = await platform.cliJson<Imported>(['import', '--pgdata', server.dataDir]);
     const client = await platform.connect(imported.connection_uri);

@@ -18,12 +18,12 @@ import { VanillaPostgres } from '../../harness/vanilla.ts';
 const PASSWORD = 'secret with a space ';
 
 describe('a server that only libpq can read', { skip: noDebianPostgres }, () => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-sources-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-sources-'));
   const server = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
   let port: number;
 
-  const file = (name: string): string => join(folder, name);
-  const openssl = (...args: string[]): void => void execFileSync('openssl', args, { cwd: folder, stdio: 'pipe' });
+  const file = (name: string): string => join(directory, name);
+  const openssl = (...args: string[]): void => void execFileSync('openssl', args, { cwd: directory, stdio: 'pipe' });
   /** Dumps the source, and returns the number of table rows in the dump. */
   const read = async (from: string, environment: NodeJS.ProcessEnv = process.env): Promise<number> => {
     const source = await openServerSource(from, { environment, pgDump: undefined });
@@ -66,7 +66,7 @@ describe('a server that only libpq can read', { skip: noDebianPostgres }, () => 
   });
   after(async () => {
     await server[Symbol.asyncDispose]();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   });
 
   test('requirepeer checks the system user of a server on a Unix socket', async () => {

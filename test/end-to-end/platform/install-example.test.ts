@@ -6,12 +6,12 @@ import { describe, test } from 'node:test';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { newMachine, run } from './new-machine.ts';
 
-const { folder, clone, env, pack } = await newMachine();
+const { folder: directory, clone, env, pack } = await newMachine();
 const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
   test('the testing example type-checks, runs, and prints the rows of failed tests', async (t) => {
-    const cwd = join(folder, 'project');
+    const cwd = join(directory, 'project');
     const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
     const npm = (...args: string[]) => run('npm', args, { cwd, env: { ...env, NO_COLOR: '1' } });
     cpSync(join(clone, 'examples/testing'), cwd, { recursive: true });

@@ -11,12 +11,12 @@ import { newMachine, run } from './new-machine.ts';
  */
 const NPM_12 = 'npm@12';
 
-const { folder, env, use, pack } = await newMachine();
+const { folder: directory, env, use, pack } = await newMachine();
 const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
   test('npm 12 installs the package into an empty project, and npx runs strata', async () => {
-    const project = join(folder, 'project');
+    const project = join(directory, 'project');
     mkdirSync(project);
     await run('npx', ['--yes', NPM_12, 'install', tarball], { cwd: project, env });
     assert.deepEqual(readdirSync(join(project, 'node_modules', 'strata')).sort(), [
@@ -33,14 +33,14 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
   });
 
   test('the package adds only the strata binary, so project scripts keep their own Node', async () => {
-    const options = { cwd: join(folder, 'project'), env };
+    const options = { cwd: join(directory, 'project'), env };
     assert.deepEqual(readdirSync(join(options.cwd, 'node_modules/.bin')), ['strata']);
     const inScript = await run('npm', ['exec', '--call', 'node -p process.execPath'], options);
     assert.equal(inScript.stdout, (await run('node', ['-p', 'process.execPath'], options)).stdout);
   });
 
   test('a package that was built on another architecture downloads its Node once', async () => {
-    const root = join(folder, 'project/node_modules/strata');
+    const root = join(directory, 'project/node_modules/strata');
     rmSync(join(root, `dist/runtime/node-linux-${process.arch}`), { recursive: true });
     const version = () =>
       run(join(root, 'bin/strata'), ['--version'], { env: { ...env, PATH: `${env['PATH']}:/usr/bin:/bin` } });

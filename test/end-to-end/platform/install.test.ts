@@ -6,7 +6,7 @@ import { describe, test } from 'node:test';
 import { unlessAll } from '../../extent.ts';
 import { newMachine, run } from './new-machine.ts';
 
-const { folder, clone, env, use } = await newMachine();
+const { folder: directory, clone, env, use } = await newMachine();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
   test('npm ci prints no warnings in a clone, and the platform then starts', async () => {
@@ -20,7 +20,7 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
     await git('init', '--quiet');
     await git('add', '--all');
     await git('-c', 'user.name=nobody', '-c', 'user.email=nobody@localhost', 'commit', '--quiet', '--message', 'All');
-    const project = join(folder, 'project-from-git');
+    const project = join(directory, 'project-from-git');
     mkdirSync(project);
     await run('npm', ['install', `git+file://${clone}`], { cwd: project, env });
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);

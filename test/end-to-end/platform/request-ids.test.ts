@@ -17,9 +17,9 @@ suite('request ids', () => {
 
   /** Returns the messages with this request ID, by log file. */
   function told(requestId: string): Record<string, string[]> {
-    const folder = join(platform.dataDir, 'logs');
-    const found = readdirSync(folder).map((name) => {
-      const lines = readFileSync(join(folder, name), 'utf8').split('\n');
+    const directory = join(platform.dataDir, 'logs');
+    const found = readdirSync(directory).map((name) => {
+      const lines = readFileSync(join(directory, name), 'utf8').split('\n');
       const ours = lines.filter((line) => line.includes(`"requestId":"${requestId}"`));
       return [name, ours.map((line) => (JSON.parse(line) as { msg: string }).msg)] as const;
     });

@@ -131,7 +131,7 @@ const ARGUMENTS: readonly (readonly string[])[] = [
 const SCRIPT_FLAGS: readonly (readonly string[])[] = [[], ['-q', '-v', 'ON_ERROR_STOP=1']];
 
 const postgres = new VanillaPostgres(17);
-const folder = mkdtempSync(join(tmpdir(), 'strata-shell-'));
+const directory = mkdtempSync(join(tmpdir(), 'strata-shell-'));
 const psql = new RecordedPsql(postgres.installation.fullVersion);
 let environment: NodeJS.ProcessEnv = {};
 
@@ -144,7 +144,7 @@ before(async () => {
 after(async () => {
   psql.save();
   await postgres[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true });
+  rmSync(directory, { recursive: true });
 });
 
 async function runOurs(args: readonly string[], input: string): Promise<Printed> {
@@ -160,7 +160,7 @@ async function same(name: readonly string[], args: readonly string[], input = ''
   const stable = ({ code, out, errors }: Printed): Printed => ({
     code,
     out: out.replace(/PID \d+/g, 'PID'),
-    errors: errors.replaceAll(folder, 'FOLDER').replaceAll(postgres.socketDir, 'SOCKETS'),
+    errors: errors.replaceAll(directory, 'FOLDER').replaceAll(postgres.socketDir, 'SOCKETS'),
   });
   const expected = await psql.printed(name.join(' '), { args, input, environment }, stable);
   assert.deepEqual(stable(await runOurs(args, input)), expected, JSON.stringify([...args, input]));
@@ -172,7 +172,7 @@ test('the shell prints the same results as psql with every flag', async () => {
 });
 
 test('the shell has the same exit codes and errors as psql', async () => {
-  const file = join(folder, 'fails.sql');
+  const file = join(directory, 'fails.sql');
   writeFileSync(file, 'SELECT 1;\nSELEC');
   for (const args of ARGUMENTS)
     await same(
@@ -183,7 +183,7 @@ test('the shell has the same exit codes and errors as psql', async () => {
 
 test('the shell runs scripts like psql, from a file and from standard input', async () => {
   for (const script of SCRIPTS) {
-    const file = join(folder, 'script.sql');
+    const file = join(directory, 'script.sql');
     writeFileSync(file, script);
     for (const flags of SCRIPT_FLAGS) await same(['file', ...flags, script], [...flags, '-f', file]);
     await same(['input', script], ['-At'], script);
@@ -208,7 +208,7 @@ test('the interactive shell reads and cancels statements, and recovers from a di
     await waitUntil(() => screen.includes(text), `${JSON.stringify(text)} is in ${JSON.stringify(screen)}`);
     screen = screen.slice(screen.indexOf(text) + text.length);
   };
-  const state = { ...environment, XDG_STATE_HOME: join(folder, 'state') };
+  const state = { ...environment, XDG_STATE_HOME: join(directory, 'state') };
   const ended = runShell([], state, { input, output, errors: output });
   await seen('postgres=# ');
   input.write('SELECT 1 AS one,\n');
@@ -249,7 +249,7 @@ test('the interactive shell reads and cancels statements, and recovers from a di
   await seen('postgres=# ');
   input.write('\\q\n');
   assert.equal(await ended, 0);
-  const history = join(folder, 'state', 'strata', 'psql_history');
+  const history = join(directory, 'state', 'strata', 'psql_history');
   assert.match(readFileSync(history, 'utf8'), /^SELECT 1 AS one,\n[^]*\nCOMMIT;\n\\q\n$/);
   assert.equal(statSync(history).mode & 0o777, 0o600);
 });

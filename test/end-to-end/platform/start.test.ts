@@ -47,17 +47,17 @@ async function refusal(args: readonly string[], env: NodeJS.ProcessEnv = process
 }
 
 describe('a running platform', () => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-test-'));
+  const directory = mkdtempSync(join(tmpdir(), 'strata-test-'));
   let platform: TestPlatform;
 
   before(async () => {
-    writeFileSync(join(folder, 'systemd-notify'), `#!/bin/sh\necho "$@" >> ${folder}/told\n`, { mode: 0o755 });
-    const env = { PATH: `${folder}:${process.env['PATH']}`, NOTIFY_SOCKET: join(folder, 'socket') };
+    writeFileSync(join(directory, 'systemd-notify'), `#!/bin/sh\necho "$@" >> ${directory}/told\n`, { mode: 0o755 });
+    const env = { PATH: `${directory}:${process.env['PATH']}`, NOTIFY_SOCKET: join(directory, 'socket') };
     platform = await TestPlatform.start({ env: { ...env, ...PG_VARIABLES } });
   });
   after(async () => {
     await platform.destroy();
-    rmSync(folder, { recursive: true });
+    rmSync(directory, { recursive: true });
   });
 
   test('strata start prints the connection string, the API URL and "ready", one per line', () => {
@@ -84,7 +84,8 @@ describe('a running platform', () => {
   });
 
   test('the platform notifies systemd when it is ready', async () => {
-    const told = (): string => (existsSync(join(folder, 'told')) ? readFileSync(join(folder, 'told'), 'utf8') : '');
+    const told = (): string =>
+      existsSync(join(directory, 'told')) ? readFileSync(join(directory, 'told'), 'utf8') : '';
     await waitUntil(() => told() === '--ready\n', 'systemd is told');
   });
 

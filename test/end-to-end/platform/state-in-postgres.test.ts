@@ -15,10 +15,10 @@ const PASSWORD = 'nobody-reads-this';
 let server: VanillaPostgres;
 let platform: TestPlatform;
 let url: string;
-let folder: string;
+let directory: string;
 
 before(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'strata-test-state-'));
+  directory = mkdtempSync(join(tmpdir(), 'strata-test-state-'));
   server = new VanillaPostgres(17);
   await server.initdb();
   await server.start();
@@ -30,7 +30,7 @@ before(async () => {
 after(async () => {
   await platform.destroy();
   await server[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true });
+  rmSync(directory, { recursive: true });
 });
 
 async function addBranch(name: string): Promise<void> {
@@ -76,7 +76,7 @@ test('with metadata in Postgres, adding a second safekeeper is rejected', async 
 });
 
 test('a second platform on the same metadata database fails, naming the holder', async () => {
-  const dataDir = join(folder, 'other');
+  const dataDir = join(directory, 'other');
   await assert.rejects(TestPlatform.start({ dataDir, env: { STRATA_STATE: url } }), /\(process \d+\) since/);
 });
 
@@ -88,7 +88,7 @@ test('a metadata URL with a password is rejected as an argument, without printin
 });
 
 test('a backup stores the metadata as a file, and starts as an independent platform', async () => {
-  const dataDir = join(folder, 'backup');
+  const dataDir = join(directory, 'backup');
   await platform.cli(['backup', dataDir]);
   const copy = await TestPlatform.start({ dataDir });
   assert.deepEqual(await branchesOf(copy), await branchesOf());

@@ -16,15 +16,15 @@ const root = resolve(import.meta.dirname, '../../..');
 const PROGRAMS = ['dirname', 'readlink', 'uname'];
 
 test('the examples of the README, the quickstart and the merge guide run verbatim', async (context) => {
-  const folder = mkdtempSync(join(tmpdir(), 'strata-tour-'));
-  context.after(() => rmSync(folder, { recursive: true }));
-  const path = join(folder, 'path');
+  const directory = mkdtempSync(join(tmpdir(), 'strata-tour-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const path = join(directory, 'path');
   mkdirSync(path);
   for (const name of PROGRAMS) {
     symlinkSync(spawnSync('sh', ['-c', `command -v ${name}`], { encoding: 'utf8' }).stdout.trim(), join(path, name));
   }
-  symlinkSync(join(root, 'bin'), join(folder, 'bin'));
-  const state = { XDG_STATE_HOME: join(folder, 'state') };
+  symlinkSync(join(root, 'bin'), join(directory, 'bin'));
+  const state = { XDG_STATE_HOME: join(directory, 'state') };
   const platform = await TestPlatform.start({ env: state });
   context.after(() => platform.destroy());
 
@@ -33,7 +33,7 @@ test('the examples of the README, the quickstart and the merge guide run verbati
    * XDG_STATE_HOME.
    */
   const run = (script: string): { status: number | null; stdout: string; stderr: string } =>
-    spawnSync('/bin/sh', ['-e', '-c', script], { cwd: folder, env: { ...state, PATH: path }, encoding: 'utf8' });
+    spawnSync('/bin/sh', ['-e', '-c', script], { cwd: directory, env: { ...state, PATH: path }, encoding: 'utf8' });
   const ok = (script: string): string => {
     const { status, stdout, stderr } = run(script);
     assert.equal(status, 0, `${script}\n${stdout}${stderr}`);

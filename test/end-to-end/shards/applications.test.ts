@@ -12,7 +12,7 @@ import { promisify } from 'node:util';
 import { DEBIAN_PYTHON, DEBIAN_RUBY, noActiveRecord, noDjango, noPsql } from '../../clients/programs.ts';
 import { TestPlatform, withoutVerification } from '../../harness/platform.ts';
 
-type DrizzleShop = Record<'seed' | 'use', (url: string, folder: string) => Promise<void>>;
+type DrizzleShop = Record<'seed' | 'use', (url: string, directory: string) => Promise<void>>;
 
 const run = promisify(execFile);
 const DRIZZLE_TABLES = '--sharded tenants=id --reference plans --unsharded drizzle.__drizzle_migrations';
@@ -20,7 +20,7 @@ const DJANGO_TABLES = `--sharded shop_tenant=id --reference shop_plan --unsharde
   --unsharded auth_user,auth_group,auth_permission,auth_user_groups,auth_user_user_permissions,auth_group_permissions`;
 const RAILS_TABLES = '--sharded blogs=id --reference themes --unsharded schema_migrations,ar_internal_metadata';
 
-const folder = mkdtempSync(join(tmpdir(), 'strata-test-applications-'));
+const directory = mkdtempSync(join(tmpdir(), 'strata-test-applications-'));
 let platform: TestPlatform;
 let url: string;
 let railsSchema: string;
@@ -43,7 +43,7 @@ before(async () => {
   drizzle = (await import(join(import.meta.dirname, 'drizzle-shop.js'))) as DrizzleShop;
   platform = await TestPlatform.start();
   url = platform.connectionString;
-  await drizzle.seed(withoutVerification(url), folder);
+  await drizzle.seed(withoutVerification(url), directory);
   if (!noDjango) await django('migrate auth', 'migrate shop 0001', 'seed');
   if (!noActiveRecord) railsSchema = await rails('seed');
   const tables = `${DRIZZLE_TABLES} ${noDjango ? '' : DJANGO_TABLES} ${noActiveRecord ? '' : RAILS_TABLES}`;
@@ -53,11 +53,11 @@ before(async () => {
 });
 after(async () => {
   await platform.destroy();
-  rmSync(folder, { recursive: true, force: true });
+  rmSync(directory, { recursive: true, force: true });
 });
 
 test('Drizzle migrates, and runs transactions, joins and relational queries', async () => {
-  await drizzle.use(withoutVerification(url), folder);
+  await drizzle.use(withoutVerification(url), directory);
 });
 
 test('Django migrates, and runs transactions, joins and cursors', { skip: noDjango }, async () => {

@@ -14,7 +14,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from './ledger.ts';
 
-const folder = mkdtempSync(join(tmpdir(), 'strata-test-shard-backup-'));
+const directory = mkdtempSync(join(tmpdir(), 'strata-test-shard-backup-'));
 let platform: TestPlatform;
 let writers: LedgerWriters;
 
@@ -22,9 +22,9 @@ const urlOf = async (of: TestPlatform, ...args: string[]) =>
   (await of.cli(['connection-string', ...args])).stdout.trim();
 
 async function checkBackup(promised: Counts, meanwhile?: () => Promise<unknown>): Promise<void> {
-  await Promise.all([platform.cli(['backup', join(folder, 'backup')]), meanwhile?.()]);
+  await Promise.all([platform.cli(['backup', join(directory, 'backup')]), meanwhile?.()]);
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
-  cpSync(join(folder, 'backup'), dataDir, { recursive: true });
+  cpSync(join(directory, 'backup'), dataDir, { recursive: true });
   const copy = await TestPlatform.start({ dataDir });
   try {
     const url = await urlOf(copy);
@@ -48,13 +48,13 @@ after(async () => {
     await writers?.stop();
   } finally {
     await platform.destroy();
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   }
 });
 
 test('a dump has each cross-shard commit entirely or not at all, and restores into Postgres', async () => {
   const promised = await writers.progress();
-  const file = join(folder, 'dump.sql');
+  const file = join(directory, 'dump.sql');
   await platform.cli(['dump', '--file', file, '--', '--no-owner', '--no-acl']);
   assert.doesNotMatch(readFileSync(file, 'utf8'), /strata/);
   assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 1);
@@ -73,7 +73,7 @@ test('a dump has each cross-shard commit entirely or not at all, and restores in
 });
 
 test('after a dump is imported and split again, sequences repeat no ID', async (context) => {
-  await platform.cli(['import', '--from', join(folder, 'dump.sql'), '--name', 'again']);
+  await platform.cli(['import', '--from', join(directory, 'dump.sql'), '--name', 'again']);
   context.after(() => platform.cli(['projects', 'delete', '--now', '--yes', 'again']));
   const project = ['--project', 'again'];
   await platform.cli([...LEDGER_INIT, ...project]);
@@ -82,7 +82,7 @@ test('after a dump is imported and split again, sequences repeat no ID', async (
 });
 
 test('export, import and dump --inserts reject a sharded database with a hint', async () => {
-  await assert.rejects(platform.cli(['export', '--pgdata', join(folder, 'pgdata')]), /sharded: use "strata dump"/);
+  await assert.rejects(platform.cli(['export', '--pgdata', join(directory, 'pgdata')]), /sharded: use "strata dump"/);
   await assert.rejects(platform.cli(['import', '--from', await urlOf(platform)]), /sharded: .*"strata dump"/);
   await assert.rejects(platform.cli(['dump', '--', '--inserts']), /sharded database with --inserts/);
 });

@@ -76,11 +76,11 @@ describe('a platform with a failing pageserver disk', () => {
     process.kill(before, 'SIGSTOP');
     const timelines = join(platform.dataDir, 'pageserver', 'timelines');
     let damagedCount = 0;
-    for (const folder of readdirSync(timelines)) {
-      for (const name of readdirSync(join(timelines, folder))) {
+    for (const directory of readdirSync(timelines)) {
+      for (const name of readdirSync(join(timelines, directory))) {
         // Corrupt only delta layers, because the layers of an import cannot be rebuilt from WAL.
         if (!/__[0-9A-F]{16}-[0-9A-F]{16}/.test(name)) continue;
-        const path = join(timelines, folder, name);
+        const path = join(timelines, directory, name);
         const bytes = readFileSync(path);
         for (let at = 50; at < bytes.length; at += 500) bytes[at]! ^= 0x55;
         writeFileSync(path, bytes);

@@ -228,7 +228,7 @@ describe('safekeepers that have lost their disks', () => {
   }
 
   /** Returns the timeline's directory on safekeeper 1's disk. */
-  function folderOf(timelineId: string): string {
+  function directoryOf(timelineId: string): string {
     const disk = join(platform.dataDir, 'safekeeper-1');
     const tenantId = readdirSync(disk).find((name) => existsSync(join(disk, name, timelineId)));
     return join(disk, tenantId!, timelineId);
@@ -239,7 +239,7 @@ describe('safekeepers that have lost their disks', () => {
    * hit.
    */
   async function damage(timelineId: string, lsn: number): Promise<void> {
-    const path = segmentPath(folderOf(timelineId), lsn + 4_000);
+    const path = segmentPath(directoryOf(timelineId), lsn + 4_000);
     const file = await open(path, 'r+');
     await file.write(Buffer.alloc(64, 0xff), 0, 64, segmentOffset(lsn + 4_000));
     await file.close();
@@ -289,7 +289,7 @@ describe('safekeepers that have lost their disks', () => {
     const endLsn = parseLsn(
       (await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows[0]!.lsn,
     );
-    const mark = new FlushMark(folderOf(timelineId), () => {});
+    const mark = new FlushMark(directoryOf(timelineId), () => {});
     await waitUntil(
       async () => ((await mark.read())?.flushLsn ?? 0) >= endLsn,
       'safekeeper 1 says how much is durable',

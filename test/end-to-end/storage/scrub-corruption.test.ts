@@ -12,7 +12,7 @@ import { decodeTimelineIndex, encodeTimelineIndex } from '../../../src/pageserve
 import { waitUntil } from '../../harness/platform.ts';
 import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
-const { platform, pageserver, timelineId, folder, scrub } = await startScrubbedPlatform();
+const { platform, pageserver, timelineId, folder: directory, scrub } = await startScrubbedPlatform();
 await platform.cli(['branches', 'create', '--name', 'side']);
 
 /** Replaces a file by renaming a new one over it, because the file may be a hard link to an object in the store. */
@@ -24,9 +24,9 @@ function replace(path: string, bytes: Buffer): void {
 /** Waits until no compaction is running, and returns the path of the largest delta layer. */
 async function settledLayer(): Promise<string> {
   for (let before = ''; ;) {
-    const names = readdirSync(folder).filter((name) => /__[0-9A-F]{16}-/.test(name));
-    const size = (name: string): number => readFileSync(join(folder, name)).length;
-    if (names.join() === before) return join(folder, names.sort((a, b) => size(b) - size(a))[0]!);
+    const names = readdirSync(directory).filter((name) => /__[0-9A-F]{16}-/.test(name));
+    const size = (name: string): number => readFileSync(join(directory, name)).length;
+    if (names.join() === before) return join(directory, names.sort((a, b) => size(b) - size(a))[0]!);
     before = names.join();
     await new Promise((done) => setTimeout(done, 2_000));
   }
@@ -122,14 +122,14 @@ test('scrub finds a wrong page in a layer with valid checksums by replaying WAL'
   await platform.cli(['branches', 'at']);
   await pageserver.flush(timelineId);
   await settledLayer();
-  const indexPath = join(folder, 'index');
+  const indexPath = join(directory, 'index');
   const index = decodeTimelineIndex(readFileSync(indexPath), indexPath);
   const scratch = mkdtempSync(join(tmpdir(), 'strata-scrub-e2e-'));
   const cache = new LayerCache({ blockBytesMax: 1 << 24, openFilesMax: 8 });
   let altered = 0;
   for (const layer of index.layers) {
     if (layer.kind === 'image') continue;
-    const path = join(folder, layerFileName(layer));
+    const path = join(directory, layerFileName(layer));
     const file = new LayerFile(path, layer, cache);
     const entries: { key: Key; lsn: number; value: Buffer }[] = [];
     file.forEachValue((key, lsn, value) => entries.push({ key, lsn, value }));

@@ -52,7 +52,7 @@ export async function startScrubbedPlatform() {
   });
   const branches = await platform.cliJson<{ name: string; timeline_id: string }[]>(['branches', 'list']);
   const timelineId = branches.find(({ name }) => name === 'main')!.timeline_id;
-  const folder = join(platform.dataDir, 'pageserver', 'timelines', timelineId);
+  const directory = join(platform.dataDir, 'pageserver', 'timelines', timelineId);
   await platform.psql(`
       CREATE TABLE items (id int PRIMARY KEY, note text);
       INSERT INTO items SELECT i, 'note ' || i FROM generate_series(1, 20000) AS i;
@@ -65,7 +65,7 @@ export async function startScrubbedPlatform() {
   await platform.psql('TRUNCATE gone');
   await platform.psql('INSERT INTO gone SELECT generate_series(1, 100)');
   await stored();
-  return { platform, pageserver, timelineId, folder, stored, scrub };
+  return { platform, pageserver, timelineId, folder: directory, stored, scrub };
 
   /** Flushes all WAL into layers, and waits until they are in the object store. */
   async function stored(): Promise<void> {
