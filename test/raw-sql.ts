@@ -1,5 +1,5 @@
 /** For tests that inspect or corrupt the metadata database with plain SQL. Product code builds typed queries. */
-import type { Query } from '../src/control/state/query.ts';
+import type { Query } from '../src/control/metadata/query.ts';
 
 /**
  * Builds a raw query without importing Kysely. Below test/, that package name resolves to the newer copy that the

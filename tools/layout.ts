@@ -42,13 +42,13 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * stands for the files directly in the directory, except those that are listed by name.
  */
 export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
-  agent: ['main.ts', 'door', 'shards', '.', 'merging', 'resources'],
+  agent: ['main.ts', 'gateway', 'shards', '.', 'merging', 'resources'],
   api: [
     'agent.ts',
     'control.ts',
     'changed-tables.ts',
     'cluster',
-    'door',
+    'gateway',
     'client',
     'v2',
     '.',
@@ -83,7 +83,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
       'admin-routes',
       'routes',
       '.',
-      'doors',
+      'gateways',
       'shards',
       'merge',
       'diff',
@@ -92,7 +92,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
       'projects',
       'branches',
     ],
-    ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
+    ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'metadata'],
   ],
   library: ['.', 'broker'],
   merge: ['.', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],

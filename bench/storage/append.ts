@@ -25,7 +25,7 @@ import { electProposer, type Proposer } from '../../src/proposer/proposer.ts';
 import { blankState } from '../../src/consensus/acceptor.ts';
 import { segmentStart } from '../../src/postgres/lsn.ts';
 import { CONTROL_FILE_NAME, encodeControlFile } from '../../src/safekeeper/control-file.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../src/safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../src/safekeeper/synthetic-wal.test-data.ts';
 import { median, type Row } from '../harness/measure.ts';
 
 const MEMORY_DIRECTORY = '/dev/shm';

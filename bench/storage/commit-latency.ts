@@ -7,7 +7,7 @@ import { closeSync, constants, mkdtempSync, openSync, rmSync, writeSync } from '
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Proposer } from '../../src/proposer/proposer.ts';
-import { makeWal, MID_SEGMENT_LSN } from '../../src/safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from '../../src/safekeeper/synthetic-wal.test-data.ts';
 import { withSafekeepers } from './append.ts';
 import { median, percentile, type Row } from '../harness/measure.ts';
 

@@ -6,7 +6,7 @@ import type { DatabaseObjects } from '../api/v2/diffs.ts';
 import { StrataError } from '../base/errors.ts';
 import { WorkerLost } from '../base/process/worker-pool.ts';
 import { NO_PASSWORD, OWNER_GROUP } from '../compute/admin/admin.ts';
-import { userPrivileges } from '../merge/core/users-rights.ts';
+import { userPrivileges } from '../merge/core/user-privileges.ts';
 import { isCommitted } from '../postgres/joint-commit.ts';
 import type { LocalComputes } from './computes.ts';
 import { endLostMerge, type MergeProgress } from './merging/lost-merge.ts';

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { GroupUsage } from '../compute/cgroups/control-group-place.ts';
-import type { ControlGroups } from '../compute/cgroups/control-groups.ts';
+import type { GroupUsage } from '../compute/cgroups/cgroup-hierarchy.ts';
+import type { ControlGroups } from '../compute/cgroups/cgroups.ts';
 import { LocalComputeSizes } from './compute-sizes.ts';
 import type { AnyCompute } from './computes.ts';
 

@@ -4,9 +4,9 @@
 import { appendFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { ComputeLoad, ComputeSizes } from '../api/settings/compute-sizes.ts';
-import type { ControlGroups } from '../compute/cgroups/control-groups.ts';
+import type { ControlGroups } from '../compute/cgroups/cgroups.ts';
 import type { AnyCompute } from './computes.ts';
-import { inTime } from './in-time.ts';
+import { inTime } from './optional-timeout.ts';
 
 export class LocalComputeSizes implements ComputeSizes {
   readonly #computes: ReadonlyMap<string, AnyCompute>;

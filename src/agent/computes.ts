@@ -26,7 +26,7 @@ import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-opti
 import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import { type Installations, makeDirectoryFor } from '../compute/process/installation.ts';
-import { Questions } from '../compute/admin/questions.ts';
+import { Questions } from '../compute/admin/platform-requests.ts';
 import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
 import type { TimelineCredentials } from '../compute/timeline-credentials.ts';

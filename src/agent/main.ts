@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import { ControlGroups } from '../compute/cgroups/control-groups.ts';
+import { ControlGroups } from '../compute/cgroups/cgroups.ts';
 import { OwnWal } from '../compute/wal/own-wal.ts';
 import { LocalComputeAdmin } from './compute-admin.ts';
 import { LocalComputeFiles } from './compute-files.ts';

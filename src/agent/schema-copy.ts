@@ -11,7 +11,7 @@ import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg'
 import { StrataError } from '../base/errors.ts';
 import { differentStatements, execute, propertiesOf } from '../pg-tools/database-properties.ts';
 import { settingStatement } from '../postgres/sql-text.ts';
-import { createDatabaseSql } from '../pg-tools/database-text.ts';
+import { createDatabaseSql } from '../pg-tools/database-locale.ts';
 import { runRaw } from '../pg-tools/raw-query.ts';
 import type { DumpEntry } from '../pg-tools/restore-item.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
@@ -20,7 +20,7 @@ import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { readExtensionOwners, restoreOwners } from '../compute/admin/extension-owners.ts';
 import { copyDatabasePrivileges, copyMemberships, copyParameterPrivileges } from '../compute/admin/grant-copy.ts';
 import type { Compute } from '../compute/compute.ts';
-import { actAs, KEEP_ALONE, type UserPrivileges } from '../merge/core/users-rights.ts';
+import { actAs, KEEP_ALONE, type UserPrivileges } from '../merge/core/user-privileges.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 

@@ -11,7 +11,7 @@
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
-import type { RebuildCorruption } from './files/rebuilt-logs.ts';
+import type { RebuildCorruption } from './files/rebuilt-wal.ts';
 import type { CommitPoint } from './row-comparison.ts';
 import type {
   ChangesPage,

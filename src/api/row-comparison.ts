@@ -197,7 +197,7 @@ export interface CherryPickedCells {
   /**
    * The cherry-picked rows. Each has its key, and either its cells for `columns` or null if the row was deleted. A cell
    * is 0 if the cherry-pick did not change it. Numbers are stored as values, and other non-null cells as hashes
-   * (merge/rows/picked-before.ts). The whole list is null if the table has no key or too many rows were picked.
+   * (merge/rows/earlier-cherry-picks.ts). The whole list is null if the table has no key or too many rows were picked.
    */
   readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
@@ -275,7 +275,7 @@ export const MERGE_WAIT_MS_MIN = 50;
 export interface MergeEnd {
   /** If true, the merge is rolled back instead of committed. */
   readonly isPreview: boolean;
-  /** The longest time that a client may wait for the merge's locks (merge/giving-way.ts). */
+  /** The longest time that a client may wait for the merge's locks (merge/lock-yielding.ts). */
   readonly maxWaitMs?: number | undefined;
   /**
    * Called just before the commit. It gets the ID of the transaction that decides the whole merge, the outcomes, and

@@ -5,7 +5,7 @@ import { StrataError } from '../base/errors.ts';
 import { ignoreOutputErrors } from '../base/log-writer.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
-import { freeMemoryWhenIdle } from '../base/process/resting.ts';
+import { freeMemoryWhenIdle } from '../base/process/idle-memory.ts';
 import { notifyReady } from '../base/process/systemd.ts';
 import { reportProgress } from '../base/request-progress.ts';
 import { serveHealth } from './health.ts';

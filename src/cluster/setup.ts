@@ -9,7 +9,7 @@ import { Cleanup } from '../base/process/cleanup.ts';
 import { makeRoot } from '../base/trust/certificate-authority.ts';
 import { ApiKeys } from '../control/core/api-keys.ts';
 import { newApiKey, PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
-import { Settings } from '../control/state/settings.ts';
+import { Settings } from '../control/metadata/settings.ts';
 import { openCertificates } from '../orchestration/host/certificates.ts';
 import { loadOrCreateSecrets, type Secrets } from '../orchestration/host/platform-directory.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';

@@ -15,7 +15,7 @@ import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import type { OwnWal } from './wal/own-wal.ts';
-import { questionSocket } from './admin/questions.ts';
+import { questionSocket } from './admin/platform-requests.ts';
 import type { StorageRelay } from './relay/storage-relay.ts';
 import type { ShimLibrary } from './shim/library.ts';
 import type { TimelineAccess } from './timeline-credentials.ts';

@@ -51,7 +51,7 @@ import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
-import { grantOwnerPrivileges } from './admin/owner-rights.ts';
+import { grantOwnerPrivileges } from './admin/owner-privileges.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
@@ -59,13 +59,13 @@ import { PostgresProcess, type PostgresProcessOptions } from './process/postgres
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
 import { createStatementStatistics, preloadSettings } from './admin/preload-libraries.ts';
-import { allowReplication } from './admin/replication-rights.ts';
+import { allowReplication } from './admin/replication-privileges.ts';
 import { ADMIN_ROLE, PROPOSER_SLOT } from './process/settings.ts';
 import { encodeShutdownState, readShutdownState } from './wal/shutdown-state.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
 import { disableSubscriptions, mayHaveSubscriptions, mayHaveSubscriptionsIn } from './admin/subscriptions.ts';
 import { WalPush } from './wal/wal-push.ts';
-import { limitWal } from './wal/wal-room.ts';
+import { limitWal } from './wal/wal-limit.ts';
 
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;

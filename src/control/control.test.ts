@@ -12,7 +12,7 @@ import type { BranchCreateOptions } from './branches/branches.ts';
 import { formatTimestampUs } from './core/timestamps.ts';
 import { fails, TEMPLATE_LSN, World, quietSample } from '../../test/harness/fake-world.ts';
 import type { CreatedProject } from './projects/projects.ts';
-import type { BranchRow } from './state/state.ts';
+import type { BranchRow } from './metadata/metadata.ts';
 
 const never = new AbortController().signal;
 /** A connection request that specifies no endpoint. */

@@ -31,15 +31,15 @@ import type { ControlConfig, ControlContext } from './core/context.ts';
 import { KeyedMutex } from '../base/concurrency/lanes.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
-import { answerQuestion } from './diff/questions.ts';
-import { ScheduledJobs } from './due-work.ts';
+import { answerQuestion } from './diff/sql-diff-requests.ts';
+import { ScheduledJobs } from './scheduled-jobs.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
 import { createEndpoints, type Endpoints } from './endpoints/endpoints.ts';
 import { DeletedBranches } from './history/deleted-branches.ts';
 import { deleteExpired } from './history/expired-branches.ts';
-import { PinnedMergeBases } from './history/kept-bases.ts';
+import { PinnedMergeBases } from './history/pinned-merge-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
 import { Restores } from './history/restores.ts';
@@ -51,13 +51,13 @@ import { IdleMonitor } from './scaling/idle-monitor.ts';
 import { PrimaryFallback } from './scaling/primary-fallback.ts';
 import { Shards } from './shards/shards.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';
-import { fillBranchVersions } from './state/branch-versions.ts';
-import { IS_SHARD } from './state/conditions.ts';
-import { db, lit } from './state/query.ts';
-import { currentLayout } from './state/shard-layouts.ts';
-import type { EndpointRow, OperationRow, RoleRow, Metadata } from './state/state.ts';
+import { fillBranchVersions } from './metadata/branch-versions.ts';
+import { IS_SHARD } from './metadata/conditions.ts';
+import { db, lit } from './metadata/query.ts';
+import { currentLayout } from './metadata/shard-layouts.ts';
+import type { EndpointRow, OperationRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
-import { auditAutomaticChange, projectRemoval } from './usage/own-changes.ts';
+import { auditAutomaticChange, projectRemoval } from './usage/automatic-changes.ts';
 
 /** An interrupted import is not resumed: its source directory may have changed, and its client has disconnected. */
 const IMPORT_ABANDONED = new StrataError(

@@ -17,9 +17,9 @@ import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
 import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
-import { labelOf } from './state/branch-labels.ts';
-import { db, lit } from './state/query.ts';
-import type { BranchRow, OperationRow } from './state/state.ts';
+import { labelOf } from './metadata/branch-labels.ts';
+import { db, lit } from './metadata/query.ts';
+import type { BranchRow, OperationRow } from './metadata/metadata.ts';
 
 export interface DoctorParts {
   readonly context: ControlContext;

@@ -21,12 +21,12 @@ import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { Control } from './control.ts';
 import { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig } from './core/context.ts';
-import { Gateways, type GatewaysOptions } from './doors/doors.ts';
+import { Gateways, type GatewaysOptions } from './gateways/gateways.ts';
 import { sizeMetric } from './endpoints/compute-size.ts';
 import { ConsoleLinks } from './http/console-files.ts';
 import { createApiServer } from './http/server.ts';
 import { Autoscaler } from './scaling/autoscaler.ts';
-import type { Metadata } from './state/state.ts';
+import type { Metadata } from './metadata/metadata.ts';
 import { Consumption } from './usage/consumption.ts';
 import { MetricHistory } from './usage/metric-history.ts';
 

@@ -5,7 +5,7 @@
 import type { FileOwner } from '../api/agent.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
-import { db } from './state/query.ts';
+import { db } from './metadata/query.ts';
 
 const TICK_MS = 1_000;
 /** The interval between cleanup passes when no metadata change triggers one. */

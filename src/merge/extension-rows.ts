@@ -12,7 +12,7 @@ import { BOTH_SIDES, type Conflicts, type FoundConflict } from './core/conflicts
 import { lockTables } from './core/lock-tables.ts';
 import type { MergedSides } from './core/open-merge.ts';
 import { readCells, type Table } from './core/tables.ts';
-import type { MergeRole } from './core/users-rights.ts';
+import type { MergeRole } from './core/user-privileges.ts';
 import { filterFor } from './diff/table-pairs.ts';
 
 export interface EditedTable {

@@ -6,8 +6,8 @@ import { commitTogether, endJointCommits, readXid } from '../postgres/joint-comm
 import { quoteName } from '../postgres/sql-text.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './diff/compare-databases.ts';
-import { withLockYielding, type Watch } from './giving-way.ts';
-import { notesOnLeftOut } from './left-out.ts';
+import { withLockYielding, type Watch } from './lock-yielding.ts';
+import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
 import { LOCK_FAILURES } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';

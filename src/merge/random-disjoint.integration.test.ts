@@ -1,6 +1,6 @@
 /** Random changes that touch different objects merge in any order. SQL compares the whole databases. */
 import { test } from 'node:test';
-import { disjointSchema } from './testing/random-apart.test-data.ts';
+import { disjointSchema } from './testing/random-disjoint.test-data.ts';
 import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';
 
 test(`three branches with disjoint changes merge in any order (seeds from ${SEED})`, () =>

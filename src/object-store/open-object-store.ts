@@ -49,7 +49,7 @@ export async function openObjectStore(url: string, options: OpenOptions = {}): P
 export async function withDetectedFeatures(url: string, { retry = DEFAULT_RETRY }: OpenOptions = {}): Promise<string> {
   if (!/^s3:/i.test(url)) return url;
   const options = parseS3Url(url);
-  const { detectFeatures: findAbilities } = await import('./s3-abilities.ts');
+  const { detectFeatures: findAbilities } = await import('./s3-features.ts');
   const { checksums, supportsIfAbsent } = await findAbilities({ ...options, retry });
   const found = [
     ...(options.checksums === undefined ? [`checksums=${checksums}`] : []),

@@ -9,7 +9,7 @@ import { S3Client } from '@aws-sdk/client-s3';
 import type { S3ClientConfig } from '@aws-sdk/client-s3';
 import { defaultProvider } from '@aws-sdk/credential-provider-node';
 import { isObjectError } from './object-store.ts';
-import { validateResponses } from './s3-answer.ts';
+import { validateResponses } from './s3-response.ts';
 import { md5ToBase64 } from './s3-checksum.ts';
 import { regionFromError, toObjectError } from './s3-error.ts';
 

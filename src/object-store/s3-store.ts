@@ -7,7 +7,7 @@
  *   sequentially and sent concurrently, with `partConcurrency` parts in memory. A failed upload is aborted, and
  *   `removeUnfinished` aborts those left by a crash. Bodies are always buffers of known length, which avoids the
  *   "aws-chunked" encoding that many servers do not support.
- * - *Responses* are validated before the SDK parses them (s3-answer.ts).
+ * - *Responses* are validated before the SDK parses them (s3-response.ts).
  * - *Checksums:* `md5` (the default) sends Content-MD5, which every server accepts and uses to reject a body corrupted
  *   in transit. `crc32` uses a header that not all servers support, and also verifies whole-object reads against the
  *   stored checksum. Lengths are always checked.

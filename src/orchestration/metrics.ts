@@ -7,7 +7,7 @@ import type { CacheUse } from '../compute/pgdata/page-map.ts';
 import type { PostgresStatistics } from '../compute/admin/statistics.ts';
 import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import type { AnyCompute } from '../agent/computes.ts';
-import { inTime } from '../agent/in-time.ts';
+import { inTime } from '../agent/optional-timeout.ts';
 import { usageWithChildren } from '../agent/resources/process-usage.ts';
 import { replicaLagBytes } from '../agent/replica-lag.ts';
 

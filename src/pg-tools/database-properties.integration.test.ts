@@ -10,7 +10,7 @@ import {
   execute,
   propertiesOf,
 } from './database-properties.ts';
-import { createDatabaseSql, recreateLike, textDifferences } from './database-text.ts';
+import { createDatabaseSql, recreateLike, textDifferences } from './database-locale.ts';
 
 const UTF8_C = { encoding: 'UTF8', collate: 'C', ctype: 'C.UTF-8' } as const;
 const FORMS: readonly (DatabaseForm & { readonly since?: number })[] = [

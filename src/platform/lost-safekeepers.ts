@@ -4,7 +4,7 @@
  *
  * Their files are moved aside, and they restart with empty disks, so their old WAL can never reappear. The WAL that a
  * majority now lacks is then rebuilt as after any such loss (log-rebuild.ts). After a crash between these two steps,
- * the next repair pass (wal-healer.ts) finishes the work.
+ * the next repair pass (wal-repairer.ts) finishes the work.
  *
  * The command is rejected while a majority has the WAL of every timeline. Nothing is lost then, and failed safekeepers
  * should be replaced instead.
@@ -14,7 +14,7 @@
  */
 import type { SafekeeperListing, SafekeeperRebuild } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
-import type { RebuiltLog } from '../api/files/rebuilt-logs.ts';
+import type { RebuiltLog } from '../api/files/rebuilt-wal.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import type { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';

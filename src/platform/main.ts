@@ -24,7 +24,7 @@ export async function runPlatform(options: StartOptions, version: string): Promi
   console.log(stdout);
   await notifyReady();
   isStarted = true;
-  (await import('../base/process/resting.ts')).freeMemoryWhenIdle();
+  (await import('../base/process/idle-memory.ts')).freeMemoryWhenIdle();
   flushCompileCache();
   const reason = await Promise.race([stopping.then(() => undefined), platform.lost]);
   forget();

@@ -13,9 +13,9 @@ import type { SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { freePort } from '../base/net/free-port.ts';
 import { type Configuration, nodesOf } from '../consensus/configuration.ts';
-import type { Settings } from '../control/state/settings.ts';
+import type { Settings } from '../control/metadata/settings.ts';
 import type { ChildService } from './host/child-service.ts';
-import type { PostgresCheck } from '../orchestration/host/state-location.ts';
+import type { PostgresCheck } from '../orchestration/host/metadata-location.ts';
 import { Membership, type MembershipOptions } from '../orchestration/quorum/membership.ts';
 import { storeSafekeeperPort } from './host/ports.ts';
 

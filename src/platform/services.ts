@@ -13,7 +13,7 @@ import { wakeMethods } from '../api/wake-rpc.ts';
 import { addressesOf } from '../api/safekeeper-set.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import { findCpus, SharedCpu } from '../base/process/processors.ts';
+import { findCpus, SharedCpu } from '../base/process/cpu-affinity.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
@@ -25,12 +25,12 @@ import { ADMIN_ROLE } from '../compute/process/settings.ts';
 import { ChildRoles } from './host/child-roles.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { StartOptions } from '../api/start-options.ts';
-import { generationMethods, type Settings } from '../control/state/settings.ts';
+import { generationMethods, type Settings } from '../control/metadata/settings.ts';
 import { type ChildService } from './host/child-service.ts';
 import type { PlatformDirectory } from '../orchestration/host/platform-directory.ts';
 import { servicePorts } from './host/ports.ts';
 import { chooseSafekeepers, directoryOf, Safekeepers } from './safekeepers.ts';
-import { isInPostgres } from '../orchestration/host/state-location.ts';
+import { isInPostgres } from '../orchestration/host/metadata-location.ts';
 
 export interface ServicesConfig {
   readonly options: StartOptions;

@@ -3,7 +3,7 @@
  * rebuilt.
  */
 import type { SafekeeperAdmin } from '../api/control.ts';
-import { describeRebuiltLog, noteRebuiltLog, type RebuiltLog } from '../api/files/rebuilt-logs.ts';
+import { describeRebuiltLog, noteRebuiltLog, type RebuiltLog } from '../api/files/rebuilt-wal.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
 import type { Host } from './host/prepare-host.ts';
@@ -12,7 +12,7 @@ import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
 import { endBackup } from '../orchestration/admin/backup-directory.ts';
 import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import { rebuildWithout } from './lost-safekeepers.ts';
-import { WalRepairer } from '../orchestration/quorum/wal-healer.ts';
+import { WalRepairer } from '../orchestration/quorum/wal-repairer.ts';
 
 export interface WalRepairConfig {
   readonly host: Host;

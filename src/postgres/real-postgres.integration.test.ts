@@ -24,7 +24,7 @@ import { forkName, relationPath } from './relation.ts';
 import { RM_XACT, rmgrName } from './rmgr.ts';
 import type { PgVersion } from './version.ts';
 import { WalBoundaryTracker } from './wal/boundary-tracker.ts';
-import { chunksOf } from './wal/made-wal.test-data.ts';
+import { chunksOf } from './wal/synthetic-wal.test-data.ts';
 import { WalReader } from './wal/reader.ts';
 import type { WalBlock, WalRecord } from './wal/record.ts';
 import { writeSparseSegments } from './wal/writer.ts';

@@ -22,7 +22,7 @@ import { blankState } from '../consensus/acceptor.ts';
 import { FileSystemStore } from '../object-store/file-system-store.ts';
 import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { type Safekeeper, type SafekeeperConfig, runSafekeeper } from '../safekeeper/main.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../safekeeper/synthetic-wal.test-data.ts';
 import { segmentPath } from '../safekeeper/wal-store.ts';
 import { electProposer, type Proposer, type ProposerOptions } from './proposer.ts';
 

@@ -1,12 +1,12 @@
 /**
  * The proxy's entry point for every client. It reads until it knows the client's endpoint, waits while the control
  * plane wakes that endpoint, and connects the client to its Postgres. When possible, it hands off the socket, and
- * Postgres talks to the client directly (hand-over.ts). A client that came through a tunnel, or that named its endpoint
+ * Postgres talks to the client directly (handoff.ts). A client that came through a tunnel, or that named its endpoint
  * only inside TLS, is relayed instead (relay.ts). The proxy takes part in the password exchange only if Postgres cannot
  * conduct it (relayed-login.ts).
  */
 import type { Duplex } from 'node:stream';
-import { READ_BYTES_MAX } from '../api/door/handoff.ts';
+import { READ_BYTES_MAX } from '../api/gateway/handoff.ts';
 import { namesEndpoint } from '../api/wake.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';

@@ -25,7 +25,7 @@ import { signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { cstring, encodeMessage, encodeSslRequest, encodeStartupPacket } from '../postgres/wire.ts';
-import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { newTimeline, RawProposer, SECRET, serve } from './served.test-data.ts';
 
 const CONNECTIONS = Number(process.env['STRATA_TEST_FUZZ_CONNECTIONS'] ?? 1_500);

@@ -21,7 +21,7 @@ import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import type { AcceptorMessage } from '../consensus/messages.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { runSafekeeper, type Safekeeper, type SafekeeperConfig } from './main.ts';
-import { MID_SEGMENT_LSN, SYSTEM_ID } from './made-wal.test-data.ts';
+import { MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
 
 const APPEND_BYTES = 100_000;
 

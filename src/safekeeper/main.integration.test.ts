@@ -24,7 +24,7 @@ import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { type Lsn, segmentStart } from '../postgres/lsn.ts';
 import { CONTROL_FILE_NAME, encodeControlFile, readControlFile } from './control-file.ts';
-import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { newTimeline, RawProposer, SECRET, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 

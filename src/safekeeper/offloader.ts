@@ -21,7 +21,7 @@ import type { Logger } from '../base/log.ts';
 import { toStrataError } from '../base/errors.ts';
 import { historyUpTo } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
-import { removalHorizon } from './kept-wal.ts';
+import { removalHorizon } from './retained-wal.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 import { SegmentCheck } from './segment-check.ts';
 import type { Timeline } from './timeline.ts';

@@ -26,7 +26,7 @@ import {
   type WireMessage,
 } from '../postgres/wire.ts';
 import { type LedTimeline, startLedTimeline } from './led-timeline.test-data.ts';
-import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 
 test(
   'pg_receivewal streams only committed WAL, from the start of the segment',

@@ -20,7 +20,7 @@ import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import type { AcceptorMessage, ProposerMessage } from '../consensus/messages.ts';
-import { MID_SEGMENT_LSN, SYSTEM_ID } from './made-wal.test-data.ts';
+import { MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
 import { runSafekeeper, type Safekeeper } from './main.ts';
 
 export const SECRET = randomBytes(32);

@@ -8,7 +8,7 @@ import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SafekeeperClient } from '../api/safekeeper.ts';
 import { segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
-import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { newTimeline, RawProposer, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 

@@ -22,7 +22,7 @@ import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
 import { CONTROL_FILE_NAME, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
-import type { RetainedWal } from './kept-wal.ts';
+import type { RetainedWal } from './retained-wal.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 import { EXTENT_FILE_NAME } from './wal-extent.ts';
 import { WalStore } from './wal-store.ts';

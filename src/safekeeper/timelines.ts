@@ -27,11 +27,11 @@ import { syncDirectory } from '../base/disk/durable-file.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import { CONTROL_FILE_NAME, type ControlFile, readControlFile, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
-import { RetainedWal } from './kept-wal.ts';
-import { repairWal } from './mended-wal.ts';
+import { RetainedWal } from './retained-wal.ts';
+import { repairWal } from './wal-repair.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 import type { Offloader } from './offloader.ts';
-import { copyWal, fetchWal } from './rebuilt-wal.ts';
+import { copyWal, fetchWal } from './wal-rebuild.ts';
 import { Timeline } from './timeline.ts';
 import { assertSameIdentity, checkIdentity, checkState, isId } from './timeline-checks.ts';
 import { EXTENT_FILE_NAME, readWalExtent, type WalExtent, wholeExtent, writeWalExtent } from './wal-extent.ts';
@@ -265,7 +265,7 @@ export class Timelines {
   }
 
   /**
-   * Verifies the timeline's committed WAL, and repairs it from other safekeepers (mended-wal.ts), using `token` to read
+   * Verifies the timeline's committed WAL, and repairs it from other safekeepers (wal-repair.ts), using `token` to read
    * from them. Returns the number of repaired locations.
    */
   async repair({ tenantId, timelineId, sources }: RepairRequest, token: Token): Promise<number> {

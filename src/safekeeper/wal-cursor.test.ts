@@ -5,8 +5,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
-import { RetainedWal } from './kept-wal.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './made-wal.test-data.ts';
+import { RetainedWal } from './retained-wal.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
 import { resumePoint } from './wal-cursor.ts';
 import { segmentPath, WalStore } from './wal-store.ts';
 

@@ -7,7 +7,7 @@
  * may have truncated the log meanwhile.
  *
  * WAL that is no longer on disk is read from the object store. A cursor prevents the deletion of local WAL that it has
- * yet to read (kept-wal.ts).
+ * yet to read (retained-wal.ts).
  */
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_PAGE_SIZE } from '../postgres/lsn.ts';
@@ -163,7 +163,7 @@ export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: T
 
 /**
  * Returns the earliest record boundary on this disk. A replacement log can begin there, because no earlier WAL is
- * needed from a safekeeper's disk (kept-wal.ts). The boundary must be followed by a complete record or by the end of
+ * needed from a safekeeper's disk (retained-wal.ts). The boundary must be followed by a complete record or by the end of
  * the committed WAL, so that corruption cannot produce a false boundary.
  */
 export async function resumePoint(

@@ -8,7 +8,7 @@ import { test, type TestContext } from 'node:test';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { pageStart, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { checkPageHeader, pageHeaderRemaining } from '../postgres/wal/page-header.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
 import { segmentPath, WalFileReader, WalStore } from './wal-store.ts';
 
 async function newStore(

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { readWal } from '../api/safekeeper.ts';
 import { startLedTimeline } from './led-timeline.test-data.ts';
-import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { GATHER_MS, Hurry } from './wal-stream.ts';
 
 test('a reader gets new WAL in delayed batches, or at once up to an LSN that it requests', async (context) => {

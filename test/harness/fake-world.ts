@@ -54,8 +54,8 @@ import type { Lsn } from '../../src/postgres/lsn.ts';
 import { AuditLog } from '../../src/control/core/audit-log.ts';
 import type { ControlConfig } from '../../src/control/core/context.ts';
 import { Control } from '../../src/control/control.ts';
-import { STATE_FILE_NAME } from '../../src/control/state/state.ts';
-import { openMetadata } from '../open-state.ts';
+import { STATE_FILE_NAME } from '../../src/control/metadata/metadata.ts';
+import { openMetadata } from '../open-metadata.ts';
 import { FakeShards } from './fake-shards.ts';
 
 export const TEMPLATE_LSN = 0x1500000;

@@ -14,7 +14,7 @@ import { Issuer } from '../../src/base/trust/issuer.ts';
 import { ControlLink, type ControlLinkOptions } from '../../src/cluster/link/control-link.ts';
 import type { JoinToken } from '../../src/cluster/link/join-token.ts';
 import { LinkServer } from '../../src/cluster/link/link-server.ts';
-import { Metadata } from '../../src/control/state/state.ts';
+import { Metadata } from '../../src/control/metadata/metadata.ts';
 
 export async function startLinkServer() {
   const cleanup = new Cleanup();

@@ -11,7 +11,7 @@ import { amcheck, VanillaPostgres } from './vanilla.ts';
 import { rounds } from '../extent.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../../src/api/row-comparison.ts';
 import { mergeDatabases } from '../../src/merge/merge-databases.ts';
-import type { DisjointSchema } from '../../src/merge/testing/random-apart.test-data.ts';
+import type { DisjointSchema } from '../../src/merge/testing/random-disjoint.test-data.ts';
 import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));

@@ -1,7 +1,7 @@
 /** A project whose branch `main` is sharded, in the world of fake-world.ts. */
 import type { World } from './fake-world.ts';
-import { currentLayout, servingShards } from '../../src/control/state/shard-layouts.ts';
-import type { BranchRow } from '../../src/control/state/state.ts';
+import { currentLayout, servingShards } from '../../src/control/metadata/shard-layouts.ts';
+import type { BranchRow } from '../../src/control/metadata/metadata.ts';
 
 export const DECLARATION = { key: 'tenant_id', sharded: [], reference: [], unsharded: [], functions: [] };
 

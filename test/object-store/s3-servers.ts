@@ -12,7 +12,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { CreateBucketCommand, S3Client } from '@aws-sdk/client-s3';
 import { freePort } from '../../src/base/net/free-port.ts';
-import { detectFeatures, type S3Features } from '../../src/object-store/s3-abilities.ts';
+import { detectFeatures, type S3Features } from '../../src/object-store/s3-features.ts';
 import type { S3Credentials } from '../../src/object-store/s3-connector.ts';
 import { MINIO } from '../clients/programs.ts';
 

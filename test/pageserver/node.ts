@@ -10,7 +10,7 @@ import { createLog } from '../../src/base/log.ts';
 import type { CallOptions, ObjectStore } from '../../src/object-store/object-store.ts';
 import { Eviction } from '../../src/pageserver/store/eviction.ts';
 import type { Key, KeyRange } from '../../src/pageserver/key.ts';
-import { replaceCorruptIndexes, takeGeneration } from '../../src/pageserver/remote/first-look.ts';
+import { replaceCorruptIndexes, takeGeneration } from '../../src/pageserver/remote/reconcile.ts';
 import { Remote } from '../../src/pageserver/remote/remote.ts';
 import { restoreTimeline } from '../../src/pageserver/remote/restore.ts';
 import { Repairs } from '../../src/pageserver/serve/repair.ts';
@@ -19,7 +19,7 @@ import type { KeyImage } from '../../src/pageserver/timeline/read.ts';
 import type { OnStep, Step } from '../../src/pageserver/step.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
 import type { StoreLimits, TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
-import { readWithRepair } from '../../src/pageserver/timeline/whole-reads.ts';
+import { readWithRepair } from '../../src/pageserver/timeline/repairing-reads.ts';
 import { replayPoke } from './history-model.ts';
 
 export interface NodeOptions {

@@ -12,8 +12,8 @@
 
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Settings } from '../../src/control/state/settings.ts';
-import { Metadata, STATE_FILE_NAME } from '../../src/control/state/state.ts';
+import { Settings } from '../../src/control/metadata/settings.ts';
+import { Metadata, STATE_FILE_NAME } from '../../src/control/metadata/metadata.ts';
 import { FileSystemStore } from '../../src/object-store/file-system-store.ts';
 import { ALL_KEYS } from '../../src/pageserver/key.ts';
 import { LEASE_MS } from '../../src/pageserver/timeline/retention.ts';

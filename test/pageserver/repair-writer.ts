@@ -23,7 +23,7 @@ import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import type { OnStep } from '../../src/pageserver/step.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
-import { readWithRepair } from '../../src/pageserver/timeline/whole-reads.ts';
+import { readWithRepair } from '../../src/pageserver/timeline/repairing-reads.ts';
 import { checkpointStateAt } from '../ingest/checkpoint.ts';
 import { u32 } from '../ingest/make-record.ts';
 

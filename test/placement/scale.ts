@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
 import { ComputeTable, type ComputeTableOptions } from '../../src/cluster/agents/compute-table.ts';
 import type { ClusterNode } from '../../src/cluster/link/cluster-node.ts';
-import type { Metadata } from '../../src/control/state/state.ts';
+import type { Metadata } from '../../src/control/metadata/metadata.ts';
 import { type LeaderParts, World } from './world.ts';
 
 const AGENTS = 77;

@@ -1,6 +1,6 @@
 /** One seeded simulation run: a period of faults, then a quiet period, after which the cluster must have converged. */
 import assert from 'node:assert/strict';
-import type { Metadata } from '../../src/control/state/state.ts';
+import type { Metadata } from '../../src/control/metadata/metadata.ts';
 import { type Host, World, type WorldOptions } from './world.ts';
 
 const FAULTS: readonly ((world: World, host: Host, ticks: number) => unknown)[] = [

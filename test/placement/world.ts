@@ -18,8 +18,8 @@ import {
 } from '../../src/cluster/pageservers/attachments.ts';
 import { PageserverRoutes } from '../../src/cluster/pageservers/routes.ts';
 import { decideLeadership } from '../../src/cluster/roles/control-leadership.ts';
-import { db } from '../../src/control/state/query.ts';
-import type { NodeRow, Metadata } from '../../src/control/state/state.ts';
+import { db } from '../../src/control/metadata/query.ts';
+import type { NodeRow, Metadata } from '../../src/control/metadata/metadata.ts';
 import { Random } from '../simulation/random.ts';
 
 export interface Host {

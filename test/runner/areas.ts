@@ -88,7 +88,7 @@ export const ROWS: readonly Row[] = [
     tests: [
       ...['src/proxy/', ...CONSOLE],
       ...endToEnd('connect/', 'pool/', 'shards/', 'cluster/', 'compute/', 'branches/'),
-      ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-counts', 'platform/request-ids'),
+      ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-catalog-changes', 'platform/request-ids'),
     ],
   },
   { paths: ['src/proxy/pool/'], tests: [], onEveryMajor: OWNER_AND_POOL },

@@ -17,7 +17,7 @@ if (isMainThread) {
   else if (!needsDisk(file)) process.env['TMPDIR'] = process.env['STRATA_TEST_SCRATCH'];
   await claimPortRange();
   const stateUrl = process.env['STRATA_TEST_STATE'];
-  if (stateUrl !== undefined) await (await import('../open-state.ts')).prepareSchemas(stateUrl);
+  if (stateUrl !== undefined) await (await import('../open-metadata.ts')).prepareSchemas(stateUrl);
 }
 
 /** Makes fast-check use the seed of the run. fast-check is loaded only on demand, because most files do not use it. */

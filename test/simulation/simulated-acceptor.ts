@@ -159,7 +159,7 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * Offloads committed WAL to the object store and removes it from the disk. Like safekeeper/kept-wal.ts, it removes
+   * Offloads committed WAL to the object store and removes it from the disk. Like safekeeper/retained-wal.ts, it removes
    * only WAL below the persisted commit LSN.
    */
   removeOld(random: Random): void {

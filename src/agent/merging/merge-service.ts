@@ -3,7 +3,7 @@ import type { Client } from 'pg';
 import type { MergeEnd, RowMerge } from '../../api/row-comparison.ts';
 import { type AdminAddress, NO_PASSWORD, OWNER_GROUP } from '../../compute/admin/admin.ts';
 import { openAdminSession } from '../../compute/admin/admin-sessions.ts';
-import { userPrivileges } from '../../merge/core/users-rights.ts';
+import { userPrivileges } from '../../merge/core/user-privileges.ts';
 import { type ComparedCluster, compareDatabases } from '../../merge/diff/compare-databases.ts';
 import { compareObjects } from '../../merge/diff/compare-objects.ts';
 import { mergeDatabases } from '../../merge/merge-databases.ts';

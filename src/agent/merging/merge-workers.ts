@@ -1,7 +1,7 @@
 /** Comparisons and merges run in child processes, so that they cannot delay wakes or exhaust the agent's memory. */
 import { join } from 'node:path';
 import type { Logger } from '../../base/log.ts';
-import type { SharedCpu } from '../../base/process/processors.ts';
+import type { SharedCpu } from '../../base/process/cpu-affinity.ts';
 import { WorkerPool } from '../../base/process/worker-pool.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 import type { MergeService } from './merge-service.ts';

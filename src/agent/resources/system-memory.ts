@@ -5,7 +5,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
-import { statistic } from '../../compute/cgroups/control-group-place.ts';
+import { statistic } from '../../compute/cgroups/cgroup-hierarchy.ts';
 
 export interface MemoryReading {
   readonly totalBytes: number;

@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { stateDirectory } from '../../base/disk/state-folder.ts';
+import { stateDirectory } from '../../base/disk/state-directory.ts';
 
 /** Records a running platform. `dataDirectory` must be absolute. Returns a function that removes the record. */
 export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.ProcessEnv): () => void {

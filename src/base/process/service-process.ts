@@ -18,7 +18,7 @@ import { ignoreOutputErrors } from '../log-writer.ts';
 import { type Metric, readCounted } from '../metrics.ts';
 import type { Credentials } from '../trust/credentials.ts';
 import { Identity } from '../trust/identity.ts';
-import { type IdleHooks, freeMemoryWhenIdle } from './resting.ts';
+import { type IdleHooks, freeMemoryWhenIdle } from './idle-memory.ts';
 
 export const PING = 'ping';
 export const ALIVE = 'alive';

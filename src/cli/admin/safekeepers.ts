@@ -1,7 +1,7 @@
 /** `strata safekeepers [list] | add | remove | replace | cancel | rebuild`: manages safekeeper membership. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { describeCorruption } from '../../api/files/rebuilt-logs.ts';
+import { describeCorruption } from '../../api/files/rebuilt-wal.ts';
 import type { MembershipChangeRequest, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';

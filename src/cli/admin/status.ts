@@ -4,7 +4,7 @@ import type { Command } from 'commander';
 import type { ObjectStore } from '../../api/v2/storage.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import type { PlatformFile } from '../../api/control.ts';
-import { describeRebuiltLog, readRebuiltLogs } from '../../api/files/rebuilt-logs.ts';
+import { describeRebuiltLog, readRebuiltLogs } from '../../api/files/rebuilt-wal.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
 import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';

@@ -1,6 +1,6 @@
 /** Parses a point in a branch's history from user input. A point is an LSN or a time. */
 import { StrataError } from '../../base/errors.ts';
-import { formatWithOffset, formatWrittenTime, readerHere, readTime, TIME_FORMS } from '../../base/written-time.ts';
+import { formatWithOffset, formatWrittenTime, readerHere, readTime, TIME_FORMS } from '../../base/time-parser.ts';
 import type { CliContext } from './context.ts';
 import { CliError } from '../../base/cli-error.ts';
 

@@ -10,7 +10,7 @@ import {
   type PropertyStatement,
   propertiesOf,
 } from '../../pg-tools/database-properties.ts';
-import { recreateLike, textDifferences } from '../../pg-tools/database-text.ts';
+import { recreateLike, textDifferences } from '../../pg-tools/database-locale.ts';
 import { findBranch, listBranches, quote } from '../client/entities.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { CliError } from '../../base/cli-error.ts';

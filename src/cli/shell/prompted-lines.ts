@@ -2,7 +2,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { createInterface, type Interface } from 'node:readline';
-import { stateDirectory } from '../../base/disk/state-folder.ts';
+import { stateDirectory } from '../../base/disk/state-directory.ts';
 import type { Draft, SourceLines } from './source-lines.ts';
 
 const HISTORY_SIZE = 1000;

@@ -8,7 +8,7 @@ import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts'
 import { StrataError } from '../../base/errors.ts';
 import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { formatTimestampMs } from '../../control/core/timestamps.ts';
-import { STATE_FILE_NAME } from '../../control/state/state.ts';
+import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { type BackupSource, backupSource, type BackupSourceOptions } from '../../orchestration/admin/backup-source.ts';

@@ -6,11 +6,11 @@
  * time, empty safekeepers could mean that the wrong disks are mounted, and a rebuild would lose commits.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import type { RebuiltLog } from '../../api/files/rebuilt-wal.ts';
 import { SafekeeperClient } from '../../api/safekeeper.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { Settings } from '../../control/state/settings.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
 import { LogRebuild, type LogRebuildOptions } from '../../orchestration/quorum/log-rebuild.ts';
 import { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';

@@ -6,7 +6,7 @@ import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
-import type { NodeRow } from '../../control/state/state.ts';
+import type { NodeRow } from '../../control/metadata/metadata.ts';
 import { Invocations } from '../../base/net/invocations.ts';
 import { countMisses } from './membership.ts';
 import { type Heartbeat, MISSED_HEARTBEATS_MAX } from './protocol.ts';

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MIGRATIONS } from '../../control/state/migrations.ts';
-import { emptyDatabase } from '../../control/state/postgres-schema.ts';
+import { MIGRATIONS } from '../../control/metadata/migrations.ts';
+import { emptyDatabase } from '../../control/metadata/postgres-schema.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 
 /** Maps each cluster version to its metadata schema version. Never change a released entry. */

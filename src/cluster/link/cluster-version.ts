@@ -4,8 +4,8 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
-import { Settings } from '../../control/state/settings.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 
 interface VersionedNode {

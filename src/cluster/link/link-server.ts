@@ -13,9 +13,9 @@ import { allow, type RpcContext, type RpcMethod, type RpcServer, serveRpc } from
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
-import { db } from '../../control/state/query.ts';
-import { Settings } from '../../control/state/settings.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import { db } from '../../control/metadata/query.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import { ClusterNode } from './cluster-node.ts';
 import { clusterVersion } from './cluster-version.ts';
 import type { CallbackRequest } from '../../base/net/invocations.ts';

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NodeRow } from '../../control/state/state.ts';
+import type { NodeRow } from '../../control/metadata/metadata.ts';
 import { type Applicant, checkCompatible, countMisses, decideEnrollment } from './membership.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 

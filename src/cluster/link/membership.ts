@@ -1,7 +1,7 @@
 /** Pure functions that decide which nodes may join the cluster, and when a node counts as down. */
 import { isLoopback } from '../../base/net/addresses.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { NodeRow } from '../../control/state/state.ts';
+import type { NodeRow } from '../../control/metadata/metadata.ts';
 import { checkVersion } from './cluster-version.ts';
 import { type EnrollRequest, formatAddress, SAFEKEEPER_COUNT } from './protocol.ts';
 

@@ -1,9 +1,9 @@
 /** The table `attachments`, with a copy in memory. Only the leader writes it. */
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { StrataError } from '../../base/errors.ts';
-import { db } from '../../control/state/query.ts';
-import { Settings } from '../../control/state/settings.ts';
-import type { AttachmentRow, Metadata } from '../../control/state/state.ts';
+import { db } from '../../control/metadata/query.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import type { AttachmentRow, Metadata } from '../../control/metadata/metadata.ts';
 
 export class AttachmentTable {
   readonly #metadata: Metadata;

@@ -15,7 +15,7 @@ import type { Handover, StorageRoute, TenantService } from '../../api/cluster/at
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { AttachmentRow } from '../../control/state/state.ts';
+import type { AttachmentRow } from '../../control/metadata/metadata.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { Remote } from '../../base/net/invocations.ts';
 import { MISSED_HEARTBEATS_MAX } from '../link/protocol.ts';

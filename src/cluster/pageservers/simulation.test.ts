@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { measureScale } from '../../../test/placement/scale.ts';
 import { simulate } from '../../../test/placement/simulate.ts';
-import { temporaryState } from '../../../test/placement/state.ts';
+import { temporaryState } from '../../../test/placement/metadata.ts';
 import { type LeaderParts, World } from '../../../test/placement/world.ts';
 import type { PageserverNode } from './attachments.ts';
 import { planMoves } from './placement.ts';

@@ -7,7 +7,7 @@ import { randomBytes } from 'node:crypto';
 import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
-import type { Settings } from '../../control/state/settings.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { ClusterPageservers } from './cluster-pageservers.ts';
 

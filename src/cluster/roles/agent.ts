@@ -1,7 +1,7 @@
 /**
  * `strata run agent`. Its computes keep running, committing and reading pages while the control plane is unreachable.
  */
-import { openGateway } from '../../agent/door/door.ts';
+import { openGateway } from '../../agent/gateway/gateway.ts';
 import { type LocalAgent, startAgent } from '../../agent/main.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';

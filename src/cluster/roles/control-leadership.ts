@@ -1,13 +1,13 @@
 /**
- * Leader election for control planes (control/state/leadership.ts). A control plane stays a standby, with no open port,
+ * Leader election for control planes (control/metadata/leadership.ts). A control plane stays a standby, with no open port,
  * while another one leads.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
-import { awaitVacancy, type PostgresLocation, sendHeartbeat } from '../../control/state/leadership.ts';
-import { IN_USE } from '../../control/state/state-database.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import { awaitVacancy, type PostgresLocation, sendHeartbeat } from '../../control/metadata/leadership.ts';
+import { IN_USE } from '../../control/metadata/metadata-database.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { HEARTBEAT_MS, MISSED_HEARTBEATS_MAX } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';

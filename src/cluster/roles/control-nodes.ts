@@ -5,7 +5,7 @@ import type { Finding } from '../../api/v2/monitoring.ts';
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metric } from '../../base/metrics.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';

@@ -3,7 +3,7 @@ import type { KubernetesOptions } from '../../api/cluster-options.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { ComputePods } from '../kubernetes/compute-pods.ts';
 import { keepKeysStored } from '../kubernetes/keys-secret.ts';

@@ -15,10 +15,10 @@ import { keepFresh } from '../../base/trust/renewal.ts';
 import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
-import type { Gateways } from '../../control/doors/doors.ts';
+import type { Gateways } from '../../control/gateways/gateways.ts';
 import { ControlRole } from '../../control/main.ts';
-import { db, lit } from '../../control/state/query.ts';
-import { generationMethods, Settings } from '../../control/state/settings.ts';
+import { db, lit } from '../../control/metadata/query.ts';
+import { generationMethods, Settings } from '../../control/metadata/settings.ts';
 import { listenForApi } from '../../orchestration/host/api-listener.ts';
 import {
   type Certificates,

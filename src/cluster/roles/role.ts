@@ -7,7 +7,7 @@ import { StrataError } from '../../base/errors.ts';
 import { createLog, type Logger } from '../../base/log.ts';
 import { listen } from '../../base/net/rpc.ts';
 import type { Cleanup } from '../../base/process/cleanup.ts';
-import type { IdleHooks } from '../../base/process/resting.ts';
+import type { IdleHooks } from '../../base/process/idle-memory.ts';
 import { type UnixUser, unprivilegedUser } from '../../compute/process/installation.ts';
 import { openPlatformDirectory, type PlatformDirectory } from '../../orchestration/host/platform-directory.ts';
 import { formatAddress } from '../link/protocol.ts';

@@ -2,8 +2,8 @@
 import type { SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Configuration } from '../../consensus/configuration.ts';
-import { Settings } from '../../control/state/settings.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { SAFEKEEPER_COUNT } from '../link/protocol.ts';
 import { formGroup } from './replacement.ts';

@@ -14,7 +14,7 @@ import type { Finding, ScrubReport, ScrubRequest } from '../../api/scrub.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
-import type { Settings } from '../../control/state/settings.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
 import { ORPHAN_AGE_MS } from '../../pageserver/remote/timeline-objects.ts';
 import { scrubOffloadedWal } from '../../orchestration/admin/scrub.ts';
 import { joinReports } from '../../orchestration/admin/scrub-reports.ts';

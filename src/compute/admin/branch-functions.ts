@@ -6,7 +6,7 @@
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';
-import { ANSWER_BYTES_MAX, QUESTION_BYTES_MAX } from './questions.ts';
+import { ANSWER_BYTES_MAX, QUESTION_BYTES_MAX } from './platform-requests.ts';
 
 const LONGEST_FIELD = 'jsonb_each_text(question) ORDER BY length(value) DESC NULLS LAST LIMIT 1';
 const NAME_TOO_LONG = `'the name given as % is too long: it has % characters'`;

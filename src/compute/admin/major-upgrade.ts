@@ -6,7 +6,7 @@ import type { PgVersion } from '../../postgres/version.ts';
 import { openAdminSession, withAdminSession } from './admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress, OWNER_GROUP } from './admin.ts';
 import { readExtensionOwners, restoreOwners } from './extension-owners.ts';
-import { renewOwnerPrivileges } from './owner-rights.ts';
+import { renewOwnerPrivileges } from './owner-privileges.ts';
 import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 
 /** A connection limit of -2 marks an interrupted DROP DATABASE. */

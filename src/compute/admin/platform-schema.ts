@@ -16,7 +16,7 @@ const OBJECTS = `ARRAY['VIEW neon_local_pg.compute_nodes']
 
 /**
  * SQL that removes the platform's schema; run it in each database. The next compute that runs the cluster creates the
- * schema again (owner-rights.ts).
+ * schema again (owner-privileges.ts).
  */
 export const REMOVE_PLATFORM_SCHEMA = `DO $$ DECLARE name text; BEGIN
   IF NOT ${IS_MEMBER} THEN RETURN; END IF;

@@ -78,7 +78,7 @@ export function computeSettings(options: {
 
 /**
  * How far a replication slot may lag before Postgres invalidates it, because its WAL fills the compute's disk. The
- * proposer's slot never lags by more than the limit in wal-room.ts.
+ * proposer's slot never lags by more than the limit in wal-limit.ts.
  */
 const SLOT_WAL_MOST = `${SLOT_LAG_MAX_BYTES / 1024 ** 3}GB`;
 

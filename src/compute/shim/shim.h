@@ -480,7 +480,7 @@ void decoding_forget(int fd);
  */
 int decoding_before_read(int fd, off_t offset, size_t length);
 
-/* --- handover.c --- */
+/* --- handoff.c --- */
 
 void handover_load(void);
 /* Reads the bytes that the proxy had already received from this client. Returns 0 when none are left. */
@@ -534,7 +534,7 @@ void outgoing_load(void);
 int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length);
 bool outgoing_may_open(const char *path, int flags);
 
-/* --- refusal.c --- */
+/* --- error-hints.c --- */
 
 void refusal_load(void);
 
@@ -575,7 +575,7 @@ DIR *installed_opendir(const char *path);
 /* Builds the hint for an error about a missing extension or library. Returns false for other errors. */
 bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size);
 
-/* --- question.c --- */
+/* --- platform-request.c --- */
 
 void question_load(void);
 /*

@@ -15,7 +15,7 @@ import { createLog } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { type Lsn, maxAlign, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
-import { type SyntheticWal, makeWal, MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { SECRET, newTimeline, serve, type Served } from '../../safekeeper/served.test-data.ts';
 import { TimelineCredentials } from '../timeline-credentials.ts';
 import { OwnWal } from './own-wal.ts';

@@ -27,7 +27,7 @@ import { blankState } from '../../consensus/acceptor.ts';
 import { type Configuration, finalConfiguration, jointConfiguration, nodesOf } from '../../consensus/configuration.ts';
 import { readLsn } from '../../postgres/lsn.ts';
 import { type Safekeeper, runSafekeeper } from '../../safekeeper/main.ts';
-import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomBytes(4).readUInt32LE());

@@ -23,7 +23,7 @@ import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { readWal, SafekeeperClient, type SafekeeperEndpoint, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { createLog } from '../../base/log.ts';
-import { findCpus, SharedCpu } from '../../base/process/processors.ts';
+import { findCpus, SharedCpu } from '../../base/process/cpu-affinity.ts';
 import { credentialsOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import { RM_XACT } from '../../postgres/rmgr.ts';

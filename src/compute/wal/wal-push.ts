@@ -9,7 +9,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { SharedCpu } from '../../base/process/processors.ts';
+import type { SharedCpu } from '../../base/process/cpu-affinity.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { DELAY_MS_MAX, delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';

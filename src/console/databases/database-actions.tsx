@@ -9,7 +9,7 @@ import { formatBytes } from '../../base/format.ts';
 import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
-import type { DatabaseUsage } from './database-use.ts';
+import type { DatabaseUsage } from './database-usage.ts';
 
 interface ActionProps {
   readonly branch: Branch;

@@ -12,7 +12,7 @@ import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
 import { Command, CopyButton } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { DATABASE_ACTIONS, type DatabaseAction } from './database-actions.tsx';
-import { readUsage } from './database-use.ts';
+import { readUsage } from './database-usage.ts';
 import { ROLE_ACTIONS, type RoleAction } from './role-actions.tsx';
 
 /** The `postgres` database, which every cluster has and Strata requires. */

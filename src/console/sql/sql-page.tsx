@@ -15,7 +15,7 @@ import { Command } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
-import { QueryStorage } from './kept-texts.ts';
+import { QueryStorage } from './query-storage.ts';
 import { PastBranch } from './past-branch.ts';
 import { Plan, type PlanNode } from './plan.tsx';
 import { ResultTable } from './result-table.tsx';

@@ -4,10 +4,10 @@
  * Invariants: the default branch and protected branches never expire, and no branch expires before its children.
  */
 import { StrataError } from '../../base/errors.ts';
-import { readTime } from '../../base/written-time.ts';
-import { IS_VISIBLE } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { BranchRow, Metadata } from '../state/state.ts';
+import { readTime } from '../../base/time-parser.ts';
+import { IS_VISIBLE } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 
 type Expiry = Pick<BranchRow, 'expires_at' | 'ttl_seconds'>;

@@ -13,15 +13,15 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { TimelineStatus } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
-import { readTime } from '../../base/written-time.ts';
+import { readTime } from '../../base/time-parser.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn, parseLsn, withoutPageHeader } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { BranchRow, RestoreRow } from '../state/state.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import type { BranchRow, RestoreRow } from '../metadata/metadata.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
-import { isShard } from '../state/shard-layouts.ts';
-import { startLsnOf } from '../state/branch-versions.ts';
+import { isShard } from '../metadata/shard-layouts.ts';
+import { startLsnOf } from '../metadata/branch-versions.ts';
 
 /**
  * Postgres can report an LSN before it is flushed. These constants limit how many bytes past the head such an LSN may

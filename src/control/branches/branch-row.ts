@@ -1,6 +1,6 @@
 /** Builds the metadata row of a new branch, with defaults for the omitted columns. */
 import { newTimelineId } from '../core/ids.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 type RequiredColumn =
   | 'id'

@@ -17,13 +17,13 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { labelOf } from '../state/branch-labels.ts';
-import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import { retainedShards, rejectSharded, updateShardsOf } from '../state/shard-layouts.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
+import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { retainedShards, rejectSharded, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
-import { ShardLocks } from './shard-lanes.ts';
+import { ShardLocks } from './shard-locks.ts';
 import { newBranchRow } from './branch-row.ts';
 import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
@@ -31,7 +31,7 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { sequenceOffsetAt, allocateSequenceOffset } from './ids-apart.ts';
+import { sequenceOffsetAt, allocateSequenceOffset } from './disjoint-sequences.ts';
 import { newBranchId } from '../core/ids.ts';
 import { KeyedMutex } from '../../base/concurrency/lanes.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
@@ -43,8 +43,8 @@ import {
   PAST_BRANCH,
   type ProjectRow,
   type Metadata,
-} from '../state/state.ts';
-import { updateProjectVersion } from '../state/branch-versions.ts';
+} from '../metadata/metadata.ts';
+import { updateProjectVersion } from '../metadata/branch-versions.ts';
 
 export interface BranchCreateOptions extends BranchCreateRequest {
   readonly annotation?: Readonly<Record<string, string>>;

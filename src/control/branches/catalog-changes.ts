@@ -10,8 +10,8 @@ import { type Catalog, type ListedDatabase, prepareRole } from '../endpoints/cat
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { ControlContext } from '../core/context.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../core/identifiers.ts';
-import { currentLayout, servingShards } from '../state/shard-layouts.ts';
-import type { BranchRow, RoleRow } from '../state/state.ts';
+import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
+import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './shard-catalogs.ts';
 
 export interface RoleChange {

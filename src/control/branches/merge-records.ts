@@ -7,10 +7,10 @@ import type { BranchPoint } from '../../api/control.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../../api/row-comparison.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import type { Condition } from '../state/conditions.ts';
-import { db, lit } from '../state/query.ts';
-import type { BranchRow, MergeRow, StartedMergeRow, Metadata } from '../state/state.ts';
-import type { Tables } from '../state/tables.ts';
+import type { Condition } from '../metadata/conditions.ts';
+import { db, lit } from '../metadata/query.ts';
+import type { BranchRow, MergeRow, StartedMergeRow, Metadata } from '../metadata/metadata.ts';
+import type { Tables } from '../metadata/tables.ts';
 
 /** The source and the target (`branch`) of a past or planned merge. */
 export interface MergedPair {

@@ -13,7 +13,7 @@
  * If step 3 fails, both branches are removed.
  */
 import type { ClusterCatalog, ComputeSpec } from '../../api/control.ts';
-import { db } from '../state/query.ts';
+import { db } from '../metadata/query.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { newBranchRow } from './branch-row.ts';
 import { type BranchChange, type BranchCreateOptions, type Branches, refuseUnsupported } from './branches.ts';
@@ -22,7 +22,7 @@ import type { ControlContext } from '../core/context.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
-import type { BranchRow, ProjectRow } from '../state/state.ts';
+import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
 interface SchemaCopy {

@@ -7,8 +7,8 @@ import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { type Layout, shardNameOf } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { type Layout, shardNameOf } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 const CONCURRENCY = 8;
 

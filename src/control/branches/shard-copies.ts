@@ -8,8 +8,8 @@ import type { ControlContext } from '../core/context.ts';
 import { newBranchId } from '../core/ids.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { IS_STORED } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
+import { IS_STORED } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
 import {
   insertLayout,
   servingShards,
@@ -17,8 +17,8 @@ import {
   shardNameOf,
   shardsGone,
   updateShardsOf,
-} from '../state/shard-layouts.ts';
-import type { BranchRow, EndpointRow } from '../state/state.ts';
+} from '../metadata/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { newBranchRow } from './branch-row.ts';
 import type { ShardCut, ShardPoint } from './shard-cuts.ts';
 

@@ -16,10 +16,10 @@ import {
   rejectSharded,
   servingShards,
   shardsGone,
-} from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+} from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { BranchPoints, PointInHistory, PointOptions } from './branch-points.ts';
-import type { ShardLocks } from './shard-lanes.ts';
+import type { ShardLocks } from './shard-locks.ts';
 
 const HOLD_ATTEMPTS = 5;
 

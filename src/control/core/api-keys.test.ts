@@ -3,7 +3,7 @@ import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, unlinkSync } fr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { openMetadata } from '../../../test/open-state.ts';
+import { openMetadata } from '../../../test/open-metadata.ts';
 import { ApiKeys } from './api-keys.ts';
 
 class Keys {

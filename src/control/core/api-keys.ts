@@ -7,10 +7,10 @@
  */
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
-import { db, type Parameter, prepared } from '../state/query.ts';
+import { db, type Parameter, prepared } from '../metadata/query.ts';
 import { hashApiKey, newApiKey, readPrivateFile } from './secrets.ts';
-import { isOutOfSpace } from '../state/sqlite-database.ts';
-import type { ApiKeyRow, ApiKeyScope, Metadata } from '../state/state.ts';
+import { isOutOfSpace } from '../metadata/sqlite-database.ts';
+import type { ApiKeyRow, ApiKeyScope, Metadata } from '../metadata/metadata.ts';
 
 const FILE_KEY_NAME = 'api-key file';
 /** `last_used_at` is updated at most once per this interval, because each write costs an fsync. */

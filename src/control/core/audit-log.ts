@@ -1,6 +1,6 @@
 /**
  * The audit log has one row for each authenticated API request that is not read-only, with its caller and outcome. It
- * also records the platform's automatic changes (own-changes.ts).
+ * also records the platform's automatic changes (automatic-changes.ts).
  *
  * The log is a separate file next to the metadata database (side-file.ts), and must never prevent a change. The
  * response to a request is sent after its row is written.
@@ -10,7 +10,7 @@
  */
 import type { Generated } from 'kysely';
 import type { Logger } from '../../base/log.ts';
-import { queryBuilder } from '../state/query.ts';
+import { queryBuilder } from '../metadata/query.ts';
 import { SideFile, type SideFileKind } from './side-file.ts';
 
 export interface AuditEntry {

@@ -10,7 +10,7 @@ import type { Logger } from '../../base/log.ts';
 import type { AuditLog } from './audit-log.ts';
 import type { Operations } from './operations.ts';
 import type { SecretBox } from './secrets.ts';
-import type { Metadata } from '../state/state.ts';
+import type { Metadata } from '../metadata/metadata.ts';
 
 export interface ControlConfig {
   /**

@@ -11,12 +11,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, errorTable, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { labelOf } from '../state/branch-labels.ts';
-import { IS_UNFINISHED } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
+import { IS_UNFINISHED } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { newOperationId } from './ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from './pagination.ts';
-import type { OperationAction, OperationRow, OperationStatus, Metadata } from '../state/state.ts';
+import type { OperationAction, OperationRow, OperationStatus, Metadata } from '../metadata/metadata.ts';
 
 const CLOSE_DEADLINE_MS = 10_000;
 const RETRY_DELAYS_MS = [100, 300, 1000, 3000, 10_000];

@@ -8,9 +8,9 @@ import { DatabaseSync } from 'node:sqlite';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { Query } from '../state/query.ts';
-import { isOutOfSpace } from '../state/sqlite-database.ts';
-import { SqliteStatements } from '../state/sqlite-statements.ts';
+import type { Query } from '../metadata/query.ts';
+import { isOutOfSpace } from '../metadata/sqlite-database.ts';
+import { SqliteStatements } from '../metadata/sqlite-statements.ts';
 
 export interface SideFileKind {
   /** The file's name in messages, such as `the audit log`. */

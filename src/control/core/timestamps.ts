@@ -1,5 +1,5 @@
 /**
- * Formats times for the API as RFC 3339 text in UTC; base/written-time.ts parses them. Points in history use
+ * Formats times for the API as RFC 3339 text in UTC; base/time-parser.ts parses them. Points in history use
  * microseconds since 1970, like Postgres' commit times. Metadata rows use milliseconds.
  */
 

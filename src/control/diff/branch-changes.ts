@@ -12,9 +12,9 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
-import type { BranchRow } from '../state/state.ts';
-import { rejectSharded } from '../state/shard-layouts.ts';
-import { startLsnOf } from '../state/branch-versions.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { rejectSharded } from '../metadata/shard-layouts.ts';
+import { startLsnOf } from '../metadata/branch-versions.ts';
 
 export interface BranchChanges {
   readonly branch: BranchRow;

@@ -4,7 +4,7 @@
  */
 import type { SchemaDifference } from '../../api/v2/diffs.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { type ComparedPoints, type DiffParts, withComputes, withPoints } from './branch-rows.ts';
 
 /** Compares all databases if `database` is undefined. */

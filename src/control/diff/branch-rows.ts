@@ -13,9 +13,9 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { changedPages } from './changed-pages.ts';
-import { startLsnOf } from '../state/branch-versions.ts';
+import { startLsnOf } from '../metadata/branch-versions.ts';
 
 /** The parts of the control plane that a comparison uses. */
 export interface DiffParts {

@@ -7,7 +7,7 @@ import type { DescribedTable } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { DiffParts } from './branch-rows.ts';
 
 /** Limits the time for the text diff, which is slow for schemas that have little in common. */

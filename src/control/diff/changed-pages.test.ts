@@ -4,7 +4,7 @@ import type { ChangedRows, ChangedRowsRequest, ChangesPage } from '../../api/pag
 import { fileKey } from '../../api/row-comparison.ts';
 import { changedPages } from './changed-pages.ts';
 import { FakeStorage } from '../../../test/harness/fake-world.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 const BLOCKS = 400_000;
 const fork = { spc: 1663, db: 5, rel: 100, fork: 0 };

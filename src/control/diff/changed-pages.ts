@@ -6,7 +6,7 @@ import { StrataError } from '../../base/errors.ts';
 import { joinRanges, type Range } from '../../base/ranges.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { FIRST_NORMAL_OID, FORK_MAIN, FORK_VM, type RelationForkKey } from '../../postgres/relation.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 /** The changed blocks of one relation file, on one side of the comparison. */
 interface ChangedFile {

@@ -1,7 +1,7 @@
 /** Stores the report of an imported cluster's adoption in the metadata row of the import (imports.ts). */
 import type { AdoptionReport } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db } from '../state/query.ts';
+import { db } from '../metadata/query.ts';
 
 /**
  * Marks the import as finished and adds the report's notes. Call it in the transaction that completes the compute's

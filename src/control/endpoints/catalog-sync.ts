@@ -4,9 +4,9 @@
  */
 import type { ClusterCatalog } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
-import { servingShards } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
-import { CatalogLocks } from './catalog-lanes.ts';
+import { servingShards } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { CatalogLocks } from './catalog-locks.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
 import type { Catalog } from './catalog.ts';
 import type { EndpointLifecycle } from './endpoint-lifecycle.ts';

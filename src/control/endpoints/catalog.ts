@@ -14,10 +14,10 @@ import { type CatalogSpec, type ClusterCatalog, PRIVILEGES_REVISION } from '../.
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { newPassword, scramVerifier } from '../core/secrets.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import { Settings } from '../state/settings.ts';
-import { type BranchRow, type DatabaseRow, PAST_BRANCH, type RoleRow } from '../state/state.ts';
-import type { Tables } from '../state/tables.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { Settings } from '../metadata/settings.ts';
+import { type BranchRow, type DatabaseRow, PAST_BRANCH, type RoleRow } from '../metadata/metadata.ts';
+import type { Tables } from '../metadata/tables.ts';
 
 export interface NewRole {
   readonly name: string;

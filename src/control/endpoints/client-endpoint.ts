@@ -7,9 +7,9 @@ import { type EndpointRequest, isEndpointAddress, POOLER_SUFFIX } from '../../ap
 import { StrataError } from '../../base/errors.ts';
 import { type AllowedIps, assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
 import { chooseReplica } from './replicas.ts';
-import { IS_LISTED_ENDPOINT, IS_VISIBLE, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { EndpointRow, Metadata } from '../state/state.ts';
+import { IS_LISTED_ENDPOINT, IS_VISIBLE, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 
 const NEXT_STEP = '"strata connection-string BRANCH" prints the connection string of a branch';
 

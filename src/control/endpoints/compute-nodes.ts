@@ -4,9 +4,9 @@
  */
 import type { ComputeNode } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
-import { IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import type { EndpointRow } from '../state/state.ts';
+import { IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 interface NodeRow extends EndpointRow {
   readonly branch_name: string;

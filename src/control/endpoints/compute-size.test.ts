@@ -6,8 +6,8 @@ import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
-import { MIGRATIONS } from '../state/migrations.ts';
-import { type ProjectRow, Metadata } from '../state/state.ts';
+import { MIGRATIONS } from '../metadata/migrations.ts';
+import { type ProjectRow, Metadata } from '../metadata/metadata.ts';
 
 const VERSION_WITHOUT_SIZES = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN size_cu'));
 

@@ -7,7 +7,7 @@
  */
 import { MIN_CU } from '../../api/settings/compute-sizes.ts';
 import type { Metric } from '../../base/metrics.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 const MACHINE_CU = 56;
 

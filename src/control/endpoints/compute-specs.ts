@@ -4,9 +4,9 @@ import { type PgSettings, settingsForVersion } from '../../api/settings/endpoint
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db, lit } from '../state/query.ts';
-import { homeOf, servingShards } from '../state/shard-layouts.ts';
-import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow } from '../state/state.ts';
+import { db, lit } from '../metadata/query.ts';
+import { homeOf, servingShards } from '../metadata/shard-layouts.ts';
+import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow } from '../metadata/metadata.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
 import type { EndpointRecords } from './endpoint-records.ts';

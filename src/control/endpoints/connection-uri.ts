@@ -7,7 +7,7 @@
  * reach the default branch, which usually accepts the same password.
  */
 import type { ControlConfig } from '../core/context.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 export interface ConnectionParts {
   readonly host: string;

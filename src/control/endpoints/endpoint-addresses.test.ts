@@ -4,12 +4,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test, type TestContext } from 'node:test';
-import { openMetadata } from '../../../test/open-state.ts';
+import { openMetadata } from '../../../test/open-metadata.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { isEndpointAddress } from '../../api/wake.ts';
-import { MIGRATIONS } from '../state/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
-import { Metadata } from '../state/state.ts';
+import { Metadata } from '../metadata/metadata.ts';
 
 const VERSION_WITHOUT_ADDRESSES = 6;
 

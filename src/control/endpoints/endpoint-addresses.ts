@@ -4,8 +4,8 @@
  * cannot reach a different branch. Lower addresses are left to the operating system: Debian uses 127.0.1.1, and systemd
  * 127.0.0.53.
  */
-import { db, lit } from '../state/query.ts';
-import type { Metadata } from '../state/state.ts';
+import { db, lit } from '../metadata/query.ts';
+import type { Metadata } from '../metadata/metadata.ts';
 
 const FIRST = 0x7f_10_00_00; // 127.16.0.0
 const END = 0x7f_ff_ff_ff; // 127.255.255.255, a broadcast address

@@ -7,7 +7,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
-import { EnteringClients } from '../../api/door/entering-clients.ts';
+import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
@@ -16,9 +16,9 @@ import { within } from '../../base/time-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
 import { KeyedMutex } from '../../base/concurrency/lanes.ts';
-import { db } from '../state/query.ts';
-import { isShard } from '../state/shard-layouts.ts';
-import type { BranchRow, EndpointRow } from '../state/state.ts';
+import { db } from '../metadata/query.ts';
+import { isShard } from '../metadata/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { noteAdoption } from './adoption-notes.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
 import type { Catalog } from './catalog.ts';

@@ -7,9 +7,15 @@ import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { newEndpointId } from '../core/ids.ts';
-import { IS_LISTED_ENDPOINT, IS_LIVE_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow, TEMPORARY_ENDPOINT } from '../state/state.ts';
+import { IS_LISTED_ENDPOINT, IS_LIVE_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import {
+  type BranchRow,
+  type EndpointRow,
+  PAST_BRANCH,
+  type ProjectRow,
+  TEMPORARY_ENDPOINT,
+} from '../metadata/metadata.ts';
 import { endpointForClient } from './client-endpoint.ts';
 import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';

@@ -3,7 +3,7 @@
  * The page list passes through the control plane because the two computes may run on different hosts.
  */
 import type { ControlContext } from '../core/context.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 
 /**

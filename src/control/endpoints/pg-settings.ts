@@ -6,7 +6,7 @@ import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/se
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { EndpointRow, ProjectRow } from '../state/state.ts';
+import type { EndpointRow, ProjectRow } from '../metadata/metadata.ts';
 
 /**
  * Returns `settings` with its `pg_settings` validated and normalized. Throws `bad-request` with the parameter's name

@@ -5,7 +5,7 @@ import { StrataError } from '../../base/errors.ts';
 import { Autoscaler } from '../scaling/autoscaler.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { replicaOf } from './replicas.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 const STEP_MS = 5000;
 

@@ -8,9 +8,9 @@
  */
 import { readReplicaLimits, type ReplicaLimits, REPLICAS } from '../../api/settings/read-only-settings.ts';
 import { pgSettingsOf } from './pg-settings.ts';
-import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
-import { db, type Parameter, prepared } from '../state/query.ts';
-import type { EndpointRow, Metadata } from '../state/state.ts';
+import { IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import { db, type Parameter, prepared } from '../metadata/query.ts';
+import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 
 const MADE_BY = 'replicas of ';
 const ONE: ReplicaLimits = { least: 1, greatest: 1 };

@@ -5,7 +5,7 @@
 import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
-import { labelOf } from '../state/branch-labels.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
 import {
   currentLayout,
   homeOf,
@@ -14,8 +14,8 @@ import {
   servingShards,
   type Shard,
   shardNameOf,
-} from '../state/shard-layouts.ts';
-import type { BranchRow, EndpointRow } from '../state/state.ts';
+} from '../metadata/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import type { EndpointOptions, EndpointRecords } from './endpoint-records.ts';
 import { replicaOf } from './replicas.ts';
 

@@ -6,9 +6,9 @@ import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ControlContext } from '../core/context.ts';
-import { clusterVersionObstacle } from '../state/settings.ts';
-import { homeOf, isShard } from '../state/shard-layouts.ts';
-import type { BranchRow, EndpointRow } from '../state/state.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { homeOf, isShard } from '../metadata/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 
 const DECISION_TIMEOUT_MS = 30_000;

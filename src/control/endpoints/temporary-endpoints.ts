@@ -6,8 +6,8 @@
  * A branch has only one writer. If a user creates a read-write endpoint meanwhile, the temporary endpoint becomes that
  * endpoint (`EndpointRecords.create`).
  */
-import { db, lit } from '../state/query.ts';
-import { type BranchRow, type EndpointRow, type Metadata, TEMPORARY_ENDPOINT } from '../state/state.ts';
+import { db, lit } from '../metadata/query.ts';
+import { type BranchRow, type EndpointRow, type Metadata, TEMPORARY_ENDPOINT } from '../metadata/metadata.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
 

@@ -9,11 +9,11 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import { recoveryMs } from '../projects/deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { IS_IN_LIVE_PROJECT } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
-import { branchDeletion, auditAutomaticChange } from '../usage/own-changes.ts';
-import type { BranchRow } from '../state/state.ts';
-import { servingShards, updateShardsOf } from '../state/shard-layouts.ts';
+import { IS_IN_LIVE_PROJECT } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
+import { branchDeletion, auditAutomaticChange } from '../usage/automatic-changes.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { servingShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 
 export class DeletedBranches {
   readonly #context: ControlContext;

@@ -1,9 +1,9 @@
 /** Deletes branches whose expiry time has passed, children before their parents (branches/branch-expiry.ts). */
 import type { ControlContext } from '../core/context.ts';
-import { IS_VISIBLE } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
-import type { BranchRow } from '../state/state.ts';
-import { branchDeletion, auditAutomaticChange } from '../usage/own-changes.ts';
+import { IS_VISIBLE } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { branchDeletion, auditAutomaticChange } from '../usage/automatic-changes.ts';
 import type { DeletedBranches } from './deleted-branches.ts';
 
 /**

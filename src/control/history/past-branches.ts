@@ -9,7 +9,7 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { Projects } from '../projects/projects.ts';
-import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
+import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 
 const CACHE_TTL_MS = 60_000;

@@ -14,9 +14,9 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { Projects } from '../projects/projects.ts';
-import { db, lit } from '../state/query.ts';
-import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../state/state.ts';
-import { homeOf } from '../state/shard-layouts.ts';
+import { db, lit } from '../metadata/query.ts';
+import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import { homeOf } from '../metadata/shard-layouts.ts';
 
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;

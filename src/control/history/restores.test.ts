@@ -8,7 +8,7 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import { branchChanges } from '../diff/branch-changes.ts';
 import { fails, quietSample, World } from '../../../test/harness/fake-world.ts';
 import type { CreatedProject } from '../projects/projects.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 
 /** Creates a project, and returns helpers that commit to and restore its branches. */

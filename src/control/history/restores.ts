@@ -21,11 +21,11 @@ import type { CopyPoint } from '../branches/shard-cuts.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { sequenceOffsetAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
-import { db } from '../state/query.ts';
-import type { BranchRow, ProjectRow, RestoreRow } from '../state/state.ts';
-import { updateProjectVersion } from '../state/branch-versions.ts';
+import { db } from '../metadata/query.ts';
+import type { BranchRow, ProjectRow, RestoreRow } from '../metadata/metadata.ts';
+import { updateProjectVersion } from '../metadata/branch-versions.ts';
 
 const NAME_LENGTH_MAX = 256;
 

@@ -12,22 +12,22 @@
  */
 import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { IS_IN_LIVE_PROJECT, IS_VISIBLE } from '../state/conditions.ts';
-import { db, lit } from '../state/query.ts';
+import { IS_IN_LIVE_PROJECT, IS_VISIBLE } from '../metadata/conditions.ts';
+import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import type { BranchChange, Branches } from '../branches/branches.ts';
-import { sequenceOffsetAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newBranchId, newSnapshotId } from '../core/ids.ts';
-import { auditAutomaticChange, snapshotDeletion, snapshotTaking } from '../usage/own-changes.ts';
+import { auditAutomaticChange, snapshotDeletion, snapshotTaking } from '../usage/automatic-changes.ts';
 import { backupName } from './restores.ts';
-import type { BranchRow, ProjectRow } from '../state/state.ts';
-import { updateProjectVersion } from '../state/branch-versions.ts';
+import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
+import { updateProjectVersion } from '../metadata/branch-versions.ts';
 
 const READY_SNAPSHOTS = db
   .selectFrom('branches')

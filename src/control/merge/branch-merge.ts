@@ -23,17 +23,17 @@ import {
 } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
 import { renumberedAgain } from './earlier-merges.ts';
 import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergeParts } from './merge-parts.ts';
-import { BranchChangedError, rejectStalePreview } from './moved-on.ts';
+import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
-import { rejectSharded } from '../state/shard-layouts.ts';
+import { rejectSharded } from '../metadata/shard-layouts.ts';
 
 /** The kinds of conflict that prove that the target has changes of its own. */
 const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([

@@ -7,12 +7,12 @@ import { test, type TestContext } from 'node:test';
 import { rawSql } from '../../../test/raw-sql.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
-import { MIGRATIONS } from '../state/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations.ts';
 import { earlierMerges } from './earlier-merges.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { headOf, MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from '../branches/merge-records.ts';
-import { type BranchRow, Metadata } from '../state/state.ts';
+import { type BranchRow, Metadata } from '../metadata/metadata.ts';
 
 /**
  * Creates the metadata of a release whose `merges` table lacks `column`, runs the SQL in `merges`, and opens it with

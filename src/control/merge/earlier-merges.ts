@@ -3,7 +3,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { EarlierTable } from '../../api/row-comparison.ts';
 import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
 import { type MergedPair, rememberedOf } from '../branches/merge-records.ts';
-import type { MergeRow, Metadata } from '../state/state.ts';
+import type { MergeRow, Metadata } from '../metadata/metadata.ts';
 
 export interface EarlierMerges {
   readonly isBaseUnsure: boolean;

@@ -4,10 +4,10 @@ import type { BranchPoint, Storage } from '../../api/control.ts';
 import type { BlockPosition } from '../../api/pageserver.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { History } from './merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';
-import { findChange } from './moved-on.ts';
+import { findChange } from './stale-preview.ts';
 
 /** Describes a fast-forward or its undo, which both replace a branch's contents. */
 export interface Replacement {

@@ -12,10 +12,10 @@ import type { BranchPoint, CatalogSpec, ClusterRole } from '../../api/control.ts
 import type { Counterparts } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
-import { type BranchRow, PAST_BRANCH, type RoleRow } from '../state/state.ts';
+import { type BranchRow, PAST_BRANCH, type RoleRow } from '../metadata/metadata.ts';
 import { hasTransactionEnded, type Inspection, pointOf, type Replacement } from './fast-forward-check.ts';
 import type { MergeParts } from './merge-parts.ts';
 

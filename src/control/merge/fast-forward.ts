@@ -14,7 +14,7 @@ import { type PreparedTimeline, switchContents, WrittenMeanwhile } from './fast-
 import { findBase, lastRetained } from './merge-base.ts';
 import { headOf, isIn, MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
-import { rejectStalePreview } from './moved-on.ts';
+import { rejectStalePreview } from './stale-preview.ts';
 
 /**
  * Maximum number of attempts at a fast-forward. A commit by autovacuum also fails an attempt, and the next inspection

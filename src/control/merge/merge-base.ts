@@ -1,19 +1,19 @@
 /**
  * Finds the merge base: the newest state that both branches fully contain, through their ancestors or through merges
  * with any branch. The point where they diverged is always retained, and so is the source state of their last merge
- * (kept-bases.ts).
+ * (pinned-merge-bases.ts).
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
-import { IS_STORED } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
+import { IS_STORED } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import { counterpartsOf, type MergedPair } from '../branches/merge-records.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
-import type { BranchRow, Metadata } from '../state/state.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 
 export type History = Pick<RowMerge, 'isTargetOfBase' | 'hasPartlyCome' | 'isBaseUnsure' | 'earlier' | 'counterparts'>;
 

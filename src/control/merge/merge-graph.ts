@@ -5,8 +5,8 @@
 import type { BranchPoint } from '../../api/control.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { HAS_RENUMBERED, type MergedPair, UNKNOWN_LSN, reachedTimelines } from '../branches/merge-records.ts';
-import { db, lit } from '../state/query.ts';
-import type { BranchRow, MergeRow, Metadata } from '../state/state.ts';
+import { db, lit } from '../metadata/query.ts';
+import type { BranchRow, MergeRow, Metadata } from '../metadata/metadata.ts';
 
 export interface Merge {
   readonly sequence: number;

@@ -4,8 +4,8 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import { isFastForward, reachedTimelines, UNKNOWN_LSN } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
-import { db } from '../state/query.ts';
-import type { BranchRow, ProjectRow, Metadata } from '../state/state.ts';
+import { db } from '../metadata/query.ts';
+import type { BranchRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 
 /** Returns the project's merges, newest first. Merges into deleted branches are omitted. */
 export function pastMerges({ metadata, now }: ControlContext, project: ProjectRow): PastMerge[] {

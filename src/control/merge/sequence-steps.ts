@@ -1,9 +1,9 @@
-/** Keeps the sequence ranges of two branches disjoint when one is merged into the other (branches/ids-apart.ts). */
+/** Keeps the sequence ranges of two branches disjoint when one is merged into the other (branches/disjoint-sequences.ts). */
 import type { Branches } from '../branches/branches.ts';
-import { allocateSequenceOffset } from '../branches/ids-apart.ts';
+import { allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db } from '../state/query.ts';
+import { db } from '../metadata/query.ts';
 
 /**
  * Returns the number of steps by which the target's sequences are ahead of the source's, or undefined if both generate

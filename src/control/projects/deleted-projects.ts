@@ -9,9 +9,9 @@ import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { db } from '../state/query.ts';
-import { auditAutomaticChange, projectRemoval } from '../usage/own-changes.ts';
-import type { ProjectRow } from '../state/state.ts';
+import { db } from '../metadata/query.ts';
+import { auditAutomaticChange, projectRemoval } from '../usage/automatic-changes.ts';
+import type { ProjectRow } from '../metadata/metadata.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
 

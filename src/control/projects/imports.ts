@@ -15,13 +15,13 @@ import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db, lit } from '../state/query.ts';
+import { db, lit } from '../metadata/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
-import { auditAutomaticChange, projectRemoval } from '../usage/own-changes.ts';
+import { auditAutomaticChange, projectRemoval } from '../usage/automatic-changes.ts';
 import type { Projects } from './projects.ts';
-import type { BranchRow, EndpointRow, ImportRow, ProjectRow } from '../state/state.ts';
+import type { BranchRow, EndpointRow, ImportRow, ProjectRow } from '../metadata/metadata.ts';
 
 export interface BegunImport {
   readonly row: ImportRow;

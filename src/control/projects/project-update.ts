@@ -9,10 +9,10 @@ import type { ControlContext } from '../core/context.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
-import { labelOf } from '../state/branch-labels.ts';
-import { db } from '../state/query.ts';
-import { currentLayout } from '../state/shard-layouts.ts';
-import type { ProjectRow } from '../state/state.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
+import { db } from '../metadata/query.ts';
+import { currentLayout } from '../metadata/shard-layouts.ts';
+import type { ProjectRow } from '../metadata/metadata.ts';
 import type { Projects, ProjectUpdateOptions } from './projects.ts';
 
 export interface ProjectUpdateParts {

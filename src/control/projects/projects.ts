@@ -22,10 +22,10 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { assertDatabaseName, assertRoleName } from '../core/identifiers.ts';
 import { newBranchId, newProjectId, newTenantId, newTimelineId } from '../core/ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
-import { matchesSearch } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
-import type { BranchRow, EndpointRow, OperationAction, ProjectRow } from '../state/state.ts';
-import { clusterVersionObstacle } from '../state/settings.ts';
+import { matchesSearch } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
+import type { BranchRow, EndpointRow, OperationAction, ProjectRow } from '../metadata/metadata.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 const DEFAULT_ROLE_NAME = 'stratadb_owner';
 const DEFAULT_DATABASE_NAME = 'stratadb';

@@ -13,7 +13,7 @@ import type { FastifyRequest } from 'fastify';
 import { API_KEY_SCOPES, type RouteAccess } from '../../api/v2/route.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ApiKeys } from '../core/api-keys.ts';
-import type { ApiKeyRow } from '../state/state.ts';
+import type { ApiKeyRow } from '../metadata/metadata.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {

@@ -5,7 +5,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { Control } from '../control.ts';
 import { serve } from './serve.ts';
 import { ORGANIZATION_ID, USER_ID } from './shapes.ts';
-import type { ApiKeyRow } from '../state/state.ts';
+import type { ApiKeyRow } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { assertOrganization } from './user-routes.ts';
 

@@ -8,7 +8,7 @@ import type { Logger } from '../../base/log.ts';
 import type { AuditEntry, AuditLog, AuditRow } from '../core/audit-log.ts';
 import { isReadOnly } from './access.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
-import type { ApiKeyRow } from '../state/state.ts';
+import type { ApiKeyRow } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { serve } from './serve.ts';
 

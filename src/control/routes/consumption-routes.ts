@@ -19,7 +19,7 @@ import type { Control } from '../control.ts';
 import { decodeCursor, encodeCursor, type Page } from '../core/pagination.ts';
 import { serve } from './serve.ts';
 import { ORGANIZATION_ID, USER_ID } from './shapes.ts';
-import type { ProjectRow } from '../state/state.ts';
+import type { ProjectRow } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { assertOrganization } from './user-routes.ts';
 

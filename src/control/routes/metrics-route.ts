@@ -8,12 +8,12 @@
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { gauge, type Metric, type Sample } from '../../base/metrics.ts';
 import { formatMetrics, METRICS_CONTENT_TYPE } from '../../base/metrics-text.ts';
-import { IS_NOT_SHARD } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../state/query.ts';
+import { IS_NOT_SHARD } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { admit } from './access.ts';
 import type { Control } from '../control.ts';
-import type { Metadata } from '../state/state.ts';
-import { branchesWithLayouts, currentLayout } from '../state/shard-layouts.ts';
+import type { Metadata } from '../metadata/metadata.ts';
+import { branchesWithLayouts, currentLayout } from '../metadata/shard-layouts.ts';
 
 /** Collects the metrics of all processes. The `endpoint` label holds an endpoint ID. */
 export type ReadMetrics = () => Promise<readonly Metric[]>;

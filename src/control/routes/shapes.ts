@@ -26,14 +26,14 @@ import {
   type OperationRow,
   type ProjectRow,
   type RoleRow,
-} from '../state/state.ts';
+} from '../metadata/metadata.ts';
 import { ownPlace } from '../endpoints/connection-uri.ts';
 import { shownLimits } from '../endpoints/compute-size.ts';
 import type { ControlConfig } from '../core/context.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
-import { kindOf } from '../state/branch-labels.ts';
+import { kindOf } from '../metadata/branch-labels.ts';
 
 export const REGION_ID = 'local';
 export const USER_ID = '00000000-0000-4000-8000-000000000001';

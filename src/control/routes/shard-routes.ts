@@ -5,8 +5,8 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { Control } from '../control.ts';
 import type { LayoutChange } from '../shards/shards.ts';
-import { branchOfShard, currentLayout, type Shard } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { branchOfShard, currentLayout, type Shard } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { serve } from './serve.ts';
 
 const STATUS_TIMEOUT_MS = 3000;

@@ -3,8 +3,8 @@ import type { FastifyInstance } from 'fastify';
 import type { BranchStorage } from '../../api/v2/storage.ts';
 import { readResources } from '../admission/resource-report.ts';
 import type { Control } from '../control.ts';
-import { labelOf } from '../state/branch-labels.ts';
-import { db } from '../state/query.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
+import { db } from '../metadata/query.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 

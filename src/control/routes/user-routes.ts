@@ -6,7 +6,7 @@
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import type { Control } from '../control.ts';
-import { db } from '../state/query.ts';
+import { db } from '../metadata/query.ts';
 import { serve } from './serve.ts';
 import { ORGANIZATION_ID, REGION_ID, USER_ID } from './shapes.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';

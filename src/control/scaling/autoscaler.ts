@@ -9,7 +9,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { ReplicaScaler } from './replica-scaler.ts';
 import { withLoad } from './recent-loads.ts';
 import { decideSize } from './size-decision.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 const INTERVAL_MS = 5000;
 const TOO_SMALL_MS = 3_600_000;

@@ -8,7 +8,7 @@
  */
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDecision } from '../endpoints/suspend.ts';
 
 const POLL_INTERVAL_MS = 2000;

@@ -9,7 +9,7 @@ import { counters } from '../../base/metrics.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { pgSettingsOf } from '../endpoints/pg-settings.ts';
-import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 /**
  * How long a client waits for the read replica before it falls back. This is many times the duration of a normal wake.

@@ -11,9 +11,9 @@ import { pgSettingsOf } from '../endpoints/pg-settings.ts';
 import { withLoad } from './recent-loads.ts';
 import { decideReplicas, type ReadersLoad } from './replica-decision.ts';
 import { madeBy, replicaLimits, replicaOf, replicasOf, acceptsNewClients } from '../endpoints/replicas.ts';
-import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
-import { db, lit } from '../state/query.ts';
-import type { EndpointRow } from '../state/state.ts';
+import { IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import { db, lit } from '../metadata/query.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 /** A compute's default `max_connections`. A hot standby's limit is never below its primary's. */
 const MAX_CONNECTIONS = 100;

@@ -4,7 +4,7 @@ import { Api } from '../../../test/clients/control-api.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { BranchRow } from '../state/state.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 const WHOLE = ['s1 0-4096'];
 const HALVES = ['s1 0-2048', 's2 2048-4096'];

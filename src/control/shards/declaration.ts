@@ -5,7 +5,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
-import { clusterVersionObstacle } from '../state/settings.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
 import {
   currentLayout,
   HOME_SHARD,
@@ -13,8 +13,8 @@ import {
   lastLayout,
   type Layout,
   nextLayout,
-} from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+} from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectReplaced, type ShardParts } from './shard-parts.ts';
 
 /** The first cluster version whose agents and proxies support shards. */

@@ -4,8 +4,8 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
-import { servingShards } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { servingShards } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
 
 export const DEFAULT_TIMEOUT_MS = 10_000;

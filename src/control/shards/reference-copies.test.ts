@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { examine, unexamined } from '../doctor.ts';
-import { Settings } from '../state/settings.ts';
+import { Settings } from '../metadata/settings.ts';
 
 test('the agents get the messages of cluster version 7 only after the upgrade is finalized', async () => {
   await using world = new World();

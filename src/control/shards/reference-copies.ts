@@ -3,9 +3,9 @@ import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { differingTables } from '../../sharding/database/references.ts';
-import { clusterVersionObstacle } from '../state/settings.ts';
-import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { ShardParts } from './shard-parts.ts';
 
 type Parts = Pick<ShardParts, 'context' | 'endpoints'>;

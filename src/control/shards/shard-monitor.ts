@@ -5,11 +5,11 @@
  */
 import { expressionBuilder } from 'kysely';
 import { allDone } from '../../base/concurrency/all-done.ts';
-import { IS_LIVE_ENDPOINT, IS_SHARD } from '../state/conditions.ts';
-import { db, lit, prepared } from '../state/query.ts';
-import { currentLayout, homeOf, isShard, type Layout } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
-import type { Tables } from '../state/tables.ts';
+import { IS_LIVE_ENDPOINT, IS_SHARD } from '../metadata/conditions.ts';
+import { db, lit, prepared } from '../metadata/query.ts';
+import { currentLayout, homeOf, isShard, type Layout } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import type { Tables } from '../metadata/tables.ts';
 import { pruneDecisions } from './decisions.ts';
 import { assign, runningEndpoints, type ShardParts } from './shard-parts.ts';
 

@@ -5,8 +5,8 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { currentLayout, type Layout, servingShards } from '../state/shard-layouts.ts';
-import type { BranchRow, EndpointRow } from '../state/state.ts';
+import { currentLayout, type Layout, servingShards } from '../metadata/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 
 export interface ShardParts {
   readonly context: ControlContext;

@@ -3,10 +3,10 @@ import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { StrataError } from '../../base/errors.ts';
-import { db } from '../state/query.ts';
-import { Settings } from '../state/settings.ts';
-import { retainedShards, layoutsOf } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { db } from '../metadata/query.ts';
+import { Settings } from '../metadata/settings.ts';
+import { retainedShards, layoutsOf } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
 
 const WHOLE = ['s1 0-4096'];

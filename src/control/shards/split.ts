@@ -17,8 +17,8 @@ import {
   type Shard,
   shardColumns,
   updateShardsOf,
-} from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+} from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
 import {
   assign,

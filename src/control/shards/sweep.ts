@@ -1,8 +1,8 @@
 /** Removes the layouts that ended before the retention period, and the shards that no layout needs. */
-import { IS_SHARD } from '../state/conditions.ts';
-import { db } from '../state/query.ts';
-import { branchesWithLayouts, homeOf, isInLayout, layoutsOf } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { IS_SHARD } from '../metadata/conditions.ts';
+import { db } from '../metadata/query.ts';
+import { branchesWithLayouts, homeOf, isInLayout, layoutsOf } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { ShardParts } from './shard-parts.ts';
 
 export function sweepShards(parts: ShardParts): void {

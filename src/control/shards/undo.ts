@@ -6,7 +6,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
-import { branchOfShard, HOME_SHARD, insertLayout, nextLayout } from '../state/shard-layouts.ts';
+import { branchOfShard, HOME_SHARD, insertLayout, nextLayout } from '../metadata/shard-layouts.ts';
 import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
 import {
   assignAll,

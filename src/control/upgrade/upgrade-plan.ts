@@ -9,9 +9,9 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { refusePgVersion } from '../projects/projects.ts';
-import { clusterVersionObstacle } from '../state/settings.ts';
-import { currentLayout, hasShardHistory } from '../state/shard-layouts.ts';
-import type { BranchRow } from '../state/state.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 /** The first cluster version whose branches have a Postgres version. */
 const CLUSTER_VERSION = 6;

@@ -12,7 +12,7 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
+import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
 import { rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
 
 export interface CopyParts {

@@ -14,12 +14,12 @@ import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
-import { sequenceOffsetAt } from '../branches/ids-apart.ts';
+import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { RestoredBranch, Restores } from '../history/restores.ts';
-import { rejectSharded } from '../state/shard-layouts.ts';
-import type { BranchRow, ProjectRow } from '../state/state.ts';
+import { rejectSharded } from '../metadata/shard-layouts.ts';
+import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 

@@ -15,10 +15,10 @@ import { sql } from 'kysely';
 import type { TimelineStatus } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { SideFile, type SideFileKind } from '../core/side-file.ts';
-import { IS_STORED } from '../state/conditions.ts';
-import { db, lit, type Parameter, prepared, type Query, queryBuilder } from '../state/query.ts';
-import type { BranchRow, EndpointRow, MetadataChange } from '../state/state.ts';
-import { startLsnOf } from '../state/branch-versions.ts';
+import { IS_STORED } from '../metadata/conditions.ts';
+import { db, lit, type Parameter, prepared, type Query, queryBuilder } from '../metadata/query.ts';
+import type { BranchRow, EndpointRow, MetadataChange } from '../metadata/metadata.ts';
+import { startLsnOf } from '../metadata/branch-versions.ts';
 
 const AWAKE_INTERVAL_MS = 60_000;
 const STORAGE_INTERVAL_MS = 10 * 60_000;

@@ -10,8 +10,8 @@ import { expressionBuilder, sql, type SqlBool } from 'kysely';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
 import { SideFile, type SideFileKind } from '../core/side-file.ts';
-import type { Condition } from '../state/conditions.ts';
-import { lit, queryBuilder } from '../state/query.ts';
+import type { Condition } from '../metadata/conditions.ts';
+import { lit, queryBuilder } from '../metadata/query.ts';
 
 const SECOND_MS = 1000;
 const MINUTE_MS = 60 * SECOND_MS;

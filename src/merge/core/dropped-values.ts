@@ -8,7 +8,7 @@
 import type { Client } from 'pg';
 import type { Cells, ComparedTable, RowChange } from '../../api/row-comparison.ts';
 import { isNewValue } from './column-changes.ts';
-import { constantDefaultOf } from './old-cells.ts';
+import { constantDefaultOf } from './added-column-values.ts';
 import { type Column, readCells } from './tables.ts';
 
 /**

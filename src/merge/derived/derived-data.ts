@@ -16,7 +16,7 @@ import type { Conflicts } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { StaleReason } from '../core/open-merge.ts';
 import { type Owned, withOwnersPath } from '../core/owners-path.ts';
-import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UserPrivileges } from '../core/users-rights.ts';
+import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UserPrivileges } from '../core/user-privileges.ts';
 import { changesBetween, type Definition, readDefinitions } from './changed-definitions.ts';
 import { Dependents, readRelations } from './dependents.ts';
 import { readStaleIndexes, type StaleIndex } from './stale-indexes.ts';

@@ -11,7 +11,7 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { FoundConflict } from '../core/conflicts.ts';
 import { pairNamed } from './counterparts.ts';
-import { freeName, INDEXED, resolveNameCollisions, type Place } from './making-way.ts';
+import { freeName, INDEXED, resolveNameCollisions, type Place } from './name-collisions.ts';
 import { findReplaced, type Replaced } from './replaced-objects.ts';
 import { readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';

@@ -8,7 +8,7 @@ import { changedSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readTables, type Table } from '../core/tables.ts';
-import type { UserPrivileges } from '../core/users-rights.ts';
+import type { UserPrivileges } from '../core/user-privileges.ts';
 
 export interface ComparedCluster {
   /** The names of the databases that accept connections. */

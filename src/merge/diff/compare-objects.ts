@@ -1,6 +1,6 @@
 /**
  * Compares the schemas of two clusters' databases object by object, including tables, columns and grants. Renamed
- * objects first get their new name on both sides (take-names.ts). A renamed table therefore counts as the same table,
+ * objects first get their new name on both sides (apply-renames.ts). A renamed table therefore counts as the same table,
  * and a view on it counts as unchanged.
  *
  * Both sides must be private copies, because the comparison writes to them.
@@ -17,8 +17,8 @@ import { readFacts } from './read-facts.ts';
 import { grantOf, type Holder, readProperties } from './read-properties.ts';
 import { isSameSchema } from './same-schema.ts';
 import { redacted, Secrets } from './secrets.ts';
-import { type RenamedObject, type AppliedRenames, applyRenames } from './take-names.ts';
-import type { UserPrivileges } from '../core/users-rights.ts';
+import { type RenamedObject, type AppliedRenames, applyRenames } from './apply-renames.ts';
+import type { UserPrivileges } from '../core/user-privileges.ts';
 
 export interface ComparedSchemas {
   readonly before: ComparedCluster;

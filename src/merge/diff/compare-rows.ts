@@ -7,7 +7,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
-import { withoutSeqScan } from '../core/by-places.ts';
+import { withoutSeqScan } from '../core/by-ctid.ts';
 import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';

@@ -4,7 +4,7 @@ import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
 import { isOpenInMapping, type Secrets } from './secrets.ts';
 import { readJson } from '../core/tables.ts';
-import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
 import { inScope } from '../core/scope.ts';
 
 export type SchemaFacts = Pick<ExtractResult, 'factBase' | 'diagnostics'>;

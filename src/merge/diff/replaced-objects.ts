@@ -3,7 +3,7 @@
  * does. The other side's changes follow the rename, so they do not reach the new copy.
  */
 import type { MergedTable, MergeSide } from '../../api/row-comparison.ts';
-import type { Place } from './making-way.ts';
+import type { Place } from './name-collisions.ts';
 import type { Named } from './named.ts';
 
 export interface Replaced {

@@ -3,7 +3,7 @@
  * change writes catalog rows. VACUUM and ANALYZE update them in place and preserve `xmin`.
  */
 import type { Client } from 'pg';
-import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
 import { differingDatabaseProperties } from './read-database.ts';
 
 /** The system catalogs that hold data or statistics rather than schema. */

@@ -4,7 +4,7 @@
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { joinRanges, type Range } from '../../base/ranges.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
-import { hasCtidIn } from '../core/by-places.ts';
+import { hasCtidIn } from '../core/by-ctid.ts';
 import type { FileBlocks } from './prefetch.ts';
 import type { ReadPart, Side } from './table-pairs.ts';
 

@@ -2,7 +2,7 @@
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { type ChangedPages, type ComparedTable, fileKey } from '../../api/row-comparison.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
-import { hasOldFile, NO_VALUE, oldCellOf } from '../core/old-cells.ts';
+import { hasOldFile, NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 import { type Column, type Part, type Table } from '../core/tables.ts';
 
 export interface ReadPart {

@@ -11,7 +11,7 @@ import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { bareTypeOf, readCells, readJson, readNamed, type Column, type Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 
 export interface WrittenTable {
   readonly table: Table;

@@ -5,7 +5,7 @@
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { withoutSeqScan, hasCtidIn } from '../core/by-places.ts';
+import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
 import type { WithPath } from '../core/owners-path.ts';
 import { readCells, type Table } from '../core/tables.ts';
 

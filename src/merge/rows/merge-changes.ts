@@ -14,7 +14,7 @@ import type {
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { AlreadyMerged, isSmall } from './already-come.ts';
+import { AlreadyMerged, isSmall } from './already-merged.ts';
 import { isNamed } from '../diff/compare-databases.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { Composites } from './composites.ts';
@@ -30,12 +30,12 @@ import type { MergedSides } from '../core/open-merge.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import { type MergedChange, TableMerge } from './merge-table.ts';
 import { toolTableOf } from './migration-tools.ts';
-import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
+import { NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
-import { CHANGES_MAX, IS_DATA_EXCEPTION, cherryPickedKeys } from './picked-keys.ts';
-import { keyOfChange, EarlierCherryPicks, CherryPickRecorder } from './picked-before.ts';
+import { CHANGES_MAX, IS_DATA_EXCEPTION, cherryPickedKeys } from './cherry-picked-keys.ts';
+import { keyOfChange, EarlierCherryPicks, CherryPickRecorder } from './earlier-cherry-picks.ts';
 import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from '../diff/prefetch.ts';
-import { asOfNow, namesOf } from './remembered.ts';
+import { asOfNow, namesOf } from './recorded-tables.ts';
 import {
   type Ids,
   NOT_FOLLOWED,
@@ -52,7 +52,7 @@ import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { ToolTables } from './tool-tables.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
 /** Limits on the rows that one scan of a table without a key looks for. */

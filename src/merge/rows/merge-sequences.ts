@@ -13,7 +13,7 @@ import { changedSequences, readStates, type Written } from '../diff/compare-sequ
 import { type NumberedColumn, readNumberedColumns } from '../core/key-sequence.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells, readSequences, type Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface SequenceMerge {

@@ -28,9 +28,9 @@ import { KeylessDeletes } from './keyless-deletes.ts';
 import { ListedRows } from '../core/listed-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { columnKey } from '../schema/merge-schema.ts';
-import { oldCellOf } from '../core/old-cells.ts';
+import { oldCellOf } from '../core/added-column-values.ts';
 import { withOwnersPath, type WithPath } from '../core/owners-path.ts';
-import { withKnownCells } from './picked-before.ts';
+import { withKnownCells } from './earlier-cherry-picks.ts';
 import { prefetchRows } from '../diff/prefetch.ts';
 import {
   deleteRow,
@@ -41,7 +41,7 @@ import {
   textOf,
   updateRow,
 } from '../core/row-statements.ts';
-import { expectedRow, RowVerifier } from './second-diff.ts';
+import { expectedRow, RowVerifier } from './verify-rows.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
@@ -82,7 +82,7 @@ const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 export type MergedChange = RowChange & {
   /** The change with the source's own IDs, if they differ from the target's. */
   readonly source?: RowChange;
-  /** True if the change is relative to an earlier cherry-pick rather than to the base (picked-before.ts). */
+  /** True if the change is relative to an earlier cherry-pick rather than to the base (earlier-cherry-picks.ts). */
   readonly isPicked?: boolean;
 };
 

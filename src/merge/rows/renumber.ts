@@ -15,7 +15,7 @@ import { sequenceOf } from '../core/key-sequence.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { type Column, readCells, readJson, type Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 
 /** Maps a row's ID in one branch to the ID that it was given in the other. */
 export type Ids = ReadonlyMap<string, string>;

@@ -15,11 +15,11 @@ import { type ConflictMessage, conflictMessage } from '../core/conflict-messages
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { columnKey } from '../schema/merge-schema.ts';
-import { hasOldFile } from '../core/old-cells.ts';
+import { hasOldFile } from '../core/added-column-values.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { type PairOptions, pairTables, type TablePair, WHOLE } from '../diff/table-pairs.ts';
 import type { Column, Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
   /** Switches the role of the target's session. */

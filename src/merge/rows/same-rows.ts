@@ -9,7 +9,7 @@ import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import { findCollidingKeys } from './rows-in-the-way.ts';
+import { findCollidingKeys } from './unique-collisions.ts';
 
 /** Returns the table's key column if it is a sequence value or a UUID, and the table has another unique index. */
 export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Table): Promise<Column | undefined> {

@@ -6,9 +6,9 @@ import { literal } from '../../postgres/sql-text.ts';
 import type { ConflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { findMoves } from './moved-rows.ts';
-import { IS_DATA_EXCEPTION } from './picked-keys.ts';
+import { IS_DATA_EXCEPTION } from './cherry-picked-keys.ts';
 import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
-import { findCollidingRows, type RefusedRow } from './rows-in-the-way.ts';
+import { findCollidingRows, type RefusedRow } from './unique-collisions.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
 

@@ -14,7 +14,7 @@ import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells, type Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 import type { Side, TablePair } from '../diff/table-pairs.ts';
 import { toFurther } from './merge-sequences.ts';
 import { type NamedCells, type ToolTable, toolTableOf } from './migration-tools.ts';

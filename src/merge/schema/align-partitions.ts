@@ -9,8 +9,8 @@ import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readJson } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
-import { freeName } from '../diff/making-way.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
+import { freeName } from '../diff/name-collisions.ts';
 import { hasChangedTable } from './dropped-data.ts';
 import { inScope } from '../core/scope.ts';
 

@@ -13,7 +13,7 @@ import type { Core, Sides } from './merge-facts.ts';
 import { isGenerated } from './generated-columns.ts';
 import { pairTables, type TablePair, WHOLE } from '../diff/table-pairs.ts';
 import { readNamed, type Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 
 type Name = Pick<Table, 'schema' | 'name'>;
 

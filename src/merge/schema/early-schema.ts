@@ -4,7 +4,7 @@ import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { literal } from '../../postgres/sql-text.ts';
 import type { Core } from './merge-facts.ts';
 import type { SchemaSides } from './schema-step.ts';
-import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
+import { NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 
 const DEFERRED_KINDS: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
 

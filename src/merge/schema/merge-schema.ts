@@ -26,7 +26,7 @@ import { type Action, statementsOf } from './schema-statements.ts';
 import { statesOfTypeChanges } from './type-changes.ts';
 import { NOT_LOGGED, redacted, Secrets } from '../diff/secrets.ts';
 import { readTables } from '../core/tables.ts';
-import { asPlatformWith } from '../core/users-rights.ts';
+import { asPlatformWith } from '../core/user-privileges.ts';
 
 export const NO_STEP: SchemaStep = {
   before: [],

@@ -3,7 +3,7 @@ import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import type { MergedProperties } from './merge-properties.ts';
 import type { Table } from '../core/tables.ts';
-import type { MergeRole, UserPrivileges } from '../core/users-rights.ts';
+import type { MergeRole, UserPrivileges } from '../core/user-privileges.ts';
 
 export interface SchemaSides {
   readonly base: Client;

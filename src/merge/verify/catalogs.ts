@@ -41,7 +41,7 @@ const IS_CREATED = 'o.id >= 16384';
 const IS_OWN = `${IS_CREATED} AND (o.class, o.id) NOT IN (${MEMBERS})
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = o.class AND objid = o.id AND deptype = 'i')`;
 const IS_THIS_DATABASE = '(SELECT oid FROM pg_database WHERE datname = current_database())';
-/** Excludes the temporary role that each session of a merge has (users-rights.ts). */
+/** Excludes the temporary role that each session of a merge has (user-privileges.ts). */
 const isLasting = (role: string): string => `pg_get_userbyid(${role}) !~ '^strata_merge_[0-9a-f]{16}$'`;
 
 const of = (catalog: string, oid: string, part = '0'): string => `'${catalog}'::regclass, ${oid}, ${part}`;

@@ -8,7 +8,7 @@ import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import { type Client, DatabaseError } from 'pg';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { readCells } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
+import type { MergeRole } from '../core/user-privileges.ts';
 import { piecesOf, stableDefinition } from '../diff/same-definition.ts';
 
 export interface VerifiedTarget {

@@ -6,7 +6,7 @@
 import type { Client } from 'pg';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
-import { asPlatformWith, type UserPrivileges } from '../core/users-rights.ts';
+import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
 import { CATALOGS, type Reported } from './catalogs.ts';
 import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
 

@@ -31,7 +31,7 @@ import { type DirectoryLock, lockDirectory } from '../../base/disk/directory-loc
 import { fsyncDirectory, writeFileDurably } from '../../base/disk/durable-file.ts';
 import { addIgnoreRules, EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
-import { STATE_FILE_NAME } from '../../control/state/state.ts';
+import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 
 export interface BackupFile {
   readonly version: 1;

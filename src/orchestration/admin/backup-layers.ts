@@ -9,7 +9,7 @@ import { formatBytes } from '../../base/format.ts';
 import { isObjectError, listAll, type ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import type { RetryPolicy } from '../../object-store/retry.ts';
-import { crc32OfFile } from '../../pageserver/remote/first-look.ts';
+import { crc32OfFile } from '../../pageserver/remote/reconcile.ts';
 import { INDEXES_PREFIX, LAYERS_PREFIX } from '../../pageserver/remote/object-names.ts';
 import { decodeRemoteIndex, objectNameOf, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import type { BackupDirectory } from './backup-directory.ts';

@@ -2,7 +2,7 @@
  * Takes one backup of the running platform. Each branch is captured at some point after the backup began, and the
  * metadata is captured last.
  *
- * - Step 1: copy the metadata (control/state/state-copy.ts). For each branch in it, and for its ancestors, upload all
+ * - Step 1: copy the metadata (control/metadata/metadata-copy.ts). For each branch in it, and for its ancestors, upload all
  *   acknowledged commits to the object store and capture the newest index. That index lists the layers of the branch's
  *   whole history, up to the end of a WAL record.
  * - Step 2: copy the layers that the backup directory lacks, and verify them against the length and CRC32 in the index.
@@ -26,8 +26,8 @@ import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { BranchTimeline } from '../../control/state/state-copy.ts';
-import { STATE_FILE_NAME } from '../../control/state/state.ts';
+import type { BranchTimeline } from '../../control/metadata/metadata-copy.ts';
+import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { type IndexName, INDEXES_PREFIX, indexObjectName } from '../../pageserver/remote/object-names.ts';
 import { decodeRemoteIndex, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';

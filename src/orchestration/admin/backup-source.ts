@@ -5,8 +5,8 @@ import type { HoldShards, TimelineRange } from '../../api/backups.ts';
 import type { Storage } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type BranchTimeline, copyMetadata } from '../../control/state/state-copy.ts';
-import type { Metadata } from '../../control/state/state.ts';
+import { type BranchTimeline, copyMetadata } from '../../control/metadata/metadata-copy.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 

@@ -11,7 +11,7 @@ import { constants, setPriority, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { PlatformFile } from '../../api/control.ts';
 import { PageserverClient } from '../../api/pageserver.ts';
-import { readRebuiltLogs } from '../../api/files/rebuilt-logs.ts';
+import { readRebuiltLogs } from '../../api/files/rebuilt-wal.ts';
 import type { SafekeeperEndpoint } from '../../api/safekeeper.ts';
 import type {
   BranchReplay,

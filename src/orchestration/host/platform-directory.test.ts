@@ -3,7 +3,7 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { Metadata } from '../../control/state/state.ts';
+import { Metadata } from '../../control/metadata/metadata.ts';
 import { loadOrCreateSecrets, openPlatformDirectory, explainDiskFull } from './platform-directory.ts';
 
 test('a Postgres data directory is rejected as a platform directory and left unchanged', (context) => {

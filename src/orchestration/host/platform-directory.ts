@@ -9,7 +9,7 @@
  *   api-key         an API key for the CLI; 0600
  *   platform.json   the addresses of the running platform (api/control.ts)
  *   state.db        the metadata database; 0600
- *   state.json      replaces state.db, and names the Postgres that has the metadata (state-location.ts); 0600
+ *   state.json      replaces state.db, and names the Postgres that has the metadata (metadata-location.ts); 0600
  *   state-commits   the last known commit count of the metadata in that Postgres (commit-count.ts)
  *   tls/            the platform's certificate authority (client-authority.ts)
  *   logs/           one file per process
@@ -37,8 +37,8 @@ import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
-import { STATE_FILE_NAME } from '../../control/state/state.ts';
-import { METADATA_LOCATION_FILE_NAME } from './state-location.ts';
+import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
+import { METADATA_LOCATION_FILE_NAME } from './metadata-location.ts';
 import { assertWritable, isReachableBy, type UnixUser } from '../../compute/process/installation.ts';
 
 export interface Secrets {

@@ -20,7 +20,7 @@ import { findEndOfWal } from '../../postgres/wal/reader.ts';
 import { CONTROL_FILE_NAME } from '../../safekeeper/control-file.ts';
 import { startLedTimeline } from '../../safekeeper/led-timeline.test-data.ts';
 import { runSafekeeper, type Safekeeper } from '../../safekeeper/main.ts';
-import { makeWal, MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
 import { segmentPath } from '../../safekeeper/wal-store.ts';
 import { LogRebuild } from './log-rebuild.ts';

@@ -28,7 +28,7 @@
 import assert from 'node:assert/strict';
 import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { ListedTimeline, PageserverClient, PageserverTimelineStatus } from '../../api/pageserver.ts';
-import { describeCorruption, type RebuildCorruption, type RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import { describeCorruption, type RebuildCorruption, type RebuiltLog } from '../../api/files/rebuilt-wal.ts';
 import {
   type SafekeeperAddress,
   SafekeeperClient,
@@ -47,7 +47,7 @@ import { WalBoundaryTracker } from '../../postgres/wal/boundary-tracker.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import type { OffloadedName } from '../../safekeeper/offloaded-segment.ts';
 import type { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
-import { offloadedOrigin, safekeeperOrigin } from '../../safekeeper/sound-wal.ts';
+import { offloadedOrigin, safekeeperOrigin } from '../../safekeeper/verified-wal.ts';
 import { type OffloadedEnd, planRebuild, type RebuildPlan, type SafekeeperView } from './rebuild-plan.ts';
 import { checkSurvivor, commitTimeMs } from './survivor-check.ts';
 

@@ -12,7 +12,7 @@ import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
 import { FrameReader } from '../../base/net/frames.ts';
 import { createLog } from '../../base/log.ts';
-import { MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
+import { MID_SEGMENT_LSN } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { newTimeline, serve } from '../../safekeeper/served.test-data.ts';
 import { type ChangeWorld, finishChange } from './membership-change.ts';
 

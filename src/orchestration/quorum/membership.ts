@@ -9,7 +9,7 @@ import type { PageserverClient } from '../../api/pageserver.ts';
 import { ChangingSafekeepers } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { abandonedConfiguration, type Configuration, jointConfiguration } from '../../consensus/configuration.ts';
-import type { Settings } from '../../control/state/settings.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
 import { type ChangeWorld, finishChange } from './membership-change.ts';
 import { listSafekeepers } from './safekeeper-listing.ts';
 

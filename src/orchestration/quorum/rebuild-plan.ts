@@ -9,7 +9,7 @@
  * - WAL that ends before a survivor's has a newer term at its end, so that the survivor's old WAL cannot win an
  *   election if it returns.
  */
-import type { RebuildCorruption, RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import type { RebuildCorruption, RebuiltLog } from '../../api/files/rebuilt-wal.ts';
 import type { SafekeeperTimelineStatus, TimelineIdentity } from '../../api/safekeeper.ts';
 import type { AcceptorState } from '../../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../../consensus/configuration.ts';

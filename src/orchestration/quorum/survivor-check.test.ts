@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { findEndOfWal } from '../../postgres/wal/reader.ts';
-import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
-import type { WalOrigin } from '../../safekeeper/sound-wal.ts';
+import { type SyntheticWal, makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/synthetic-wal.test-data.ts';
+import type { WalOrigin } from '../../safekeeper/verified-wal.ts';
 import type { SurvivorCheck } from './rebuild-plan.ts';
 import { checkSurvivor } from './survivor-check.ts';
 

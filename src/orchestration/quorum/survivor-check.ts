@@ -1,7 +1,7 @@
 /**
  * Verifies a surviving safekeeper's WAL before it is used for a rebuild. A safekeeper's startup checks only the WAL
  * after its commit LSN, and disks can corrupt data silently. The copy is verified again, record by record
- * (safekeeper/rebuilt-wal.ts).
+ * (safekeeper/wal-rebuild.ts).
  *
  * A corrupt record is requested from the object store and the other survivors. If no intact copy exists:
  * - If the pageserver has ingested the record, it is not needed, and the WAL may start at the pageserver's LSN.
@@ -10,7 +10,7 @@
  * The pageserver's last record is committed. If the survivor's WAL has a different record there, it came from a deposed
  * leader, and ends there too.
  */
-import type { RebuildCorruption } from '../../api/files/rebuilt-logs.ts';
+import type { RebuildCorruption } from '../../api/files/rebuilt-wal.ts';
 import type { TimelineIdentity } from '../../api/safekeeper.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -18,7 +18,7 @@ import { RM_XACT } from '../../postgres/rmgr.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
 import { parseXactRecord, timestampToDate } from '../../postgres/xact-record.ts';
-import { verifiedWal, type WalCorruption, type WalOrigin } from '../../safekeeper/sound-wal.ts';
+import { verifiedWal, type WalCorruption, type WalOrigin } from '../../safekeeper/verified-wal.ts';
 import type { SurvivorCheck } from './rebuild-plan.ts';
 
 export interface SurvivorCheckOptions {

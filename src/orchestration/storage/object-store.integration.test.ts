@@ -7,8 +7,8 @@ import { stagedByGit } from '../../../test/clients/git.ts';
 import { noGit, noMinio } from '../../../test/clients/programs.ts';
 import { startMinio } from '../../../test/object-store/s3-servers.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
-import { Settings } from '../../control/state/settings.ts';
-import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { chooseObjectStore } from './object-store.ts';
 
 let directory: string;

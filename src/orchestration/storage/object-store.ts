@@ -19,7 +19,7 @@ import { join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Settings } from '../../control/state/settings.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';

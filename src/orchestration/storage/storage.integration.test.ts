@@ -12,7 +12,7 @@ import { createLog } from '../../base/log.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { electProposer } from '../../proposer/proposer.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { runSafekeeper } from '../../safekeeper/main.ts';
 import { StorageAdmin } from './storage.ts';
 

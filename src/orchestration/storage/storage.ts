@@ -19,7 +19,7 @@ import {
   type PageserverClient,
   type TimelineSizes,
 } from '../../api/pageserver.ts';
-import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import type { RebuiltLog } from '../../api/files/rebuilt-wal.ts';
 import type { CommitPoint } from '../../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus } from '../../api/safekeeper.ts';
 import { addressesOf, type SafekeeperDirectory, type SafekeeperGroups } from '../../api/safekeeper-set.ts';

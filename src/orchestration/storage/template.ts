@@ -17,7 +17,7 @@ import {
   type PostgresInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
-import { grantOwnerPrivileges } from '../../compute/admin/owner-rights.ts';
+import { grantOwnerPrivileges } from '../../compute/admin/owner-privileges.ts';
 import { PostgresProcess } from '../../compute/process/postgres-process.ts';
 import { ADMIN_ROLE, encodeSettings, hbaFile } from '../../compute/process/settings.ts';
 import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';
@@ -47,7 +47,7 @@ const CTYPE = 'C.UTF-8';
  *   1   LC_CTYPE C: only ASCII letters in Postgres 15 and 16, and in trigrams and text search of later versions.
  *       The timeline IDs of this revision omit its number.
  *   2   LC_CTYPE C.UTF-8
- *   3   project owners' privileges (compute/admin/owner-rights.ts)
+ *   3   project owners' privileges (compute/admin/owner-privileges.ts)
  */
 const TEMPLATE_REVISION = 3;
 

@@ -21,7 +21,7 @@
  * - nextXid is above every xid in the WAL so far. It is rounded up to a multiple of 128, so that the state is rewritten
  *   only once per 128 transactions. A shutdown checkpoint sets the exact value. 128 divides the number of xids on a
  *   clog page and on a subtrans page, so rounding never skips a page's first xid, at which Postgres initialises the
- *   page. The exception is page 0, whose first xid is 3 (serve/started-pages.ts).
+ *   page. The exception is page 0, whose first xid is 3 (serve/startup-pages.ts).
  * - The other counters follow Postgres' redo (xlog_redo, multixact_redo). A shutdown checkpoint sets them exactly;
  *   otherwise they only advance.
  */

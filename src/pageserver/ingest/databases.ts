@@ -6,8 +6,8 @@ import { KEY_KIND, databaseKey, prefixRange, relationBlockKey } from '../key.ts'
 import type { KeyValue, TimelineWriter } from '../timeline/timeline-access.ts';
 import { encodeImage, encodeTombstone } from '../value.ts';
 import type { KeyImage } from '../timeline/read.ts';
-import { readWithRepair } from '../timeline/whole-reads.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 import type { Change } from './change.ts';
 import type { ForkSizes } from './fork-sizes.ts';
 

@@ -15,8 +15,8 @@ import { RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-wr
 import { FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
 import { remoteStore, TestNode } from '../../../test/pageserver/node.ts';
 import { runUntilKilled } from '../../../test/pageserver/run-until-killed.ts';
-import { Settings } from '../../control/state/settings.ts';
-import { Metadata, STATE_FILE_NAME } from '../../control/state/state.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { ALL_KEYS, KEY_KIND } from '../key.ts';
 import type { KeyImage } from '../timeline/read.ts';

@@ -22,8 +22,8 @@ import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { KeyValue } from '../timeline/timeline-access.ts';
 import { encodeImage } from '../value.ts';
-import { readWithRepair } from '../timeline/whole-reads.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 
 const TENANT = 'a'.repeat(32);
 const ID = 'b'.repeat(32);

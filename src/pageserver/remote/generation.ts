@@ -7,7 +7,7 @@
  * from generation `since` on has used this directory.
  *
  * If a new generation is exactly one higher, no other pageserver has started in between. The local disk is then
- * current, and the object store need not be consulted. Otherwise the store is authoritative (first-look.ts).
+ * current, and the object store need not be consulted. Otherwise the store is authoritative (reconcile.ts).
  *
  * An index with a generation below `since` was taken over from another disk, whose pageserver may still be running and
  * writing newer indexes of its own generation. The next pageserver could adopt such an index, and it might lack history

@@ -25,7 +25,7 @@ import { ALL_KEYS, relationBlockKey, relationSizeKey } from '../key.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import { LEASE_MS } from '../timeline/retention.ts';
 import { encodeCountImage, encodeImage } from '../value.ts';
-import { readWithRepair } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
 import { listIndexes, listTimelineObjects, newestIndex, orphansOf, readIndex } from './timeline-objects.ts';
 
 const TENANT = 'a'.repeat(32);

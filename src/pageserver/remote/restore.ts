@@ -3,7 +3,7 @@
  * an old copy. A layer is uploaded again if the local disk has the same bytes, and is otherwise rebuilt from WAL.
  *
  * Losses are found by comparing the store with the newest acknowledged index, of which the timeline's directory has a
- * copy (kept-index.ts). The check runs at startup, with a single listing; before a layer is evicted, because its file
+ * copy (cached-index.ts). The check runs at startup, with a single listing; before a layer is evicted, because its file
  * may be the last copy; and when scrub requests it.
  */
 
@@ -13,7 +13,7 @@ import type { Logger } from '../../base/log.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { LayerAbsentError } from '../layers/block.ts';
 import { layerPath } from '../layers/layer-format.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 import type { Remote } from './remote.ts';
 import { objectNameOf } from './remote-index.ts';
 import { listIndexes, ORPHAN_AGE_MS } from './timeline-objects.ts';

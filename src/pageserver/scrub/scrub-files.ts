@@ -295,7 +295,7 @@ function isSlru(path: string): boolean {
 
 /**
  * Strips trailing zero pages from an SLRU segment. They are equivalent to absent pages, and a basebackup may add some
- * (serve/started-pages.ts).
+ * (serve/startup-pages.ts).
  */
 function withoutUnusedPages(segment: Buffer | undefined): Buffer | undefined {
   let end = segment?.length ?? 0;

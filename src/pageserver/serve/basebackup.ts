@@ -24,7 +24,7 @@ import { resolveLsn } from '../timeline/wal-search.ts';
 import type { IndexedTimeline } from '../timeline/wal-search.ts';
 import { CHECKPOINT_STATE_KEY, CONTROL_FILE_KEY, KEY_KIND, STATISTICS_KEY, prefixRange, slruPageKey } from '../key.ts';
 import type { TimelineReader } from '../timeline/timeline-access.ts';
-import { startupSegments, withStartupPages } from './started-pages.ts';
+import { startupSegments, withStartupPages } from './startup-pages.ts';
 
 /** Transaction IDs wrap around from `LAST_XID` to this value. */
 const FIRST_NORMAL_XID = 3;

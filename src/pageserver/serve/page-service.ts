@@ -40,8 +40,8 @@ import type { Timelines } from '../store/timelines.ts';
 import { setHintBits } from './hint-bits.ts';
 import type { PageThreads } from './page-threads.ts';
 import { ResponseMemory } from './response-memory.ts';
-import { RepairBound } from '../timeline/whole-reads.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import { RepairBound } from '../timeline/repairing-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 
 export interface PageServiceOptions {
   readonly host: string;

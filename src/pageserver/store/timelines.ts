@@ -3,7 +3,7 @@
  *
  *   <data dir>/timelines/<timeline id>/index                 the timeline's index (timeline-index.ts)
  *   <data dir>/timelines/<timeline id>/<key>-<key>__<lsn>…   layers (layers/layer-format.ts), unless evicted
- *   <data dir>/timelines/<timeline id>/remote                the last uploaded index (remote/kept-index.ts)
+ *   <data dir>/timelines/<timeline id>/remote                the last uploaded index (remote/cached-index.ts)
  *
  * A directory without an index is left from an unfinished creation or import. Startup removes such directories, and any
  * files that an index does not reference. Creating a branch writes only its index, however much data it inherits.
@@ -33,17 +33,17 @@ import { PageCache } from '../timeline/page-cache.ts';
 import { HistoryReader } from '../timeline/read.ts';
 import type { Replay } from '../timeline/read.ts';
 import { LEASE_MS, Leases } from '../timeline/retention.ts';
-import { RetentionPeriods } from '../upkeep/retention-windows.ts';
+import { RetentionPeriods } from '../upkeep/retention-periods.ts';
 import type { OnStep } from '../step.ts';
 import { Timeline } from '../timeline/timeline.ts';
 import type { TimelineOptions } from '../timeline/timeline.ts';
 import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
-import { findTimelineDirectories, isTimelineId, SHADOW_SUFFIX } from './timeline-folders.ts';
-import type { FoundTimeline, TimelineDirectories } from './timeline-folders.ts';
+import { findTimelineDirectories, isTimelineId, SHADOW_SUFFIX } from './timeline-directories.ts';
+import type { FoundTimeline, TimelineDirectories } from './timeline-directories.ts';
 import { encodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 import type { Remote, Remotes } from '../remote/remote.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 
 export interface StoreLimits {
   /** An open memory layer is flushed at this size. */

@@ -14,7 +14,7 @@ import { feedbackOf, WalReceiver } from '../ingest/wal-receiver.ts';
 import { INDEXES_PREFIX, LAYERS_PREFIX } from '../remote/object-names.ts';
 import { Repairs } from '../serve/repair.ts';
 import { Timelines } from '../store/timelines.ts';
-import { readWithRepair } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
 import { TenantRemotes } from './tenant-remotes.ts';
 import { Tenants } from './tenants.ts';
 

@@ -28,8 +28,8 @@ import { MergeCancelled } from './merge.ts';
 import type { MergeJob, Retention } from './merge.ts';
 import type { OnStep } from '../step.ts';
 import type { Timeline } from '../timeline/timeline.ts';
-import { RepairBound } from '../timeline/whole-reads.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import { RepairBound } from '../timeline/repairing-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 import { LayerAbsentError } from '../layers/block.ts';
 import { layerPath } from '../layers/layer-format.ts';
 

@@ -26,8 +26,8 @@ import { compareKeys } from '../key.ts';
 import type { Retention } from './merge.ts';
 import type { Horizon } from '../timeline/retention.ts';
 import type { Timeline } from '../timeline/timeline.ts';
-import { readWithRepair } from '../timeline/whole-reads.ts';
-import type { Repair } from '../timeline/whole-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
+import type { Repair } from '../timeline/repairing-reads.ts';
 
 export interface GarbageCollectionOptions {
   readonly compaction: Compaction;

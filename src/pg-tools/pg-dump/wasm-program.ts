@@ -10,7 +10,7 @@
 import { randomFillSync } from 'node:crypto';
 import { readFileSync, readSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
-import { MessageBoundary } from './message-border.ts';
+import { MessageBoundary } from './message-boundary.ts';
 
 const SESSION = 3;
 const RANDOM = 4;

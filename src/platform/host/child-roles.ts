@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { ProcessConfigs, ProcessRole } from '../../api/process-config.ts';
 import type { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { type SharedCpu } from '../../base/process/processors.ts';
+import { type SharedCpu } from '../../base/process/cpu-affinity.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';

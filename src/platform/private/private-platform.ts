@@ -6,7 +6,7 @@ import { API_KEY_FILE_NAME, DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/co
 import { StrataError } from '../../base/errors.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { packageVersion } from '../../base/process/package-version.ts';
-import { freeMemoryWhenIdle } from '../../base/process/resting.ts';
+import { freeMemoryWhenIdle } from '../../base/process/idle-memory.ts';
 import { FIRST_PROJECT_NAME } from '../../control/main.ts';
 import { type Api, HttpClient } from '../../library/broker/api.ts';
 import { Broker } from '../../library/broker/broker.ts';

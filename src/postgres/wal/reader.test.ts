@@ -6,7 +6,7 @@ import type { Lsn } from '../lsn.ts';
 import { RM_XLOG } from '../rmgr.ts';
 import { WalBoundaryTracker } from './boundary-tracker.ts';
 import { WalError } from './error.ts';
-import { chunksOf, makeWal, TEST_SYSTEM_ID, TEST_VERSION } from './made-wal.test-data.ts';
+import { chunksOf, makeWal, TEST_SYSTEM_ID, TEST_VERSION } from './synthetic-wal.test-data.ts';
 import { checkPageHeader } from './page-header.ts';
 import { findEndOfWal, WalReader } from './reader.ts';
 import { decodeWalRecord } from './record.ts';

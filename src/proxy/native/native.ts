@@ -1,5 +1,5 @@
 /** Compiles the proxy's native addon, sockets.c, and loads it into this process. */
-import type { SocketHandoff } from '../../api/door/handoff.ts';
+import type { SocketHandoff } from '../../api/gateway/handoff.ts';
 import { loadAddon, type NativeSources, NODE_HEADERS } from '../../base/native-library.ts';
 
 export interface NativeSockets extends SocketHandoff {

@@ -19,7 +19,7 @@ import {
   ScramServer,
   type ScramVerifier,
 } from '../../postgres/scram.ts';
-import { certificateShownTo } from '../session/hand-over.ts';
+import { certificateShownTo } from '../session/handoff.ts';
 import { MESSAGE_HEADER_BYTES, STARTUP_TIMEOUT_MS } from '../session/packets.ts';
 import { SessionError } from './session-error.ts';
 

@@ -8,7 +8,7 @@ import type { Connection } from '../native/connections.ts';
 import { Attempt } from './attempt.ts';
 import { ClientStatements } from './client-statements.ts';
 import { Forwarding, NOT_REPLAYED, REPLAY_POLL_MS, withHint } from './forwarding.ts';
-import { MessageSplitter } from './message-cutter.ts';
+import { MessageSplitter } from './message-splitter.ts';
 import {
   COPY_MESSAGES,
   decodeParameterStatus,
@@ -20,11 +20,11 @@ import {
   READY,
 } from './messages.ts';
 import { Outgoing } from './outgoing.ts';
-import { asksForPool } from './own-commands.ts';
+import { asksForPool } from './pool-commands.ts';
 import { Sending } from './sending.ts';
 import type { Served, ServerConnection } from './server-connection.ts';
 import type { Borrower, ServerSource } from './server-source.ts';
-import { CarriedState, type Pin } from './session/left-behind.ts';
+import { CarriedState, type Pin } from './session/carried-state.ts';
 import type { SessionState } from './session/session-state.ts';
 import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 

@@ -11,7 +11,7 @@ import type { ScramKeys } from '../../postgres/scram.ts';
 import type { TakeOver } from '../native/connections.ts';
 import type { ComputeAccess } from '../session/compute-access.ts';
 import { CatalogWatch } from './catalog/catalog-watch.ts';
-import type { Logins } from '../../api/door/logins.ts';
+import type { Logins } from '../../api/gateway/logins.ts';
 import { answerPool, describePool, describeUse } from './pool-view.ts';
 import { ServerConnection } from './server-connection.ts';
 import { type GroupOwner, ServerGroup } from './server-group.ts';

@@ -16,7 +16,7 @@ import { encodeQuery } from './messages.ts';
 import type { ServerConnection } from './server-connection.ts';
 import type { ServerSource } from './server-source.ts';
 import { REPORT } from './session/channel.ts';
-import type { Pin } from './session/left-behind.ts';
+import type { Pin } from './session/carried-state.ts';
 import { SessionError } from './session-error.ts';
 
 /** The startup parameter that makes the shim send its reports. It also keeps these backends in their own groups. */

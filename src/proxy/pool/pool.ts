@@ -15,10 +15,10 @@ import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts'
 import type { PasswordGuard } from '../session/password-guard.ts';
 import { pooledSessions } from '../session/session-metrics.ts';
 import { AUTHENTICATION_OK, Authenticator, type Proof } from './authentication.ts';
-import { Logins } from '../../api/door/logins.ts';
+import { Logins } from '../../api/gateway/logins.ts';
 import { PooledClient } from './client.ts';
 import { EndpointServers } from './endpoint-servers.ts';
-import { type ResolvedLogin, LoginCache } from './entrances.ts';
+import { type ResolvedLogin, LoginCache } from './login-cache.ts';
 import { encodeParameterStatus, READY } from './messages.ts';
 import { FORWARDING_PARAMETER } from './forwarding.ts';
 import { poolMetrics } from './pool-metrics.ts';

@@ -6,7 +6,7 @@ import { ProtocolError } from '../../postgres/wire.ts';
 import { Attempt } from './attempt.ts';
 import type { ClientStatements } from './client-statements.ts';
 import { FROM_CLIENT } from './messages.ts';
-import { doBound, type PoolView, translate } from './own-commands.ts';
+import { doBound, type PoolView, translate } from './pool-commands.ts';
 import type { ServerConnection } from './server-connection.ts';
 import { type StatementTraits, traitsOf } from './statement-traits.ts';
 

@@ -8,7 +8,7 @@
  */
 import { decodeErrorResponse, encodeCancelRequest, type WireError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import { MessageSplitter } from './message-cutter.ts';
+import { MessageSplitter } from './message-splitter.ts';
 import {
   COPY_MESSAGES,
   decodeParameterStatus,
@@ -25,7 +25,7 @@ import { CopyIn } from './protocol/copy-in.ts';
 import { Description } from './protocol/description.ts';
 import type { LoggedIn } from './server-login.ts';
 import { KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './session/channel.ts';
-import type { Pin } from './session/left-behind.ts';
+import type { Pin } from './session/carried-state.ts';
 import {
   encodeRestore,
   NEW_SESSION,

@@ -1,7 +1,7 @@
 /**
  * The contract between a pooled client (client.ts) and the group that lends it server connections (server-group.ts).
  */
-import type { PoolView } from './own-commands.ts';
+import type { PoolView } from './pool-commands.ts';
 import type { ServerConnection } from './server-connection.ts';
 import type { SharedStatements } from './statements.ts';
 

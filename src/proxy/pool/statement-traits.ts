@@ -10,7 +10,7 @@ export interface StatementTraits {
   readonly writes: boolean;
   /** True if the text contains a DEALLOCATE, so later messages may not find their statement. */
   readonly deallocates: boolean;
-  /** True if the text may be one of the pool's own commands (own-commands.ts). */
+  /** True if the text may be one of the pool's own commands (pool-commands.ts). */
   readonly concernsPool: boolean;
 }
 

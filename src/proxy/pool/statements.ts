@@ -9,7 +9,7 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 
 /** The process IDs that the pool gives its clients start here, above any real PID. */
 export const FIRST_PROCESS_ID = 0x40000000;
-/** Replaces a prepared `SELECT pg_cancel_backend($1)`; the pool cancels its own clients (own-commands.ts). */
+/** Replaces a prepared `SELECT pg_cancel_backend($1)`; the pool cancels its own clients (pool-commands.ts). */
 export const CANCEL_BOUND =
   `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} ` +
   `THEN pg_catalog.pg_cancel_backend($1) ELSE true END AS pg_cancel_backend`;
@@ -43,7 +43,7 @@ export class Statement {
   readonly name = `${NAME_PREFIX}${++count}`;
   /** The part of a Parse message after the name: the text, a zero byte, and the parameter types. */
   readonly definition: Buffer;
-  /** True for the rewritten pg_cancel_backend statement, which own-commands.ts handles in part. */
+  /** True for the rewritten pg_cancel_backend statement, which pool-commands.ts handles in part. */
   readonly cancelsClient: boolean;
   readonly traits: StatementTraits;
 

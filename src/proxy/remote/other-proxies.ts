@@ -4,7 +4,7 @@
  *
  *   cancel {} → whether the proxy had the session, with the cancel request as the attachment
  */
-import type { ProxyAddress } from '../../api/door/routes.ts';
+import type { ProxyAddress } from '../../api/gateway/routes.ts';
 import { RpcClient } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 

@@ -1,13 +1,13 @@
 /** Reaches the computes of a cluster through their agents' gateways. The control plane is needed only for wakes. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { AgentContact, Destination, Peer, RouteUpdate } from '../../api/door/routes.ts';
+import type { AgentContact, Destination, Peer, RouteUpdate } from '../../api/gateway/routes.ts';
 import type { EndpointRequest } from '../../api/wake.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Joiner } from '../native/joiner.ts';
 import type { ComputeAccess, Passage } from '../session/compute-access.ts';
-import { GatewayClient } from './door-client.ts';
-import { GatewayPassage } from './door-passage.ts';
+import { GatewayClient } from './gateway-client.ts';
+import { GatewayPassage } from './gateway-passage.ts';
 import { OtherProxies } from './other-proxies.ts';
 import { RouteTable } from './route-table.ts';
 import { GatewaySessions } from './sessions.ts';

@@ -1,5 +1,5 @@
 /** The routes that the control plane has pushed. They follow the rules of control/endpoints/client-endpoint.ts. */
-import type { AgentContact, Destination, Route, RouteUpdate } from '../../api/door/routes.ts';
+import type { AgentContact, Destination, Route, RouteUpdate } from '../../api/gateway/routes.ts';
 import { type EndpointRequest, isEndpointAddress } from '../../api/wake.ts';
 
 export class RouteTable {

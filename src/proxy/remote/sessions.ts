@@ -1,6 +1,6 @@
 /** The proxy's open connections to gateways, so that it can cut them and find the compute for a cancel request. */
 import type { ComputeHandle } from '../session/compute-access.ts';
-import type { GatewayClient } from './door-client.ts';
+import type { GatewayClient } from './gateway-client.ts';
 
 export interface GatewaySession {
   readonly door: GatewayClient;

@@ -1,5 +1,5 @@
-/** The proxy of a cluster. It gets its routes and its certificate from the control plane (api/door/routes.ts). */
-import type { Peer, RouteUpdate } from '../../api/door/routes.ts';
+/** The proxy of a cluster. It gets its routes and its certificate from the control plane (api/gateway/routes.ts). */
+import type { Peer, RouteUpdate } from '../../api/gateway/routes.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';

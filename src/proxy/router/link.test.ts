@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { encodeQuery, FROM_SERVER } from '../pool/messages.ts';
 import type { ServerSource } from '../pool/server-source.ts';
 import { REPORT } from '../pool/session/channel.ts';

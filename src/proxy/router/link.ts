@@ -5,12 +5,12 @@
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { WireError } from '../../postgres/wire.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { FROM_CLIENT, FROM_SERVER } from '../pool/messages.ts';
 import type { Served, ServerConnection } from '../pool/server-connection.ts';
 import type { Borrower, ServerSource } from '../pool/server-source.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
-import { CarriedState, type Pin } from '../pool/session/left-behind.ts';
+import { CarriedState, type Pin } from '../pool/session/carried-state.ts';
 import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
 import { CANCELED, LinkLost, ShardError } from './errors.ts';
 

@@ -2,7 +2,7 @@
  * A type or table that was created after a split has another OID on each shard. Clients read the catalogs of the home
  * shard, so its OIDs are the ones in the protocol.
  */
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
 import type { OidTranslation } from '../pool/server-connection.ts';
 

@@ -1,7 +1,7 @@
 /** The router's own statements in a client's session. They leave the client's unnamed statement and portal alone. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { Rejection } from '../../sharding/rejection.ts';
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { encodeClose, encodeDescribe, FROM_SERVER } from '../pool/messages.ts';
 import type { Description } from '../pool/protocol/description.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';

@@ -1,7 +1,7 @@
 /** The responses that the router sends to its client. */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
 import { Outgoing } from '../pool/outgoing.ts';
 import type { Link, Sink } from './link.ts';

@@ -10,7 +10,7 @@ import { Rejection } from '../../sharding/rejection.ts';
 import type { Connection } from '../native/connections.ts';
 import { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT } from '../pool/messages.ts';
-import { doBound, translate, withText } from '../pool/own-commands.ts';
+import { doBound, translate, withText } from '../pool/pool-commands.ts';
 import type { RoutedSession } from '../pool/pool.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import type { Command } from './commands.ts';

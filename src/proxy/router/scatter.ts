@@ -3,7 +3,7 @@ import { literal } from '../../postgres/sql-text.ts';
 import { encodeMessage } from '../../postgres/wire.ts';
 import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
 import { notScatterable } from '../../sharding/scatter/sql.ts';
-import type { MessageSplitter } from '../pool/message-cutter.ts';
+import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
 import { JOBS } from './background-jobs.ts';
 import { FOREGROUND_BYTES_MAX, inBackground } from './background.ts';

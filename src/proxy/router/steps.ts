@@ -4,7 +4,7 @@
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
-import { MessageSplitter } from '../pool/message-cutter.ts';
+import { MessageSplitter } from '../pool/message-splitter.ts';
 import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 
 export interface Step {

@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
-import type { PoolSignals } from '../../api/door/door-protocol.ts';
+import type { PoolSignals } from '../../api/gateway/gateway-protocol.ts';
 import type { ShardState } from '../../api/shards/layout.ts';
 import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
 import type { PasswordTried } from './password-guard.ts';

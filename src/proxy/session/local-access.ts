@@ -1,12 +1,12 @@
 /** Reaches the computes of this machine: by their Unix sockets, with socket handoff, and through the control plane. */
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
-import { sendCancel } from '../../api/door/cancel.ts';
+import { sendCancel } from '../../api/gateway/cancel.ts';
 import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { EndpointRequest, RunningCompute, WakeService } from '../../api/wake.ts';
 import type { NativeSockets } from '../native/native.ts';
 import type { ComputeAccess, ComputeHandle, Passage } from './compute-access.ts';
-import { handOff } from './hand-over.ts';
+import { handOff } from './handoff.ts';
 
 export class LocalAccess implements ComputeAccess {
   readonly handsOver: ComputeAccess['handsOver'];

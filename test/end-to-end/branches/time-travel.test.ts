@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { readTime } from '../../../src/base/written-time.ts';
+import { readTime } from '../../../src/base/time-parser.ts';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 

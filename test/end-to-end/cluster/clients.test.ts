@@ -1,4 +1,4 @@
-/** Tests every kind of client through two proxies of a real cluster. connect/doors.test.ts is the quick version. */
+/** Tests every kind of client through two proxies of a real cluster. connect/gateways.test.ts is the quick version. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';

@@ -18,7 +18,7 @@ import pg from 'pg';
 import { createWebSocketStream, WebSocket } from 'ws';
 import { ExplicitClient } from '../../../src/postgres/explicit-client.ts';
 import { encodeCancelRequest, encodeMessage, encodeStartupPacket } from '../../../src/postgres/wire.ts';
-import { corrupted } from '../../clients/damaged.ts';
+import { corrupted } from '../../clients/corrupted.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 

@@ -8,7 +8,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { Metadata, STATE_FILE_NAME } from '../../../src/control/state/state.ts';
+import { Metadata, STATE_FILE_NAME } from '../../../src/control/metadata/metadata.ts';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
 import { rounds, unlessAll } from '../../extent.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';

@@ -20,7 +20,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { freePort } from '../../../src/base/net/free-port.ts';
-import { groupsIn } from '../../../src/compute/cgroups/control-groups-v1.ts';
+import { groupsIn } from '../../../src/compute/cgroups/cgroups-v1.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { unlessAll } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';

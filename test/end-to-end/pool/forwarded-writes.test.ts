@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import postgres from 'postgres';
-import { CACHE_TTL_MS } from '../../../src/api/door/logins.ts';
+import { CACHE_TTL_MS } from '../../../src/api/gateway/logins.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 

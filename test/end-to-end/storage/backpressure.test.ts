@@ -13,7 +13,7 @@ import { type PageserverFeedback, watchCommits } from '../../../src/api/safekeep
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
 import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
-import { limitWal } from '../../../src/compute/wal/wal-room.ts';
+import { limitWal } from '../../../src/compute/wal/wal-limit.ts';
 import { inspectDataDirectory } from '../../../src/pageserver/import/import-check.ts';
 import { readLsn, segmentStart } from '../../../src/postgres/lsn.ts';
 import { Cluster } from '../../ingest/cluster.ts';

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { OperationList } from '../../../src/api/v2/operations.ts';
 import type { BranchStorage } from '../../../src/api/v2/storage.ts';
-import { SqliteDatabase } from '../../../src/control/state/sqlite-database.ts';
+import { SqliteDatabase } from '../../../src/control/metadata/sqlite-database.ts';
 import { testsAll } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 

@@ -12,7 +12,7 @@ import { test } from 'node:test';
 import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
-import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../../src/safekeeper/made-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../../src/safekeeper/synthetic-wal.test-data.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { SafekeeperProcess } from '../../harness/safekeeper-process.ts';
 

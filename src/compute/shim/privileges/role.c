@@ -2,7 +2,7 @@
  * Lets a session of the platform's superuser drop its privileges safely. Reading or writing users' tables runs user
  * code: functions in constraints, defaults and indexes. After a plain SET ROLE, such code could regain superuser
  * privileges, for example through set_config(). A session that compares or merges branches therefore sends KEEP, which
- * blocks all role changes until it sends FREE (merge/core/users-rights.ts).
+ * blocks all role changes until it sends FREE (merge/core/user-privileges.ts).
  *
  * The locked role has the privileges of many users. To prevent privilege escalation through code attached to a table,
  * functions may only read and write rows while the role is locked. They cannot create objects or grant privileges. The

@@ -1,7 +1,7 @@
 /*
  * Returns a TLS client to the proxy when its first packet is not meant for this Postgres.
  *
- * The proxy hands off a TLS client before it can read that packet (handover.c). Two packets need the proxy:
+ * The proxy hands off a TLS client before it can read that packet (handoff.c). Two packets need the proxy:
  *
  * - A cancel request. Its session can be on another compute, for example on another replica of the endpoint.
  * - A startup packet with a point in time (`neon_lsn:` or `neon_timestamp:`), which another compute serves.

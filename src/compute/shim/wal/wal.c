@@ -1,7 +1,7 @@
 /*
  * Backpressure on WAL writes. A commit waits until its WAL is durable, so small transactions never accumulate much WAL
  * on the compute's disk. A single large transaction could fill the disk if storage is slower than Postgres. The compute
- * agent therefore publishes a limit in a file (wal-room.ts):
+ * agent therefore publishes a limit in a file (wal-limit.ts):
  *
  *   <instance>/wal-room   u64 LSN. No segment that begins at or after it is started. No file means no limit.
  *

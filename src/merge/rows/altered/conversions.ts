@@ -10,8 +10,8 @@
  */
 import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../../postgres/sql-text.ts';
-import { NO_VALUE } from '../../core/old-cells.ts';
-import type { MergeRole } from '../../core/users-rights.ts';
+import { NO_VALUE } from '../../core/added-column-values.ts';
+import type { MergeRole } from '../../core/user-privileges.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 import { parseTypeChange, type TypeChange } from '../../schema/type-changes.ts';
 import { NO_CAST, type RetypedColumns } from '../retyped-columns.ts';

@@ -8,7 +8,7 @@ import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequenc
 import type { MergedSides } from '../../core/open-merge.ts';
 import { withOwnersPath } from '../../core/owners-path.ts';
 import { readCells } from '../../core/tables.ts';
-import type { MergeRole } from '../../core/users-rights.ts';
+import type { MergeRole } from '../../core/user-privileges.ts';
 import { readStates } from '../../diff/compare-sequences.ts';
 import { toFurther } from '../merge-sequences.ts';
 

@@ -9,7 +9,7 @@ import { type Client, DatabaseError } from 'pg';
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
 import type { MergedSides } from '../../core/open-merge.ts';
 import { type Column, readNamed, type Table, withKey } from '../../core/tables.ts';
-import { FUNCTION_REFUSED, type MergeRole } from '../../core/users-rights.ts';
+import { FUNCTION_REFUSED, type MergeRole } from '../../core/user-privileges.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 
 /**

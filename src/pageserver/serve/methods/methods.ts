@@ -1,6 +1,6 @@
 /** Implements the RPC methods of api/pageserver.ts. */
 import type { RpcMethod } from '../../../base/net/rpc.ts';
-import { readWithRepair } from '../../timeline/whole-reads.ts';
+import { readWithRepair } from '../../timeline/repairing-reads.ts';
 import { withScopes } from '../method-scopes.ts';
 import type { MethodContext, MethodsOptions } from './context.ts';
 import { changeMethods } from './change-methods.ts';

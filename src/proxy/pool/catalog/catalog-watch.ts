@@ -11,7 +11,7 @@ import type { ComputeHandle } from '../../session/compute-access.ts';
 import type { ServerConnection } from '../server-connection.ts';
 import type { ServerGroup } from '../server-group.ts';
 import { SessionError } from '../session-error.ts';
-import { loginId, type Logins } from '../../../api/door/logins.ts';
+import { loginId, type Logins } from '../../../api/gateway/logins.ts';
 
 /**
  * The interval for polling the catalog signals. It equals the interval at which Postgres checks for other sessions in a

@@ -9,7 +9,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { cstring, encodeMessage } from '../../../postgres/wire.ts';
 import type { Connection } from '../../native/connections.ts';
 import { PooledClient } from '../client.ts';
-import { MessageSplitter } from '../message-cutter.ts';
+import { MessageSplitter } from '../message-splitter.ts';
 import { encodeParse, encodeQuery, FROM_CLIENT, SYNC } from '../messages.ts';
 import { ServerConnection } from '../server-connection.ts';
 import type { LoggedIn } from '../server-login.ts';

@@ -1,0 +1,99 @@
+/**
+ * The gateway's listener. It accepts connections from proxies, and checks their tickets (api/gateway/gateway-protocol.ts). A
+ * peer without a ticket gets no TLS handshake, and is disconnected after 33 bytes or a few seconds.
+ */
+import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
+import { CONNECTION_KIND, GATEWAY_KEEP_ALIVE_MS, TICKET_BYTES } from '../../api/gateway/gateway-protocol.ts';
+import type { SocketHandoff } from '../../api/gateway/handoff.ts';
+import type { Logger } from '../../base/log.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
+import { listen } from '../../base/net/rpc.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import { serveSplice } from './splice.ts';
+import { serveTunnel } from './tunnel.ts';
+import type { Ticket, Tickets } from './tickets.ts';
+
+const OPENING_TIMEOUT_MS = 10_000;
+const STRANGERS_MAX = 512;
+
+export interface GatewayServerOptions {
+  readonly visits: Tickets;
+  readonly identity: Identity;
+  readonly sockets: SocketHandoff;
+  readonly log: Logger;
+}
+
+export class GatewayServer {
+  readonly #options: GatewayServerOptions;
+  readonly #server: Server;
+  readonly #sockets = new Set<Socket>();
+  /** Connections that have not presented a ticket yet, by peer address, oldest first. */
+  readonly #strangers = new Map<string, Set<Socket>>();
+  #strangerCount = 0;
+
+  constructor(options: GatewayServerOptions) {
+    this.#options = options;
+    const keepAlive = { keepAlive: true, keepAliveInitialDelay: GATEWAY_KEEP_ALIVE_MS };
+    this.#server = createServer({ noDelay: true, allowHalfOpen: true, ...keepAlive }, (socket) => {
+      this.#sockets.add(socket);
+      socket.once('close', () => this.#sockets.delete(socket));
+      socket.on('error', () => socket.destroy());
+      void this.#serve(socket);
+    });
+  }
+
+  /** Starts listening, and resolves to the port. */
+  async listen(host: string, port: number): Promise<number> {
+    await listen(this.#server, host, port);
+    return (this.#server.address() as AddressInfo).port;
+  }
+
+  async close(): Promise<void> {
+    for (const socket of this.#sockets) socket.destroy();
+    await new Promise((resolve) => this.#server.close(resolve));
+  }
+
+  async #serve(socket: Socket): Promise<void> {
+    const { visits: tickets, identity, sockets, log } = this.#options;
+    const timer = setTimeout(() => socket.destroy(), OPENING_TIMEOUT_MS);
+    let ticket: Ticket | undefined;
+    try {
+      const opening = await this.#readOpening(socket);
+      ticket = opening && tickets.find(opening.toString('hex', 1));
+      if (ticket?.redeem(socket) !== true) socket.destroy();
+      else if (opening![0] === CONNECTION_KIND.tunnel) await serveTunnel(socket, ticket, identity);
+      else if (opening![0] === CONNECTION_KIND.splice && !ticket.isReturned) await serveSplice(socket, ticket, sockets);
+      else throw new Error(`unexpected kind of connection ${opening![0]}`);
+    } catch (error) {
+      log.debug({ err: error, endpoint: ticket?.admission.endpointId }, 'could not pass a connection to a compute');
+      socket.destroy();
+      ticket?.handoff?.destroy();
+      ticket?.leave();
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  /**
+   * If too many connections have no ticket yet, the address with the most loses its oldest one, so that it cannot lock
+   * out a proxy.
+   */
+  async #readOpening(socket: Socket): Promise<Buffer | undefined> {
+    const address = socket.remoteAddress ?? '';
+    const own = this.#strangers.get(address) ?? new Set();
+    this.#strangers.set(address, own.add(socket));
+    if (++this.#strangerCount > STRANGERS_MAX) {
+      const most = [...this.#strangers.values()].reduce((left, right) => (right.size > left.size ? right : left));
+      for (const oldest of most) {
+        if (oldest.destroyed) continue;
+        oldest.destroy();
+        break;
+      }
+    }
+    const opening = await readBytes(socket, 1 + TICKET_BYTES);
+    this.#strangerCount--;
+    own.delete(socket);
+    if (own.size === 0) this.#strangers.delete(address);
+    return opening;
+  }
+}

@@ -1,0 +1,47 @@
+/**
+ * Sends a compute's pool signals to the proxies. A proxy counts as using the compute for as long as it keeps polling.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import type { PoolSignals } from '../../api/gateway/gateway-protocol.ts';
+import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
+import type { RunningCompute } from '../../api/wake.ts';
+
+/**
+ * The interval for polling the pool signals. It equals the interval at which Postgres checks for other sessions in a
+ * database that a statement needs exclusively.
+ */
+const POLL_MS = 100;
+const POLLS_MAX = 30;
+/** How long a proxy still counts as a user of the compute after its call has returned. */
+const GRACE_MS = 2000;
+
+export class PoolWatchers {
+  /** The number of current and recent calls, by endpoint and then by the signal of the proxy's connection. */
+  readonly #proxies = new Map<string, Map<AbortSignal, number>>();
+
+  /** Resolves when the signals differ from `known`, or after a few seconds. */
+  async watch(
+    { endpointId, socketPath }: RunningCompute,
+    known: PoolSignals,
+    proxy: AbortSignal,
+  ): Promise<PoolSignals> {
+    const proxies = this.#proxies.get(endpointId) ?? new Map<AbortSignal, number>();
+    this.#proxies.set(endpointId, proxies.set(proxy, (proxies.get(proxy) ?? 0) + 1));
+    const forget = (): void => {
+      const count = proxies.get(proxy)! - 1;
+      if (count > 0) proxies.set(proxy, count);
+      else proxies.delete(proxy);
+      if (proxies.size === 0) this.#proxies.delete(endpointId);
+    };
+    for (let poll = 1; ; poll++) {
+      const claimedDatabases = readCatalogSignals(socketPath)?.claimedDatabases ?? [];
+      const signals = { claimedDatabases, proxyCount: proxies.size };
+      if (poll === POLLS_MAX || proxy.aborted || !isDeepStrictEqual(signals, known)) {
+        setTimeout(forget, GRACE_MS).unref();
+        return signals;
+      }
+      await sleep(POLL_MS);
+    }
+  }
+}

@@ -1,0 +1,110 @@
+/** Tracks the gateway's tickets. Each ticket lives from a proxy's `enter` call to its `leave` call. */
+import { randomBytes } from 'node:crypto';
+import type { Socket } from 'node:net';
+import { type HandoffOutcome, TICKET_BYTES, ticketIdOf } from '../../api/gateway/gateway-protocol.ts';
+import type { Admission } from '../../api/wake.ts';
+
+const TICKET_LIFETIME_MS = 10_000;
+
+/** The state that belongs to one RPC connection of a proxy, and ends with that connection. */
+interface ProxyState {
+  readonly visits: Set<Ticket>;
+  readonly sockets: Set<Socket>;
+}
+
+export class Tickets {
+  /** The active tickets, by ID. */
+  readonly #tickets = new Map<string, Ticket>();
+  readonly #proxies = new WeakMap<AbortSignal, ProxyState>();
+
+  /** Issues a ticket, and returns it in hex. `proxySignal` is aborted when the proxy's connection is lost. */
+  begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
+    const secret = randomBytes(TICKET_BYTES);
+    const id = ticketIdOf(secret);
+    const proxy = this.#proxyOf(proxySignal);
+    const ticket: Ticket = new Ticket(id, admission, clientAddress, proxy.sockets, () => {
+      this.#tickets.delete(id);
+      proxy.visits.delete(ticket);
+    });
+    this.#tickets.set(id, ticket);
+    proxy.visits.add(ticket);
+    if (proxySignal.aborted) ticket.leave();
+    return secret.toString('hex');
+  }
+
+  find(ticketId: string): Ticket | undefined {
+    return this.#tickets.get(ticketId);
+  }
+
+  #proxyOf(signal: AbortSignal): ProxyState {
+    const known = this.#proxies.get(signal);
+    if (known !== undefined) return known;
+    const proxy: ProxyState = { visits: new Set(), sockets: new Set() };
+    this.#proxies.set(signal, proxy);
+    signal.addEventListener('abort', () => {
+      for (const ticket of proxy.visits) ticket.leave();
+      // Close the lost proxy's connections, so that their sessions release their locks.
+      for (const socket of proxy.sockets) socket.destroy();
+    });
+    return proxy;
+  }
+}
+
+export class Ticket {
+  readonly id: string;
+  readonly admission: Admission;
+  readonly clientAddress: string;
+  readonly isTaken = Promise.withResolvers<boolean>();
+  readonly outcome = Promise.withResolvers<HandoffOutcome>();
+  /** The handoff connection of a spliced client. The admission is complete when it closes. */
+  handoff: Socket | undefined;
+  /** True if Postgres has returned the client, so that `handoff` carries its decrypted bytes. */
+  isReturned = false;
+  readonly #sockets: Set<Socket>;
+  readonly #forget: () => void;
+  /** The ticket's expiry timer. Defined only while the ticket can be redeemed. */
+  #expiry: NodeJS.Timeout | undefined;
+
+  constructor(id: string, admission: Admission, clientAddress: string, sockets: Set<Socket>, forget: () => void) {
+    this.id = id;
+    this.admission = admission;
+    this.clientAddress = clientAddress;
+    this.#sockets = sockets;
+    this.#forget = forget;
+    this.#offer();
+  }
+
+  /**
+   * Redeems the ticket for this socket, or returns false if it has been used. The socket is closed if the proxy is
+   * lost.
+   */
+  redeem(socket: Socket): boolean {
+    if (this.#expiry === undefined) return false;
+    clearTimeout(this.#expiry);
+    this.#expiry = undefined;
+    this.#sockets.add(socket);
+    socket.once('close', () => this.#sockets.delete(socket));
+    return true;
+  }
+
+  /** Makes the ticket valid for a tunnel to the handoff connection. */
+  noteReturned(): void {
+    this.isReturned = true;
+    this.admission.keepAwake?.();
+    this.#offer();
+  }
+
+  leave(): void {
+    if (this.#expiry !== undefined) this.handoff?.destroy();
+    clearTimeout(this.#expiry);
+    this.#expiry = undefined;
+    this.#forget();
+    this.isTaken.resolve(false);
+    this.outcome.resolve({ kind: 'ended' });
+    if (this.handoff === undefined) this.admission.settled();
+  }
+
+  #offer(): void {
+    this.#expiry = setTimeout(() => this.leave(), TICKET_LIFETIME_MS).unref();
+  }
+}

@@ -1,0 +1,69 @@
+/** The gateway's end of a tunnel: it terminates the proxy's TLS, and relays the bytes to Postgres' Unix socket. */
+import { connect, type Socket } from 'node:net';
+import { TICKET_BYTES, ticketIdOf } from '../../api/gateway/gateway-protocol.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
+import { acceptTls } from '../../base/net/tls-upgrade.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import { ADMIN_ROLE } from '../../compute/process/settings.ts';
+import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
+import type { Ticket } from './tickets.ts';
+
+/** The byte that precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
+const POOL_MARKER = 0xff;
+const REFUSED_MS = 1000;
+
+/** Resolves once relaying has begun. Throws if the proxy violates the protocol or disconnects. */
+export async function serveTunnel(socket: Socket, ticket: Ticket, identity: Identity): Promise<void> {
+  const tunnel = acceptTls(socket, identity);
+  tunnel.on('error', () => tunnel.destroy());
+  if (ticketIdOf(await read(tunnel, TICKET_BYTES)) !== ticket.id) throw new Error('the ticket does not match its ID');
+  if (ticket.isReturned) return relay(tunnel, ticket.handoff!);
+  const first = await read(tunnel, 1);
+  const marker = first[0] === POOL_MARKER ? first : Buffer.alloc(0);
+  if (marker.length === 0) tunnel.unshift(first);
+  const header = await read(tunnel, 4);
+  const packet = Buffer.concat([header, await read(tunnel, startupPacketLength(header)! - header.length)]);
+  // Postgres accepts the platform's role on its Unix socket, so the role is checked here. Other packet kinds are
+  // rejected, because Postgres would then read a second, unchecked packet.
+  const startup = decodeStartupPacket(packet);
+  if (startup.kind !== 'startup') throw new Error(`a tunnel cannot begin with a packet of kind ${startup.kind}`);
+  if (startup.parameters.get('user') === ADMIN_ROLE) {
+    const message = `role "${ADMIN_ROLE}" is reserved for the platform`;
+    tunnel.end(encodeErrorResponse({ severity: 'FATAL', code: '28000', message })).resume();
+    setTimeout(() => tunnel.destroy(), REFUSED_MS).unref();
+    return;
+  }
+  const postgres = connect(ticket.admission.socketPath);
+  postgres.on('error', () => postgres.destroy());
+  postgres.write(Buffer.concat([marker, packet]));
+  relay(tunnel, postgres);
+}
+
+async function read(tunnel: Socket, count: number): Promise<Buffer> {
+  const bytes = await readBytes(tunnel, count);
+  if (bytes === undefined) throw new Error('the proxy closed the tunnel');
+  return bytes;
+}
+
+/**
+ * The tunnel closes after Postgres has closed, so the pool knows when a backend has exited. If the proxy disconnects,
+ * the bytes that it has sent still reach Postgres, and the next response ends the connection.
+ */
+function relay(tunnel: Socket, postgres: Socket): void {
+  const leave = (): void => {
+    tunnel.off('end', leave).off('close', leave);
+    postgres.unpipe(tunnel);
+    postgres.resume();
+    postgres.end(() => postgres.once('data', () => postgres.destroy()));
+  };
+  const finish = (): void => {
+    tunnel.unpipe(postgres);
+    tunnel.end().resume();
+  };
+  if (postgres.destroyed) return finish();
+  postgres.once('close', finish);
+  if (tunnel.destroyed || tunnel.readableEnded) return leave();
+  postgres.pipe(tunnel);
+  tunnel.pipe(postgres, { end: false });
+  tunnel.once('end', leave).once('close', leave);
+}

@@ -1,0 +1,156 @@
+/**
+ * Control groups of version 1 (Documentation/admin-guide/cgroup-v1/ of Linux), where processors, their accounts and memory may each have a hierarchy. A compute's groups lie directly below those
+ * that the platform runs in, which are not changed, and whose limits hold for it too.
+ *
+ * Only the shim limits memory. At the kernel's limit, processes are killed or wait beyond any cancel while their writes
+ * fail. A compute that holds more than its size when it is sampled counts as having waited since the last sample.
+ */
+import { access, constants, readFile, writeFile } from 'node:fs/promises';
+import { join, relative } from 'node:path';
+import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import {
+  CPU_PERIOD_US,
+  type GroupUsage,
+  isRefused,
+  type CgroupHierarchy,
+  read,
+  readOnlyPlace,
+  removeAll,
+  statistic,
+  UNLIMITED_WEIGHT_CU,
+} from './cgroup-hierarchy.ts';
+
+/** CPU shares per compute unit, equal to the weight of one process outside these cgroups. */
+const SHARES_PER_CU = 1024;
+const NO_LIMIT = -1;
+
+/** The directory of a process's cgroup for each controller. */
+export type OwnGroups = Readonly<Record<'cpu' | 'cpuacct' | 'memory', string>>;
+
+/**
+ * `name` must be unique among the platforms on this machine. Returns undefined if the machine does not use cgroup v1
+ * for CPU and memory.
+ */
+export async function findPlaceV1(name: string): Promise<Place | undefined> {
+  const own = await readOwnGroups();
+  if (own === undefined) return undefined;
+  for (const directory of Object.values(own)) {
+    await access(directory, constants.W_OK).catch((error: unknown) => {
+      if (!isRefused(error)) throw error;
+      const nextStep = 'start Strata as root, or in cpu, cpuacct and memory cgroups that its user owns';
+      throw new Error(`permission denied to create cgroups in ${directory}: ${nextStep}`);
+    });
+  }
+  const place = new PlaceV1(own, `strata-${name}-`);
+  await place.leave(); // Remove the cgroups that a killed platform left behind.
+  return place;
+}
+
+/** Returns a read-only place for this process's own cgroups, or undefined if the machine does not use cgroup v1. */
+export async function findContainerV1(): Promise<Place | undefined> {
+  const own = await readOwnGroups();
+  const place = own && new PlaceV1(own, '');
+  return (
+    place &&
+    readOnlyPlace(
+      () => place.usage(''),
+      (sizeCu) => place.noteSize('', sizeCu),
+    )
+  );
+}
+
+async function readOwnGroups(): Promise<OwnGroups | undefined> {
+  return groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
+}
+
+/**
+ * Finds a process's cgroups from the contents of /proc/PID/cgroup and mountinfo. Returns undefined if any of them is
+ * not visible. In a container, the process's own cgroup is the root of the mount.
+ */
+export function groupsIn(groups: string, mounts: string): OwnGroups | undefined {
+  const find = (controller: string): string | undefined => {
+    const path = new RegExp(`^\\d+:(?:[^:]*,)?${controller}(?:,[^:]*)?:(.*)$`, 'm').exec(groups)?.[1];
+    const mount = new RegExp(`^\\S+ \\S+ \\S+ (\\S+) (\\S+) .* - cgroup \\S+ \\S*,${controller}(?:,|$)`, 'm').exec(
+      mounts,
+    );
+    if (path === undefined || mount === null) return undefined;
+    const below = relative(mount[1]!, path);
+    return below.startsWith('..') ? undefined : join(mount[2]!, below);
+  };
+  const [cpu, cpuacct, memory] = ['cpu', 'cpuacct', 'memory'].map(find);
+  return cpu === undefined || cpuacct === undefined || memory === undefined ? undefined : { cpu, cpuacct, memory };
+}
+
+class PlaceV1 implements CgroupHierarchy {
+  readonly #own: OwnGroups;
+  readonly #prefix: string;
+  /** The memory size and last sample of each cgroup, by name. */
+  readonly #sizes = new Map<string, { readonly bytes: number; lastLook?: GroupUsage }>();
+
+  constructor(own: OwnGroups, prefix: string) {
+    this.#own = own;
+    this.#prefix = prefix;
+  }
+
+  directories(group: string): readonly string[] {
+    return [...new Set(Object.values(this.#own))].map((parent) => join(parent, this.#prefix + group));
+  }
+
+  /** Unlike `cgroup.procs`, `tasks` does not wait for a lock on all processes of the machine. */
+  entrances(group: string): readonly string[] {
+    return this.directories(group).map((directory) => join(directory, 'tasks'));
+  }
+
+  memoryStatistics(group: string): string {
+    return this.#file(group, 'memory.stat');
+  }
+
+  async capMemory(): Promise<boolean> {
+    return true;
+  }
+
+  async limit(group: string, sizeCu: number | undefined): Promise<void> {
+    const write = (name: string, value: number) => writeFile(this.#file(group, name), String(value));
+    this.noteSize(group, sizeCu);
+    await write('cpu.cfs_period_us', CPU_PERIOD_US);
+    const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
+    await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
+      if (error.code !== 'EINVAL') throw error;
+      // The kernel rejects a quota above an ancestor's. The ancestor's quota then applies.
+      return write('cpu.cfs_quota_us', NO_LIMIT);
+    });
+    await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));
+  }
+
+  noteSize(group: string, sizeCu: number | undefined): void {
+    this.#sizes.set(group, { bytes: (sizeCu ?? Infinity) * BYTES_PER_CU });
+  }
+
+  async usage(group: string): Promise<GroupUsage> {
+    const [used, cpu, memory] = await Promise.all(
+      ['cpuacct.usage', 'cpu.stat', 'memory.stat'].map((name) => read(this.#file(group, name))),
+    );
+    const size = this.#sizes.get(group) ?? { bytes: Infinity };
+    const atMs = Date.now();
+    const last = size.lastLook ?? { atMs, memoryWaitSeconds: 0 };
+    const heldBytes = statistic(memory, 'rss') + statistic(memory, 'shmem');
+    const usage = {
+      atMs,
+      cpuSeconds: Number(used) / 1e9,
+      cpuWaitSeconds: statistic(cpu, 'throttled_time') / 1e9,
+      memoryWaitSeconds: last.memoryWaitSeconds + (heldBytes > size.bytes ? (atMs - last.atMs) / 1000 : 0),
+      workingSetBytes: heldBytes + statistic(memory, 'active_file'),
+    };
+    size.lastLook = usage;
+    return usage;
+  }
+
+  async leave(): Promise<void> {
+    for (const parent of new Set(Object.values(this.#own))) await removeAll(parent, this.#prefix);
+  }
+
+  /** Returns the path of a cgroup file. The file name's prefix selects the controller's hierarchy. */
+  #file(group: string, name: string): string {
+    return join(this.#own[name.split('.')[0] as keyof OwnGroups], this.#prefix + group, name);
+  }
+}

@@ -1,0 +1,184 @@
+/**
+ * Enforces compute sizes. Each Postgres that has a size runs in its own cgroup, whose limits can change while it runs.
+ * No cgroup is created before the first size is needed. control-groups-v1.ts and control-groups-v2.ts say where.
+ *
+ * A compute that exceeds its CPU quota waits for the next period. The quota applies only once Postgres has started, so
+ * that a small compute wakes as fast as a large one. A query that would exceed the memory of the greatest size fails
+ * in the shim (shim/memory-limit.c). Shared buffers cannot change while Postgres runs, and fit the smallest size.
+ */
+import { chmodSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdir } from 'node:fs/promises';
+import { basename, dirname, join } from 'node:path';
+import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import { Lanes } from '../../base/lanes.ts';
+import type { Logger } from '../../base/log.ts';
+import { type GroupUsage, moveWithChildren, type CgroupHierarchy, remove } from './cgroup-hierarchy.ts';
+import { findContainerV1, findPlaceV1 } from './cgroups-v1.ts';
+import { findContainerV2, findPlaceV2 } from './cgroups-v2.ts';
+
+/** What a Postgres is started with. */
+export interface ComputeGroup {
+  /** See `Place.entrances`. Empty if the compute starts without a cgroup. */
+  readonly entrances: readonly string[];
+  /** For the shim. It exists while the compute has a memory limit. */
+  readonly memoryLimitFile: string;
+}
+
+interface HeldGroup {
+  readonly place: Place;
+  /** Set while the kernel's memory limit is still above the size. */
+  capRetry?: NodeJS.Timeout;
+}
+
+const CAP_RETRY_MS = 1_000;
+
+export class ControlGroups {
+  readonly #findPlace: () => Promise<Place>;
+  readonly #limitsDir: string;
+  readonly #log: Logger;
+  #place: Promise<Place> | undefined;
+  /** Undefined for a compute that is starting or running without a cgroup. */
+  readonly #groups = new Map<string, HeldGroup | undefined>();
+  #refusal: string | undefined;
+  readonly #lanes = new Lanes();
+  readonly #changes = new Set<Promise<void>>();
+
+  /** The name of `runDir` is unique on this machine. In a pod, Kubernetes enforces sizes, and this only measures. */
+  constructor(runDir: string, log: Logger, isInPod = false) {
+    const name = basename(runDir).replace('strata-', '');
+    this.#findPlace = async () =>
+      isInPod ? ((await findContainerV1()) ?? findContainerV2()) : ((await findPlaceV1(name)) ?? findPlaceV2(name));
+    this.#limitsDir = join(runDir, 'memory-limits');
+    this.#log = log;
+    rmSync(this.#limitsDir, { recursive: true, force: true }); // Left by a platform that was killed.
+  }
+
+  /** Why sizes are not enforced. Known once a compute has had a size. */
+  get refusal(): string | undefined {
+    return this.#refusal;
+  }
+
+  /** Before a Postgres starts. Creates its cgroup if it has a size. Must be followed by `release`. */
+  async prepare(group: string, greatestCu: number | undefined): Promise<ComputeGroup> {
+    let entrances: readonly string[] = [];
+    await this.#enforce(group, async () => {
+      this.#groups.set(group, undefined);
+      if (greatestCu === undefined) return;
+      const held = await this.#create(group);
+      await this.#limitMemory(group, held, greatestCu);
+      entrances = held.place.entrances(group);
+    });
+    return { entrances, memoryLimitFile: join(this.#limitsDir, group) };
+  }
+
+  /**
+   * Changes the size of a running Postgres, and moves it to its cgroup if it started without one. Undefined: as large
+   * as the machine. Resolves to whether it has a cgroup.
+   */
+  async hold(group: string, postmasterPid: number, sizeCu?: number, greatestCu?: number): Promise<boolean> {
+    await this.#enforce(group, async () => {
+      if (!this.#groups.has(group) || (this.#groups.get(group) === undefined && sizeCu === undefined)) return;
+      const held = this.#groups.get(group) ?? (await this.#create(group));
+      await held.place.limit(group, sizeCu, greatestCu);
+      await this.#limitMemory(group, held, greatestCu);
+      for (const directory of held.place.directories(group)) await moveWithChildren(postmasterPid, directory);
+      this.#refusal = undefined;
+    });
+    return this.#groups.get(group) !== undefined;
+  }
+
+  /** Undefined if there is no such cgroup. */
+  async usage(group: string): Promise<GroupUsage | undefined> {
+    return this.#groups.get(group)?.place.usage(group);
+  }
+
+  /** After its Postgres has exited, or has failed to start. */
+  release(group: string): Promise<void> {
+    const release = async (): Promise<void> => {
+      const held = this.#groups.get(group);
+      this.#groups.delete(group);
+      if (held === undefined) return;
+      clearTimeout(held.capRetry);
+      rmSync(join(this.#limitsDir, group), { force: true });
+      for (const directory of held.place.directories(group)) await remove(directory);
+    };
+    return this.#change(group, release, (reason) => this.#notRemoved(reason));
+  }
+
+  /** After all Postgres servers have exited. Restores the cgroups of the machine. */
+  async close(): Promise<void> {
+    await Promise.all(this.#changes);
+    const place = await this.#place;
+    this.#place = undefined;
+    await place?.leave().catch((error: unknown) => this.#notRemoved(reasonOf(error)));
+  }
+
+  async #create(group: string): Promise<HeldGroup> {
+    this.#place ??= this.#findPlace().catch((error: unknown) => {
+      this.#place = undefined;
+      throw error;
+    });
+    const held = { place: await this.#place };
+    await Promise.all(held.place.directories(group).map((directory) => mkdir(directory, { recursive: true })));
+    this.#groups.set(group, held);
+    return held;
+  }
+
+  /** The shim's limit comes first, so that memory no longer grows when the kernel's limit is chosen. */
+  async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
+    const statistics = held.place.memoryStatistics(group);
+    if (statistics === undefined) return;
+    const limitBytes = greatestCu === undefined ? undefined : greatestCu * BYTES_PER_CU;
+    const file = join(this.#limitsDir, group);
+    if (limitBytes === undefined) rmSync(file, { force: true });
+    else publish(file, `${limitBytes} ${statistics}`);
+    await this.#capMemory(group, held, limitBytes);
+  }
+
+  /** A kernel limit below the memory in use would kill a process, so it follows that memory down to `limitBytes`. */
+  async #capMemory(group: string, held: HeldGroup, limitBytes: number | undefined): Promise<void> {
+    clearTimeout(held.capRetry);
+    delete held.capRetry;
+    if (await held.place.capMemory(group, limitBytes)) return;
+    const retry = async (): Promise<void> => {
+      if (this.#groups.get(group)?.capRetry === timer) await this.#capMemory(group, held, limitBytes);
+    };
+    const timer = setTimeout(() => void this.#enforce(group, retry), CAP_RETRY_MS).unref();
+    held.capRetry = timer;
+  }
+
+  #enforce(group: string, work: () => Promise<void>): Promise<void> {
+    return this.#change(group, work, (reason) => {
+      if (reason !== this.#refusal) {
+        const message = 'compute sizes are not enforced: computes can use all CPU and memory of the machine';
+        this.#log.warn({ reason }, message);
+      }
+      this.#refusal = reason;
+    });
+  }
+
+  #change(group: string, work: () => Promise<void>, failed: (reason: string) => void): Promise<void> {
+    const change = this.#lanes
+      .run(group, work)
+      .catch((error: unknown) => failed(reasonOf(error)))
+      .finally(() => this.#changes.delete(change));
+    this.#changes.add(change);
+    return change;
+  }
+
+  #notRemoved(reason: string): void {
+    this.#log.warn({ reason }, 'could not remove a cgroup');
+  }
+}
+
+/** Replaces a file at once. Postgres may run as another user, which must be able to read it. */
+function publish(file: string, text: string): void {
+  if (mkdirSync(dirname(file), { recursive: true }) !== undefined) chmodSync(dirname(file), 0o711);
+  writeFileSync(`${file}.new`, text);
+  chmodSync(`${file}.new`, 0o644);
+  renameSync(`${file}.new`, file);
+}
+
+function reasonOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,100 @@
+/*
+ * Lets SQL functions send requests ("questions") to the platform (compute/admin/platform-requests.ts). A function reads a
+ * virtual file: the name after PREFIX is the request, and the contents are the response. Only superuser functions may
+ * read arbitrary paths.
+ *
+ * Each request opens a connection to the socket STRATA_QUESTIONS and sends one line. The response ends when the
+ * platform closes the connection. The waiting statement can be canceled. That closes the connection, so the platform
+ * does not keep working on the request.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+#define PREFIX "strata-question/"
+#define LOOK_MS 100 /* poll interval, because a signal can arrive just before the wait begins */
+
+static struct sockaddr_un address = {.sun_family = AF_UNIX};
+
+/*
+ * The descriptors of the current request. A Postgres error can longjmp out of the wait, so the next request closes any
+ * that are still open.
+ */
+static struct {
+	int platform, answer;
+} waiting = {-1, -1};
+
+void question_load(void)
+{
+	const char *path = getenv("STRATA_QUESTIONS");
+	if (path != NULL && strlen(path) < sizeof address.sun_path)
+		strcpy(address.sun_path, path);
+}
+
+bool question_is(const char *path)
+{
+	return address.sun_path[0] != '\0' && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0 && &ProcessInterrupts != NULL;
+}
+
+static void leave(void)
+{
+	int error = errno;
+	if (waiting.platform >= 0)
+		real.close(waiting.platform);
+	if (waiting.answer >= 0)
+		real.close(waiting.answer);
+	waiting.platform = waiting.answer = -1;
+	errno = error;
+}
+
+static bool ask(const char *question)
+{
+	waiting.answer = memfd_create("strata-answer", MFD_CLOEXEC);
+	waiting.platform = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	if (waiting.answer < 0 || waiting.platform < 0 || outgoing_connect(waiting.platform, (struct sockaddr *)&address, sizeof address) != 0)
+		return false;
+	size_t length = strlen(question);
+	return real.send(waiting.platform, question, length, MSG_NOSIGNAL) == (ssize_t)length && real.send(waiting.platform, "\n", 1, MSG_NOSIGNAL) == 1;
+}
+
+static bool receive(void)
+{
+	static char bytes[16384];
+	for (;;) {
+		if (InterruptPending) {
+			if (QueryCancelPending || ProcDiePending)
+				leave();
+			ProcessInterrupts(); /* ProcessInterrupts usually does not return */
+		}
+		if (waiting.platform < 0) {
+			errno = EINTR;
+			return false;
+		}
+		struct pollfd platform = {.fd = waiting.platform, .events = POLLIN};
+		if (poll(&platform, 1, LOOK_MS) <= 0)
+			continue;
+		ssize_t length = real.recv(waiting.platform, bytes, sizeof bytes, 0);
+		if (length == 0)
+			return lseek(waiting.answer, 0, SEEK_SET) == 0;
+		if (length < 0 || real.write(waiting.answer, bytes, (size_t)length) != length)
+			return false;
+	}
+}
+
+FILE *question_open(const char *path)
+{
+	leave();
+	FILE *answer = ask(path + sizeof PREFIX - 1) && receive() ? fdopen(waiting.answer, "r") : NULL;
+	if (answer != NULL)
+		waiting.answer = -1;
+	leave();
+	return answer;
+}

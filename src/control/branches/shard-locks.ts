@@ -1,0 +1,48 @@
+/**
+ * Serializes work on the shards of a branch. Operations, such as a split, and the shard monitor's steps run one at a
+ * time. An operation can take hours, so a concurrent restore or deletion is rejected. Copies and role changes wait only
+ * for the short phase in which the operation changes the layout.
+ */
+import { StrataError } from '../../base/errors.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+
+export class ShardLocks {
+  readonly #steps = new KeyedMutex();
+  readonly #layouts = new KeyedMutex();
+  /** The names of the running and queued operations, by branch ID. */
+  readonly #operations = new Map<string, string[]>();
+
+  /** Runs a shard operation. `name` is the command, such as `split`. */
+  async operation<T>(branchId: string, name: string, work: () => Promise<T>): Promise<T> {
+    const names = this.#operations.get(branchId) ?? [];
+    this.#operations.set(branchId, names);
+    names.push(name);
+    try {
+      return await this.#steps.run(branchId, work);
+    } finally {
+      names.shift();
+      if (names.length === 0) this.#operations.delete(branchId);
+    }
+  }
+
+  /** Runs short work that must not overlap with a shard operation. */
+  step<T>(branchId: string, work: () => Promise<T>): Promise<T> {
+    return this.#steps.run(branchId, work);
+  }
+
+  /** Runs `work` while no other caller can change the branch's layout. */
+  holdingLayout<T>(branchId: string, work: () => Promise<T>): Promise<T> {
+    return this.#layouts.run(branchId, work);
+  }
+
+  hasOperation(branchId: string): boolean {
+    return this.#operations.has(branchId);
+  }
+
+  rejectBusy({ id, name }: BranchRow): void {
+    const [operation] = this.#operations.get(id) ?? [];
+    if (operation === undefined) return;
+    throw new StrataError('locked', `"shards ${operation}" is running on branch ${name}: try again when it has ended`);
+  }
+}

@@ -1,0 +1,142 @@
+/**
+ * Serves the SQL diff functions (compute/admin/branch-functions.ts), which compare a branch with another branch or with
+ * its own branch point. A request can refer only to the project of the endpoint that it came from.
+ */
+import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
+import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import type { PointOfBranch } from '../history/past-branches.ts';
+import { db } from '../metadata/query.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { beginningOf } from './branch-rows.ts';
+import { compareSchemas, type SchemaParts } from './branch-schemas.ts';
+import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
+import { homeOf } from '../metadata/shard-layouts.ts';
+
+const NAMES_SHOWN = 10;
+
+export interface QuestionParts extends SchemaParts {
+  /** Serializes the requests of each project. */
+  readonly questions: KeyedMutex;
+}
+
+export async function answerQuestion(
+  parts: QuestionParts,
+  endpointId: string,
+  question: SqlQuestion,
+  signal: AbortSignal,
+): Promise<SqlAnswer> {
+  const ofEndpoint = db
+    .selectFrom('branches')
+    .innerJoin('endpoints', 'branches.id', 'branch_id')
+    .selectAll('branches')
+    .where('endpoints.id', '=', endpointId);
+  const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
+  if (own.kept_for !== null) {
+    // Prevents recursion: a comparison reads internal branches and may run user code there, which could start another
+    // comparison.
+    throw new StrataError(
+      'bad-request',
+      'cannot compare branches from a point-in-time connection: connect to the current state of a branch',
+    );
+  }
+  const shownRows = question.kind === 'rows' ? (question.max_rows ?? SHOWN_ROWS_MAX) : 0;
+  if (!(shownRows >= 0 && shownRows <= SHOWN_ROWS_MAX)) {
+    throw new StrataError('bad-request', `invalid max_rows ${shownRows}: specify a number from 0 to ${SHOWN_ROWS_MAX}`);
+  }
+  const named = (wanted: unknown): BranchRow | undefined =>
+    typeof wanted === 'string' ? findBranch(parts, own, wanted) : undefined;
+  const branch = named(question.branch) ?? own;
+  const base = named(question.base);
+  if (base === undefined && branch.parent_id === null) {
+    const message = `branch ${branch.name} has no parent to compare with: specify another branch as base`;
+    throw new StrataError('bad-request', message);
+  }
+  // Run one comparison per project at a time, because each needs two computes.
+  return parts.questions.run(own.project_id, async () => {
+    signal.throwIfAborted();
+    const points = { branch, base: base === undefined ? beginningOf(branch) : { branchId: base.id } };
+    return question.kind === 'schema'
+      ? schemaAnswer(parts, points, question, signal)
+      : rowsAnswer(parts, points, question, shownRows, signal);
+  });
+}
+
+interface AskedBranches {
+  readonly branch: BranchRow;
+  readonly base: PointOfBranch;
+}
+
+async function schemaAnswer(
+  parts: QuestionParts,
+  { branch, base }: AskedBranches,
+  { database }: SqlQuestion,
+  signal: AbortSignal,
+): Promise<SqlAnswer> {
+  const changed = { branchId: branch.id, database };
+  const diff = await compareSchemas(parts, branch.project_id, { ...base, database }, changed, signal);
+  const lines = diff.split('\n').slice(0, -1);
+  return { rows: lines.map((line) => ({ line })), notes: [] };
+}
+
+async function rowsAnswer(
+  parts: QuestionParts,
+  { branch, base }: AskedBranches,
+  { kind, database, table }: SqlQuestion,
+  shownRows: number,
+  signal: AbortSignal,
+): Promise<SqlAnswer> {
+  const points = { base, changed: { branchId: branch.id } };
+  const asked = { database, table: table ?? undefined, shownRows, signal };
+  const { databases } = await readRowDifference(parts, branch.project_id, points, asked);
+  const tables = databases.flatMap((each) => each.tables);
+  const notes = databases.flatMap((each) => each.notes);
+  if (kind === 'tables') return { rows: tables.map(toCounts), notes };
+  const more = tables.reduce((sum, each) => sum + countRows(each) - each.rows.length, 0);
+  const left = more === 0 ? [] : [`${more} more rows differ: at most ${shownRows} are shown`];
+  return { rows: tables.flatMap((each) => each.rows.map((row) => toRow(each, row))), notes: [...notes, ...left] };
+}
+
+function toCounts({ schema_name, name, read_whole: readWhole, notes, ...counts }: TableDifference): object {
+  const { inserted_rows, updated_rows, deleted_rows } = counts;
+  const note = [...notes, ...(readWhole === undefined ? [] : [`full scan: ${readWhole}`])].join('; ');
+  return { schema_name, table_name: name, inserted_rows, updated_rows, deleted_rows, note: note || null };
+}
+
+/** Converts a row difference to a result row. For an update, only the changed cells are included. */
+function toRow({ key }: TableDifference, { change, before, after }: TableDifference['rows'][number]): object {
+  const isChanged = (column: string): boolean => before?.[column] !== after?.[column];
+  const changed = (cells: NamedCells | undefined): NamedCells | null =>
+    cells === undefined ? null : pick(cells, Object.keys(cells).filter(isChanged));
+  const isUpdate = before !== undefined && after !== undefined;
+  return {
+    operation: change,
+    key: key.length === 0 ? null : pick((before ?? after)!, key),
+    before: isUpdate ? changed(before) : (before ?? null),
+    after: isUpdate ? changed(after) : (after ?? null),
+  };
+}
+
+function pick(cells: NamedCells, columns: readonly string[]): NamedCells {
+  return Object.fromEntries(columns.map((column) => [column, cells[column]!]));
+}
+
+function findBranch({ branches, context: { metadata } }: QuestionParts, own: BranchRow, wanted: string): BranchRow {
+  const listed = db
+    .selectFrom('branches')
+    .where('project_id', '=', own.project_id)
+    .where('deleted_at', 'is', null)
+    .where('kept_for', 'is', null);
+  const found = metadata.get(
+    listed.select('id').where((eb) => eb(eb.val(wanted), 'in', [eb.ref('id'), eb.ref('name')])),
+  );
+  if (found !== undefined) return branches.ready(own.project_id, found.id);
+  const all = metadata.all(listed.select('name').orderBy('created_at'));
+  const names = all.slice(0, NAMES_SHOWN).map(({ name }) => name);
+  const others = all.length > NAMES_SHOWN ? `, and ${all.length - NAMES_SHOWN} more` : '';
+  const advice = `specify one of ${names.join(', ')}${others}`;
+  const message = `branch ${JSON.stringify(wanted)} does not exist in this project: ${advice}`;
+  throw new StrataError('not-found', message);
+}

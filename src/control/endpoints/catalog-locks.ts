@@ -1,0 +1,35 @@
+/**
+ * Serializes the changes to a branch's roles and databases, so that no change sees an older state than its predecessor.
+ * A change must not overlap with a restore, or it would end up in the backup branch. A restore therefore waits for
+ * running changes, and new changes are rejected until it ends.
+ */
+import { StrataError } from '../../base/errors.ts';
+import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+
+export class CatalogLocks {
+  /** One mutex per branch ID. */
+  readonly #locks = new KeyedMutex();
+  readonly #restored = new Set<string>();
+
+  /** Queues a change. The caller must have called `refuseRestored`, with no `await` since. */
+  run<T>(branchId: string, change: () => Promise<T>): Promise<T> {
+    return this.#locks.run(branchId, change);
+  }
+
+  refuseRestored({ id, name }: BranchRow): void {
+    if (!this.#restored.has(id)) return;
+    throw new StrataError('locked', `branch ${name} is being restored: try again in a moment`);
+  }
+
+  async whileRestored(branches: readonly BranchRow[], restore: () => Promise<void>): Promise<void> {
+    for (const branch of branches) this.refuseRestored(branch);
+    for (const { id } of branches) this.#restored.add(id);
+    try {
+      await Promise.all(branches.map(({ id }) => this.run(id, () => Promise.resolve())));
+      await restore();
+    } finally {
+      for (const { id } of branches) this.#restored.delete(id);
+    }
+  }
+}

@@ -1,0 +1,126 @@
+/**
+ * Pins the source state of the last merge of two branches before it leaves the retention period, because it is the base
+ * of their next merge. Like a snapshot, a pinned merge base is an internal branch that is never written. It lasts while
+ * both branches exist.
+ */
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import { db, lit, type Query } from '../metadata/query.ts';
+import { MERGE_BASE } from '../metadata/metadata.ts';
+
+interface Base {
+  readonly name: string;
+  readonly timeline_id: string;
+  readonly lsn: Lsn;
+}
+
+/**
+ * Selects the merge bases to pin. For each pair of branches and each database, these are the last merge older than half
+ * the retention period, and the last merge too old to be undone. `used` has the LSN up to which user branches depend on
+ * each timeline.
+ */
+function wantedBases(nowMs: number): Query<Base> {
+  const shares = db.selectNoFrom(lit<number>(500).as('ms')).union(db.selectNoFrom(lit<number>(1000).as('ms')));
+  const last = db
+    .selectFrom(shares.as('shares'))
+    .crossJoin('merges')
+    .innerJoin('branches', 'timeline_id', 'from_timeline_id')
+    .innerJoin('projects', 'projects.id', 'project_id')
+    .select((eb) => eb.fn.max('sequence').as('sequence'))
+    .where('undone_at', 'is', null)
+    .where('is_partial', '=', lit(0))
+    .where(
+      (eb) => eb('merged_at', '+', eb(eb.cast<number>('history_retention_seconds', 'bigint'), '*', eb.ref('ms'))),
+      '<=',
+      nowMs,
+    )
+    .groupBy((eb) => {
+      const [from, into] = [eb.ref('from_timeline_id'), eb.ref('into_timeline_id')];
+      return [
+        'ms',
+        'db_name',
+        eb
+          .case()
+          .when(from, '<', into)
+          .then(eb(from, '||', into))
+          .else(eb(into, '||', from))
+          .end(),
+      ];
+    });
+  return db
+    .withRecursive('used(timeline_id, lsn)', (query) =>
+      query
+        .selectFrom('branches')
+        .select((eb) => ['timeline_id', eb.cast<number>(lit(Number.MAX_SAFE_INTEGER), 'bigint').as('lsn')])
+        .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
+        .where('kept_for', 'is', null)
+        .union(
+          query
+            .selectFrom('branches')
+            .innerJoin('used', 'branches.timeline_id', 'used.timeline_id')
+            .select(['ancestor_timeline_id as timeline_id', 'ancestor_lsn as lsn']),
+        ),
+    )
+    .selectFrom('merges')
+    .innerJoin('branches', 'timeline_id', 'from_timeline_id')
+    .select(['name', 'timeline_id', 'from_lsn as lsn'])
+    .distinct()
+    .where('sequence', 'in', last)
+    .whereRef('from_lsn', '>', 'ancestor_lsn')
+    .where('into_timeline_id', 'in', (eb) => eb.selectFrom('used').select('used.timeline_id'))
+    .where((eb) =>
+      eb.exists(
+        eb
+          .selectFrom('used')
+          .select('lsn')
+          .whereRef('used.timeline_id', '=', 'from_timeline_id')
+          .whereRef('used.lsn', '>=', 'from_lsn'),
+      ),
+    );
+}
+
+/** One check per minute is enough, because retention periods are measured in hours. */
+const INTERVAL_MS = 60_000;
+const RETRY_MS = 30 * 60_000;
+
+export class PinnedMergeBases {
+  readonly #context: ControlContext;
+  readonly #branches: Branches;
+  /**
+   * The earliest time for the next attempt, for each merge base that is being pinned, failed to pin, or is no longer
+   * retained.
+   */
+  readonly #tried = new Map<string, number>();
+  #nextMs = 0;
+
+  constructor(context: ControlContext, branches: Branches) {
+    this.#context = context;
+    this.#branches = branches;
+  }
+
+  look(): void {
+    const { metadata, operations, now } = this.#context;
+    if (now() < this.#nextMs) return;
+    this.#nextMs = now() + INTERVAL_MS;
+    const retained = metadata.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
+    const wanted = new Map(metadata.all(wantedBases(now())).map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
+    for (const branch of retained) {
+      const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);
+      if (!isWanted && branch.state === 'ready') this.#branches.remove(branch, ', an unused merge base,');
+    }
+    for (const key of this.#tried.keys()) if (!wanted.has(key)) this.#tried.delete(key);
+    for (const [key, base] of wanted) {
+      if (now() < (this.#tried.get(key) ?? 0)) continue;
+      this.#tried.set(key, now() + RETRY_MS);
+      operations.inBackground('retention of a merge base', this.#keep(base));
+    }
+  }
+
+  async #keep({ name, timeline_id: timelineId, lsn }: Base): Promise<void> {
+    const { storage, now } = this.#context;
+    if ((await storage.status(timelineId)).oldestLsn > lsn) return;
+    const retained = { name: `base of the next merge of ${name}`, kept_for: MERGE_BASE, deleted_at: now() };
+    await this.#branches.createAt({ timelineId, lsn }, retained);
+  }
+}

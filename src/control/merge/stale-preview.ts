@@ -1,0 +1,101 @@
+/**
+ * Checks that a branch has not changed since a preview. Comparing LSNs is not enough, because a suspend, a vacuum or a
+ * checkpoint also advances the LSN.
+ */
+import type { UncomparedRows } from '../../api/agent.ts';
+import { type ComparisonReader, fileKey, type RowComparison } from '../../api/row-comparison.ts';
+import type { MergeOptions } from '../../api/v2/merges.ts';
+import { StrataError } from '../../base/errors.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import type { MergedPair } from '../branches/merge-records.ts';
+import { compareObjects } from '../diff/branch-objects.ts';
+import { type ComparedPoints, type DiffParts, withComparedBranches } from '../diff/branch-rows.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+
+export class BranchChangedError extends StrataError {}
+
+/** Throws if a branch has changed since the preview LSN that the request gives for it. */
+export async function rejectStalePreview(
+  parts: DiffParts,
+  { source, branch }: MergedPair,
+  { source_lsn: seenSource, lsn: seen, db_name: database, undo }: MergeOptions,
+  { sourceLsn, lsn }: { readonly sourceLsn: Lsn; readonly lsn: Lsn },
+): Promise<void> {
+  if (seenSource !== undefined && undo !== true) {
+    await rejectIfChanged(parts, source, { seen: seenSource, lsn: sourceLsn }, database);
+  } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
+    const message = `the last merge is at ${formatLsn(sourceLsn)}, not at ${seenSource}, so nothing was undone`;
+    throw new BranchChangedError('conflict', `${message}: run the preview again`);
+  }
+  if (seen !== undefined) await rejectIfChanged(parts, branch, { seen, lsn }, database);
+}
+
+/**
+ * Throws `conflict` if rows or schemas differ between `seen` and `lsn`. Checks all databases if `database` is
+ * undefined.
+ */
+async function rejectIfChanged(
+  parts: DiffParts,
+  branch: BranchRow,
+  { seen, lsn }: { readonly seen: string; readonly lsn: Lsn },
+  database: string | undefined,
+): Promise<void> {
+  const { id: branchId, project_id: projectId } = branch;
+  const seenLsn = (await parts.branches.point(projectId, branchId, { lsn: seen })).lsn;
+  if (seenLsn === lsn) return;
+  const points = { base: { branchId, lsn: seen }, changed: { branchId, lsn: formatLsn(lsn) } };
+  const change = await findChange(parts, projectId, points, database);
+  if (change === undefined) return;
+  throw new BranchChangedError(
+    'conflict',
+    `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: ` +
+      'run the preview again',
+  );
+}
+
+/**
+ * Describes one difference in rows or schemas between two points, or returns undefined if there is none. Any write to
+ * the files of `uncompared` counts as a difference.
+ */
+export async function findChange(
+  parts: DiffParts,
+  projectId: string,
+  points: ComparedPoints,
+  database: string | undefined,
+  uncompared: readonly UncomparedRows[] = [],
+): Promise<string | undefined> {
+  let change: string | undefined;
+  let table = '';
+  const found = new AbortController();
+  // Sequences are ignored, because a suspend releases the values that Postgres had preallocated.
+  const reader: ComparisonReader = {
+    ...{ signal: found.signal, database: () => {}, sequence: () => {} },
+    table: ({ schema, name }) => void (table = `${schema}.${name}`),
+    change: () => {
+      change ??= `rows of ${table}`;
+      found.abort();
+    },
+  };
+  const databases = database === undefined ? undefined : [database];
+  await withComparedBranches(parts, projectId, points, async (compared) => {
+    change = uncompared.find((each) => isWritten(each, compared.sides.comparison.changed))?.description;
+    if (change !== undefined) return;
+    await compared.read({ databases }, reader).catch((error: unknown) => {
+      if (change === undefined) throw error;
+    });
+  });
+  if (change !== undefined) return change;
+  const { databases: compared } = await compareObjects(parts, projectId, points, database);
+  const other = compared.find(({ objects, notes }) => objects.length + notes.length > 0);
+  return other && `the schema of ${other.name}`;
+}
+
+function isWritten({ databaseOid, relfilenode }: UncomparedRows, changed: RowComparison['changed']): boolean {
+  if (typeof changed === 'string') return true;
+  if (relfilenode !== undefined) return changed.files.has(fileKey(databaseOid, relfilenode));
+  const prefix = fileKey(databaseOid, '');
+  return [...changed.files].some(
+    (file) => file.startsWith(prefix) && Number(file.slice(prefix.length)) >= FIRST_NORMAL_OID,
+  );
+}

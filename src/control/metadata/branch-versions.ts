@@ -1,0 +1,34 @@
+/** The Postgres major version belongs to a branch's timeline. A project has the version of its default branch. */
+import type { Lsn } from '../../postgres/lsn.ts';
+import { db, lit } from './query.ts';
+import type { BranchRow, Metadata } from './metadata.ts';
+
+/** Returns the LSN at which the branch's own history begins. */
+export function startLsnOf(branch: BranchRow): Lsn {
+  return branch.upgraded_lsn ?? branch.ancestor_lsn;
+}
+
+/**
+ * Sets the project's Postgres version from its default branch. Call it in the transaction that makes a branch the
+ * default or gives it another timeline.
+ */
+export function updateProjectVersion(metadata: Metadata, branchId: string): void {
+  const branch = metadata.byId('branches', branchId)!;
+  if (branch.is_default === 1) metadata.update('projects', branch.project_id, { pg_version: branch.pg_version });
+}
+
+/**
+ * Fills in missing Postgres versions. During a rolling upgrade, a control plane of cluster version 5 creates branches
+ * without one.
+ */
+export function fillBranchVersions(metadata: Metadata): void {
+  if (!metadata.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;
+  metadata.run(
+    db
+      .updateTable('branches')
+      .set('pg_version', (eb) =>
+        eb.selectFrom('projects').select('projects.pg_version').whereRef('projects.id', '=', 'branches.project_id'),
+      )
+      .where('pg_version', '=', lit(0)),
+  );
+}

@@ -1,0 +1,60 @@
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { withDefaults } from '../../pg-tools/source/connection-defaults.ts';
+import { CommitCount } from './commit-count.ts';
+import { awaitVacancy, sendHeartbeat } from './leadership.ts';
+import { PostgresDatabase } from './postgres-database.ts';
+import { Settings } from './settings.ts';
+import { Metadata } from './metadata.ts';
+
+const server = new VanillaPostgres(17);
+const directory = mkdtempSync(join(tmpdir(), 'strata-leadership-'));
+const commitCountPath = join(directory, 'commits');
+const locate = (platform = 'ours') => {
+  const parameters = withDefaults({ host: server.socketDir, user: 'postgres', dbname: 'postgres' }, {});
+  return { parameters, platform, commitCountPath };
+};
+const standBy = (signal: AbortSignal, platform?: string) =>
+  awaitVacancy({ ...locate(platform), silenceMs: 1000, onWaiting: () => {}, signal });
+
+function lead() {
+  const database = new PostgresDatabase({ parameters: locate().parameters, onLost: () => {} });
+  const metadata = new Metadata(database, join(directory, 'state.db'));
+  database.updateHolder({ platform: 'ours' });
+  return { metadata, settings: new Settings(metadata), [Symbol.dispose]: () => metadata.close() };
+}
+
+before(async () => {
+  await server.initdb();
+  await server.start();
+});
+after(async () => {
+  await server[Symbol.asyncDispose]();
+  rmSync(directory, { recursive: true });
+});
+
+test('a standby waits while the leader sends heartbeats, and a deposed leader cannot write', async ({ signal }) => {
+  using leader = lead();
+  const vacancy = standBy(signal).then(() => 'vacant');
+  for (let seenCount = 0; seenCount < 20;) {
+    if (sendHeartbeat(leader.metadata, locate())) seenCount++;
+    assert.equal(await Promise.race([vacancy, sleep(100, 'led')]), 'led');
+  }
+  await vacancy;
+  assert(new CommitCount(commitCountPath).read() > 0);
+  assert.throws(() => leader.settings.set('object-store-id', 'late'), /another platform used the database/);
+  using successor = lead();
+  assert.equal(successor.settings.get('object-store-id'), undefined);
+});
+
+test('a standby never deposes the leader of another installation', async ({ signal }) => {
+  using leader = lead();
+  await standBy(signal, 'another');
+  leader.settings.set('object-store-id', 'kept');
+  assert.equal(leader.settings.get('object-store-id'), 'kept');
+});

@@ -1,0 +1,122 @@
+/**
+ * Leader election between control planes. The leader is the one whose session holds the advisory lock of the metadata
+ * database (postgres-session-thread.ts). It runs a heartbeat statement each second, and a standby watches that session in
+ * pg_stat_activity.
+ *
+ * Safety does not depend on timing. Only the session with the lock can write, and a leader that has lost its session
+ * continues only if `state_holder` still names it.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type Client, escapeLiteral } from 'pg';
+import { within } from '../../base/time-limit.ts';
+import { connectionOf } from '../../pg-tools/raw-query.ts';
+import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
+import { openSession } from '../../pg-tools/source/source-session.ts';
+import { CommitCount } from './commit-count.ts';
+import { queryBuilder } from './query.ts';
+import { STATE_LOCK } from './metadata-database.ts';
+import type { Metadata } from './metadata.ts';
+
+/** A metadata database in Postgres. */
+export interface PostgresLocation {
+  readonly parameters: ConnectionParameters;
+  /** The value of `state_holder.platform` if the database belongs to this installation. */
+  readonly platform: string;
+  readonly commitCountPath: string;
+}
+
+export interface StandbyOptions extends PostgresLocation {
+  /** How long the leader may go without a heartbeat before a standby deposes it. */
+  readonly silenceMs: number;
+  readonly onWaiting: (leaderHost: string) => void;
+  readonly signal: AbortSignal;
+}
+
+interface Sample {
+  readonly host: string;
+  readonly commits: string;
+  /** The process ID of the session that holds the lock. */
+  readonly pid: number | null;
+  /**
+   * The time since which the leader's session has been idle. Null while that session is running a statement, or if the
+   * server does not show its activity.
+   */
+  readonly idle_since: string | null;
+}
+
+const POLL_MS = 250;
+const QUERY_TIMEOUT_MS = 5_000;
+const LOCK_HOLDER = `SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1
+  AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+  AND (classid::bigint << 32 | objid::bigint) = ${STATE_LOCK}`;
+const SAMPLE = `SELECT host, commits, pid,
+    CASE WHEN wait_event_type = 'Client' AND state <> 'disabled' THEN state_change::text END AS idle_since
+  FROM state_holder LEFT JOIN pg_stat_activity ON pid = (${LOCK_HOLDER}) WHERE platform = $1`;
+
+/**
+ * Resolves to true when no other control plane leads. Resolves to false at once if the database cannot be used or
+ * belongs to another installation, so that opening it reports the cause.
+ */
+export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
+  const { parameters, platform, silenceMs, onWaiting, signal } = options;
+  const settings = `SET application_name = ${escapeLiteral(standbyName(platform))}; SET lock_timeout = '2s'`;
+  const remembered = new CommitCount(options.commitCountPath);
+  let client: Client | undefined;
+  let last: Sample | undefined;
+  let isOurs = false;
+  // The leader's silence is measured in completed polls, so that a stalled standby does not depose a healthy leader.
+  let silentMs = 0;
+  let graceMs = 0;
+  const disconnect = (): void => {
+    if (client !== undefined) connectionOf(client).stream.destroy();
+    client = undefined;
+  };
+  const isVacant = async (): Promise<boolean> => {
+    client ??= await openSession(parameters, parameters['dbname']!, settings);
+    const [sample] = (await within(QUERY_TIMEOUT_MS, client.query<Sample>(SAMPLE, [platform]))).rows;
+    isOurs = sample !== undefined;
+    if (sample === undefined) return true;
+    // Store the commit count, so that this node can later reject a database that has lost commits.
+    if (Number(sample.commits) > remembered.read()) remembered.write(Number(sample.commits));
+    if (sample.pid === null) return (graceMs -= POLL_MS) < 0;
+    if (sample.host !== last?.host) onWaiting(sample.host);
+    silentMs = sample.idle_since !== null && sample.idle_since === last?.idle_since ? silentMs + POLL_MS : 0;
+    [last, graceMs] = [sample, 0];
+    if (silentMs < silenceMs) return false;
+    await within(QUERY_TIMEOUT_MS, client.query(deposition(sample.pid)));
+    return true;
+  };
+  const afterFailure = (): boolean => {
+    disconnect();
+    // The Postgres server may have restarted, so give the leader time to reconnect first.
+    [silentMs, graceMs] = [0, silenceMs];
+    return last === undefined;
+  };
+  try {
+    while (!(await isVacant().catch(afterFailure))) await sleep(POLL_MS, undefined, { signal });
+    return isOurs;
+  } finally {
+    disconnect();
+  }
+}
+
+const catalog = queryBuilder<{ pg_stat_activity: { application_name: string } }>();
+
+/** Sends the leader's heartbeat. Returns true if a standby is watching. */
+export function sendHeartbeat(metadata: Metadata, { platform }: PostgresLocation): boolean {
+  const sessions = catalog.selectFrom('pg_stat_activity').select('application_name');
+  return metadata.has(sessions.where('application_name', '=', standbyName(platform)));
+}
+
+/**
+ * Returns the SQL that deposes the leader. It is sent as one message, so that a standby that is disconnected midway
+ * cannot keep the lock.
+ */
+function deposition(pid: number): string {
+  return `SELECT pg_terminate_backend(pid) FROM (${LOCK_HOLDER}) AS holder WHERE pid = ${pid};
+    SELECT pg_advisory_xact_lock(${STATE_LOCK}); UPDATE state_holder SET session = ''`;
+}
+
+function standbyName(platform: string): string {
+  return `strata standby ${platform.slice(0, 12)}`;
+}

@@ -1,0 +1,154 @@
+/**
+ * Copies the metadata for a backup, as a consistent snapshot while the platform runs. The copy is adjusted so that a
+ * platform can start from it elsewhere, even alongside the original:
+ *
+ * - It has no object store, so it uses the one in its own data directory, under a new identity.
+ * - It has no nodes, and one group of new safekeepers.
+ * - Its new endpoints skip the addresses that the original may have allocated since, so connections to those fail.
+ * - Each branch disables its subscriptions at its first start, because the original may still use them.
+ */
+import { closeSync, fsyncSync, openSync } from 'node:fs';
+import { DatabaseSync } from 'node:sqlite';
+import { db, lit } from './query.ts';
+import type { Shard } from './shard-layouts.ts';
+import { SqliteStatements } from './sqlite-statements.ts';
+import type { Metadata } from './metadata.ts';
+
+export interface BranchTimeline {
+  readonly timelineId: string;
+  /** True if the branch is ready and not deleted. Other timelines may already have been removed. */
+  readonly isReady: boolean;
+  /**
+   * The highest LSN of the timeline that a merge record refers to. A backup that ends earlier would have the record
+   * without its rows.
+   */
+  readonly mergedLsn: number;
+  /** Present for each shard in the last layout of a branch that is or was sharded. */
+  readonly layout?: { readonly homeTimelineId: string; readonly version: number };
+}
+
+/**
+ * How many endpoint addresses a copy skips. This exceeds the number that the original allocates between a backup and
+ * its use.
+ */
+const SKIPPED_ADDRESSES = 65_536;
+
+/** Writes the metadata copy durably to `path`, and returns the timelines that it refers to. */
+export function copyMetadata(metadata: Metadata, path: string): BranchTimeline[] {
+  metadata.copyTo(path);
+  const copy = new DatabaseSync(path);
+  let timelines: BranchTimeline[];
+  try {
+    const statements = new SqliteStatements(copy);
+    copy.exec('BEGIN');
+    detachFromOriginal(statements);
+    forgetCluster(statements);
+    renewSafekeepers(statements);
+    copy.exec('COMMIT');
+    const layouts = layoutsByBranch(statements);
+    timelines = statements.all(branchesWithMergedLsn()).map((row) => ({
+      timelineId: row.timeline_id,
+      isReady: row.state === 'ready' && row.deleted_at === null,
+      mergedLsn: Math.max(row.from_lsn ?? 0, row.into_lsn ?? 0),
+      ...(layouts.has(row.id) && { layout: layouts.get(row.id)! }),
+    }));
+  } finally {
+    copy.close();
+  }
+  const file = openSync(path, 'r');
+  fsyncSync(file);
+  closeSync(file);
+  return timelines;
+}
+
+function layoutsByBranch(copy: SqliteStatements): Map<string, NonNullable<BranchTimeline['layout']>> {
+  const rows = copy.all(
+    db
+      .selectFrom('shard_layouts')
+      .innerJoin('branches', 'branches.timeline_id', 'shard_layouts.timeline_id')
+      .select(['branches.id', 'branches.timeline_id', 'shard_layouts.version', 'shard_layouts.shards'])
+      .orderBy('shard_layouts.version'),
+  );
+  const last = new Map(rows.map((row) => [row.id, row]));
+  return new Map(
+    [...last.values()].flatMap(({ id, timeline_id: homeTimelineId, version, shards }) => {
+      const others = (JSON.parse(shards) as Shard[]).flatMap(({ branchId }) => branchId ?? []);
+      return [id, ...others].map((branchId) => [branchId, { homeTimelineId, version }] as const);
+    }),
+  );
+}
+
+function branchesWithMergedLsn() {
+  return db.selectFrom('branches').select((eb) => [
+    'id',
+    'timeline_id',
+    'state',
+    'deleted_at',
+    eb
+      .selectFrom('merges')
+      .select(({ fn }) => fn.max('from_lsn').as('lsn'))
+      .whereRef('from_timeline_id', '=', 'timeline_id')
+      .as('from_lsn'),
+    eb
+      .selectFrom('merges')
+      .select(({ fn }) =>
+        fn.max(fn.coalesce('undone_lsn', fn<number | null>('nullif', ['after_lsn', lit(0)]), 'before_lsn')).as('lsn'),
+      )
+      .whereRef('into_timeline_id', '=', 'timeline_id')
+      .as('into_lsn'),
+  ]);
+}
+
+function detachFromOriginal(copy: SqliteStatements): void {
+  copy.run(db.deleteFrom('settings').where('name', 'in', ['object-store-url', 'object-store-id']));
+  copy.run(
+    db
+      .updateTable('settings')
+      .set((eb) => ({
+        value: eb.cast<string>(eb(eb.cast<number>('value', 'integer'), '+', lit(SKIPPED_ADDRESSES)), 'text'),
+      }))
+      .where('name', '=', 'last-endpoint-number'),
+  );
+  copy.run(
+    db.updateTable('branches').set((eb) => ({
+      copies_subscriptions: 1,
+      disabled_subscriptions: eb.fn.coalesce(
+        eb
+          .selectFrom('endpoints')
+          .select('subscriptions')
+          .whereRef('branch_id', '=', 'branches.id')
+          .where('subscriptions', '<>', lit('[]'))
+          .where('endpoints.deleted_at', 'is', null)
+          .$asScalar(),
+        'disabled_subscriptions',
+      ),
+    })),
+  );
+  copy.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('subscriptions', '<>', lit('[]')));
+}
+
+/**
+ * Removes the cluster's nodes and settings. Templates are dropped too: a backup has only the ones that its projects
+ * descend from.
+ */
+function forgetCluster(copy: SqliteStatements): void {
+  for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));
+  for (const pattern of ['safekeepers-%', 'template-%', 'rebuilt-logs', 'loaded-backup', 'cluster-version']) {
+    copy.run(db.deleteFrom('settings').where('name', 'like', pattern));
+  }
+}
+
+/**
+ * Resets the safekeeper configuration. The copy has none of the old disks, so their IDs and any pending membership
+ * change are meaningless.
+ */
+function renewSafekeepers(copy: SqliteStatements): void {
+  const [row] = copy.all(db.selectFrom('settings').select('value').where('name', '=', 'safekeepers'));
+  if (row === undefined) return;
+  const { members, newMembers } = JSON.parse(row.value) as { members: number[]; newMembers?: number[] };
+  const renewed = (newMembers ?? members).map((_, index) => index + 1);
+  const set = (name: string, value: string) =>
+    copy.run(db.updateTable('settings').set({ value }).where('name', '=', name));
+  set('safekeepers', JSON.stringify({ version: 1, members: renewed }));
+  set('last-safekeeper-id', String(renewed.length));
+}

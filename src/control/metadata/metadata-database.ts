@@ -1,0 +1,53 @@
+/**
+ * The interface of the metadata database's backends, SQLite (sqlite-database.ts) and Postgres
+ * (control/metadata/postgres-database.ts). Queries use SQL that both understand, with `?` or `?1` for parameters. Calls
+ * are synchronous, so statements never interleave.
+ *
+ * A statement that both writes and returns rows must run in a transaction or be idempotent.
+ *
+ * Booleans are returned as 0 or 1, and text sorts bytewise. In Postgres, a transaction with a failed statement can only
+ * be rolled back.
+ */
+import type { SQLInputValue } from 'node:sqlite';
+
+export type Parameters = readonly SQLInputValue[];
+
+/**
+ * How many prepared statements a connection caches. A limit is needed because SQL text can vary endlessly, as with `IN`
+ * lists.
+ */
+export const STATEMENTS_MAX = 500;
+
+export interface MetadataDatabase {
+  /** The database's name in messages. */
+  readonly name: string;
+  /** The number of applied migrations. 0 means that there is no schema yet. */
+  readonly version: number;
+  /** Applies the migrations that have not been applied yet. */
+  migrate(migrations: readonly string[]): void;
+  /** Returns the first row of the result. */
+  get(sql: string, parameters: Parameters): unknown;
+  all(sql: string, parameters: Parameters): unknown[];
+  /** Returns how many rows changed. Durable when it returns, unless a transaction is open. */
+  run(sql: string, parameters: Parameters): number;
+  begin(): void;
+  /** Commits the transaction. It is durable when this returns. */
+  commit(): void;
+  rollback(): void;
+  /**
+   * Writes a consistent snapshot durably to a SQLite file, replacing any existing file. `migrations` are the applied
+   * migrations.
+   */
+  copyTo(path: string, migrations: readonly string[]): void;
+  /**
+   * Registers `freeSpace`. A database on the local disk calls it when a write does not fit, and retries the write if it
+   * returns true.
+   */
+  onFullDisk?(freeSpace: () => boolean): void;
+  close(): void;
+}
+
+/** The key of the advisory lock in Postgres. Several platforms may use one database, each with its own schema. */
+export const STATE_LOCK = `hashtextextended('strata state in ' || current_schema(), 0)`;
+/** Part of the error message that reports that another platform holds the metadata database's lock. */
+export const IN_USE = 'in use by the platform';

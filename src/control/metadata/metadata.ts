@@ -1,0 +1,235 @@
+/**
+ * The metadata database, in SQLite or Postgres (metadata-database.ts). It stores projects, branches, endpoints, roles,
+ * databases, operations, API keys and settings. Queries are built with `db` (query.ts) and checked against the table
+ * types (tables.ts).
+ *
+ * Invariants:
+ * - A transaction is synchronous, and durable when it returns. Its checks hold while it writes, but must be repeated
+ *   after any `await`.
+ * - Every change outside the metadata has an operation row, written before the change begins (operations.ts).
+ * - Times are milliseconds since 1970, unless the name ends in `_us`. LSNs are integers. Flags are 0 or 1.
+ * - A row with `deleted_at` is hidden from users. Its external resources are removed first, and the row last. A
+ *   branch's timeline and row remain while it has child timelines.
+ * - A deleted project or branch with `recoverable_until` retains all its rows and data until then (deleted-projects.ts,
+ *   deleted-branches.ts).
+ * - A schema from a newer Strata is rejected. An older one is copied to a file before it is migrated.
+ */
+import assert from 'node:assert/strict';
+import type { SQLInputValue } from 'node:sqlite';
+import type { Generated, Selectable } from 'kysely';
+import { isDiskFull } from '../../base/disk/disk-space.ts';
+import { StrataError } from '../../base/errors.ts';
+import { MIGRATIONS } from './migrations.ts';
+import { compile, type Query } from './query.ts';
+import { isOutOfSpace, SqliteDatabase } from './sqlite-database.ts';
+import type { Parameters, MetadataDatabase } from './metadata-database.ts';
+import type { Tables } from './tables.ts';
+
+/** The `creation_source` of a temporary endpoint that Strata creates for its own use (temporary-endpoints.ts). */
+export const TEMPORARY_ENDPOINT = 'temporary';
+
+/** The `kept_for` of an internal branch that serves time travel connections or comparisons (past-endpoints.ts). */
+export const PAST_BRANCH = 'past';
+
+/** The `kept_for` of an internal branch that pins a merge base (pinned-merge-bases.ts). */
+export const MERGE_BASE = 'merge';
+
+/** The prefix of a shard's `kept_for`. The timeline ID of its home shard follows (shard-layouts.ts). */
+export const SHARD_OF = 'shard:';
+
+/** The name of the SQLite metadata file in the data directory. */
+export const STATE_FILE_NAME = 'state.db';
+
+export type Row<Table extends keyof Tables> = Selectable<Tables[Table]>;
+
+export type ProjectRow = Row<'projects'>;
+export type BranchRow = Row<'branches'>;
+export type RestoreRow = Row<'restores'>;
+export type MergeRow = Row<'merges'>;
+export type StartedMergeRow = Row<'started_merges'>;
+export type EndpointRow = Row<'endpoints'>;
+export type RoleRow = Row<'roles'>;
+export type DatabaseRow = Row<'databases'>;
+export type PasswordRow = Row<'passwords'>;
+export type OperationRow = Row<'operations'>;
+export type ApiKeyRow = Row<'api_keys'>;
+export type ImportRow = Row<'imports'>;
+export type AttachmentRow = Row<'attachments'>;
+export type NodeRow = Row<'nodes'>;
+
+export type ApiKeyScope = ApiKeyRow['scope'];
+export type OperationAction = OperationRow['action'];
+export type OperationStatus = OperationRow['status'];
+
+type TableWithId = { [Table in keyof Tables]: 'id' extends keyof Tables[Table] ? Table : never }[keyof Tables];
+
+/** A row to insert: every column except an identity column, including the nullable ones. */
+type NewRow<Table extends keyof Tables> = {
+  [
+    Column in keyof Row<Table> as Tables[Table][Column & keyof Tables[Table]] extends Generated<number> ? never : Column
+  ]: Row<Table>[Column];
+};
+
+/** Describes a write to the metadata, for watchers. */
+export interface MetadataChange {
+  readonly table: string;
+  /** The ID of the changed row. Undefined if any rows of the table may have changed. */
+  readonly id: string | number | undefined;
+}
+
+const WRITTEN_TABLE = /^\s*(?:insert into|update|delete from) "?(\w+)/i;
+
+export class Metadata {
+  readonly #database: MetadataDatabase;
+  #inTransaction = false;
+  readonly #watchers = new Set<(changes: readonly MetadataChange[]) => void>();
+  /** The changes made by the open transaction. */
+  #changes: MetadataChange[] = [];
+
+  /**
+   * Migrates the database to this version's schema, after copying an older one to a file whose name begins with `path`.
+   * Throws `conflict` for a newer schema, unless `checkVersion` is given to decide instead.
+   */
+  constructor(database: MetadataDatabase, path: string, checkVersion?: (unmigrated: Metadata) => void) {
+    this.#database = database;
+    const { version } = database;
+    if (checkVersion === undefined) this.#assertSchemaIsKnown();
+    else if (version > 0) checkVersion(this);
+    if (version > 0 && version < MIGRATIONS.length) this.copyTo(`${path}.version-${version}`);
+    database.migrate(MIGRATIONS);
+  }
+
+  /** Opens or creates a SQLite metadata file. */
+  static open(path: string): Metadata {
+    let database: MetadataDatabase | undefined;
+    try {
+      database = new SqliteDatabase(path);
+      return new Metadata(database, path);
+    } catch (error) {
+      database?.close();
+      if (error instanceof StrataError) throw error;
+      const reason = error instanceof Error ? error.message : String(error);
+      if (isOutOfSpace(error) || isDiskFull(error)) {
+        throw new StrataError('disk-full', `could not open ${path}: the disk is full`, { cause: error });
+      }
+      throw new StrataError('conflict', `could not open ${path}: ${reason}; restore the file from a backup`, {
+        cause: error,
+      });
+    }
+  }
+
+  close(): void {
+    this.#database.close();
+  }
+
+  /** `freeSpace` is called when a write does not fit on the disk. It returns whether it has freed any. */
+  onFullDisk(freeSpace: () => boolean): void {
+    this.#database.onFullDisk?.(freeSpace);
+  }
+
+  /** Writes a consistent snapshot durably to a SQLite file, replacing any existing file. */
+  copyTo(path: string): void {
+    this.#database.copyTo(path, MIGRATIONS.slice(0, this.#database.version));
+  }
+
+  #assertSchemaIsKnown(): void {
+    const { name, version } = this.#database;
+    if (version <= MIGRATIONS.length) return;
+    const message =
+      `${name} has schema version ${version}, but this version of Strata supports up to ${MIGRATIONS.length}: ` +
+      'run the newer version that wrote it';
+    throw new StrataError('conflict', message);
+  }
+
+  /**
+   * Runs `change` atomically: all of it is durable when this returns, and none of it if this throws. Joins a
+   * transaction that is already open.
+   */
+  transaction<T>(change: () => T): T {
+    if (this.#inTransaction) return change();
+    this.#database.begin();
+    this.#inTransaction = true;
+    this.#changes = [];
+    let result: T;
+    try {
+      result = change();
+      this.#database.commit();
+    } catch (error) {
+      this.#database.rollback();
+      throw error;
+    } finally {
+      this.#inTransaction = false;
+    }
+    if (this.#changes.length > 0) this.#tellWatchers(this.#changes);
+    return result;
+  }
+
+  /** The first row of the result. */
+  get<Result>(query: Query<Result>): Result | undefined {
+    return this.#database.get(...compile(query)) as Result | undefined;
+  }
+
+  all<Result>(query: Query<Result>): Result[] {
+    return this.#database.all(...compile(query)) as Result[];
+  }
+
+  /** Whether the query returns any row. */
+  has(query: Query<unknown>): boolean {
+    return this.get(query) !== undefined;
+  }
+
+  /** The row with that id, even if it is marked as deleted. No row has the id null. */
+  byId<Table extends TableWithId>(
+    table: Table,
+    id: Row<Table>['id' & keyof Row<Table>] | null,
+  ): Row<Table> | undefined {
+    return this.#database.get(`SELECT * FROM ${table} WHERE id = ?`, [id as SQLInputValue]) as Row<Table> | undefined;
+  }
+
+  /** Returns how many rows changed. `id` tells watchers that the query changes only that row. */
+  run(query: Query<unknown>, id?: string): number {
+    return this.#write(id, ...compile(query));
+  }
+
+  #write(id: MetadataChange['id'], sql: string, parameters: Parameters): number {
+    const count = this.#database.run(sql, parameters);
+    if (count === 0) return 0;
+    const table = WRITTEN_TABLE.exec(sql)?.[1];
+    assert(table !== undefined, 'a statement that writes begins with what it does to which table');
+    const change = { table, id };
+    if (this.#inTransaction) this.#changes.push(change);
+    else this.#tellWatchers([change]);
+    return count;
+  }
+
+  /** Calls `onChange` after each durable change. Returns a function that unsubscribes. */
+  watch(onChange: (changes: readonly MetadataChange[]) => void): () => void {
+    this.#watchers.add(onChange);
+    return () => this.#watchers.delete(onChange);
+  }
+
+  #tellWatchers(changes: readonly MetadataChange[]): void {
+    for (const onChange of this.#watchers) onChange(changes);
+  }
+
+  insert<Table extends keyof Tables>(table: Table, row: NewRow<Table>): void {
+    const columns = Object.keys(row);
+    const places = columns.map(() => '?').join(', ');
+    const id = 'id' in row ? (row.id as string) : undefined;
+    const sql = `INSERT INTO ${table} (${columns.join(', ')}) VALUES (${places})`;
+    this.#write(id, sql, Object.values(row) as SQLInputValue[]);
+  }
+
+  /** Sets columns of the row with that id. */
+  update<Table extends 'projects' | 'branches' | 'endpoints' | 'operations' | 'api_keys'>(
+    table: Table,
+    id: string | number,
+    change: Partial<NewRow<Table>>,
+  ): void {
+    const columns = Object.keys(change);
+    if (columns.length === 0) return;
+    const assignments = columns.map((column) => `${column} = ?`).join(', ');
+    const values = Object.values(change) as SQLInputValue[];
+    this.#write(id, `UPDATE ${table} SET ${assignments} WHERE id = ?`, [...values, id]);
+  }
+}

@@ -1,0 +1,423 @@
+/**
+ * The schema of the metadata database, as the migrations that build it. Never change a released migration: append a
+ * new one, and update the table types (tables.ts).
+ */
+
+/** Each migration brings the schema from one version to the next. */
+export const MIGRATIONS: readonly string[] = [
+  `
+  CREATE TABLE projects (
+    id TEXT PRIMARY KEY,
+    tenant_id TEXT NOT NULL UNIQUE,
+    name TEXT NOT NULL,
+    pg_version INTEGER NOT NULL,
+    settings TEXT NOT NULL,
+    default_endpoint_settings TEXT NOT NULL,
+    store_passwords INTEGER NOT NULL,
+    history_retention_seconds INTEGER NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL,
+    deleted_at INTEGER
+  ) STRICT;
+
+  CREATE TABLE branches (
+    id TEXT PRIMARY KEY,
+    project_id TEXT NOT NULL REFERENCES projects (id),
+    timeline_id TEXT NOT NULL UNIQUE,
+    ancestor_timeline_id TEXT NOT NULL,
+    ancestor_lsn INTEGER NOT NULL,
+    parent_id TEXT,
+    parent_timestamp_us INTEGER,
+    name TEXT NOT NULL,
+    state TEXT NOT NULL CHECK (state IN ('init', 'ready')),
+    is_default INTEGER NOT NULL,
+    protected INTEGER NOT NULL,
+    catalog_version INTEGER NOT NULL,
+    catalog_applied INTEGER NOT NULL,
+    creation_source TEXT NOT NULL,
+    state_changed_at INTEGER NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL,
+    deleted_at INTEGER
+  ) STRICT;
+  CREATE UNIQUE INDEX branches_name ON branches (project_id, name) WHERE deleted_at IS NULL;
+  CREATE UNIQUE INDEX branches_default ON branches (project_id) WHERE is_default = 1;
+  CREATE INDEX branches_parent ON branches (parent_id);
+
+  CREATE TABLE endpoints (
+    id TEXT PRIMARY KEY,
+    project_id TEXT NOT NULL REFERENCES projects (id),
+    branch_id TEXT NOT NULL REFERENCES branches (id),
+    name TEXT,
+    type TEXT NOT NULL CHECK (type IN ('read_write', 'read_only')),
+    state TEXT NOT NULL CHECK (state IN ('init', 'active', 'idle')),
+    pending_state TEXT CHECK (pending_state IN ('active', 'idle')),
+    settings TEXT NOT NULL,
+    autoscaling_limit_min_cu REAL NOT NULL,
+    autoscaling_limit_max_cu REAL NOT NULL,
+    suspend_timeout_seconds INTEGER NOT NULL,
+    pooler_enabled INTEGER NOT NULL,
+    disabled INTEGER NOT NULL,
+    passwordless_access INTEGER NOT NULL,
+    last_active INTEGER,
+    started_at INTEGER,
+    suspended_at INTEGER,
+    creation_source TEXT NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL,
+    deleted_at INTEGER
+  ) STRICT;
+  CREATE UNIQUE INDEX endpoints_read_write ON endpoints (branch_id) WHERE type = 'read_write' AND deleted_at IS NULL;
+  CREATE INDEX endpoints_branch ON endpoints (branch_id);
+  CREATE INDEX endpoints_project ON endpoints (project_id);
+
+  CREATE TABLE roles (
+    branch_id TEXT NOT NULL REFERENCES branches (id) ON DELETE CASCADE,
+    name TEXT NOT NULL,
+    password_sealed BLOB NOT NULL,
+    scram_verifier TEXT NOT NULL,
+    protected INTEGER NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL,
+    PRIMARY KEY (branch_id, name)
+  ) STRICT;
+
+  CREATE TABLE databases (
+    id INTEGER PRIMARY KEY AUTOINCREMENT,
+    branch_id TEXT NOT NULL REFERENCES branches (id) ON DELETE CASCADE,
+    name TEXT NOT NULL,
+    owner_name TEXT NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL,
+    UNIQUE (branch_id, name)
+  ) STRICT;
+
+  CREATE TABLE operations (
+    sequence INTEGER PRIMARY KEY AUTOINCREMENT,
+    id TEXT NOT NULL UNIQUE,
+    project_id TEXT NOT NULL,
+    branch_id TEXT,
+    endpoint_id TEXT,
+    action TEXT NOT NULL,
+    status TEXT NOT NULL,
+    error TEXT,
+    failures_count INTEGER NOT NULL,
+    retry_at INTEGER,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL
+  ) STRICT;
+  CREATE INDEX operations_project ON operations (project_id, sequence);
+  CREATE INDEX operations_unfinished ON operations (status) WHERE status IN ('scheduling', 'running');
+
+  CREATE TABLE api_keys (
+    id INTEGER PRIMARY KEY AUTOINCREMENT,
+    name TEXT NOT NULL,
+    hash TEXT NOT NULL UNIQUE,
+    created_at INTEGER NOT NULL,
+    last_used_at INTEGER,
+    last_used_from_addr TEXT NOT NULL
+  ) STRICT;
+  `,
+  `
+  CREATE TABLE settings (
+    name TEXT PRIMARY KEY,
+    value TEXT NOT NULL
+  ) STRICT;
+  `,
+  `
+  CREATE TABLE imports (
+    id TEXT PRIMARY KEY,
+    project_id TEXT NOT NULL,
+    branch_id TEXT NOT NULL,
+    timeline_id TEXT NOT NULL,
+    data_directory TEXT NOT NULL,
+    owner_name TEXT NOT NULL,
+    keep INTEGER NOT NULL,
+    state TEXT NOT NULL CHECK (state IN ('importing', 'starting', 'finished', 'failed')),
+    error TEXT,
+    notes TEXT NOT NULL,
+    created_at INTEGER NOT NULL,
+    updated_at INTEGER NOT NULL
+  ) STRICT;
+  CREATE INDEX imports_project ON imports (project_id);
+  `,
+  // Indexes so that frequent queries do not scan a project's endpoints, of which there may be 10,000.
+  `
+  CREATE INDEX endpoints_active ON endpoints (state) WHERE state = 'active' AND deleted_at IS NULL;
+  CREATE INDEX endpoints_last_active ON endpoints (project_id, last_active);
+  DROP INDEX endpoints_project;
+  CREATE INDEX imports_branch ON imports (branch_id);
+  `,
+  // Tracking of subscriptions. A branch whose compute never ran still has the enabled subscriptions of its parent.
+  `
+  ALTER TABLE branches ADD COLUMN copies_subscriptions INTEGER NOT NULL DEFAULT 0;
+  ALTER TABLE branches ADD COLUMN disabled_subscriptions TEXT NOT NULL DEFAULT '[]';
+  UPDATE branches SET copies_subscriptions = 1
+   WHERE NOT EXISTS (SELECT 1 FROM endpoints WHERE branch_id = branches.id AND started_at IS NOT NULL);
+  ALTER TABLE endpoints ADD COLUMN subscriptions TEXT NOT NULL DEFAULT '[]';
+  ALTER TABLE endpoints ADD COLUMN suspended_by_user INTEGER NOT NULL DEFAULT 0;
+  CREATE INDEX endpoints_subscribed ON endpoints (id) WHERE subscriptions <> '[]';
+  `,
+  // Roles and databases now mirror the cluster. Earlier rows record only what Strata created, which SQL may have
+  // changed since.
+  `
+  CREATE TABLE passwords (
+    project_id TEXT NOT NULL REFERENCES projects (id) ON DELETE CASCADE,
+    scram_verifier TEXT NOT NULL,
+    role_name TEXT NOT NULL,
+    sealed BLOB NOT NULL,
+    sealed_for TEXT NOT NULL,
+    PRIMARY KEY (project_id, scram_verifier)
+  ) STRICT;
+  INSERT OR IGNORE INTO passwords
+    SELECT project_id, scram_verifier, roles.name, password_sealed, 'role password ' || branch_id || ' ' || roles.name
+      FROM roles JOIN branches ON branches.id = branch_id;
+  ALTER TABLE roles DROP COLUMN password_sealed;
+  ALTER TABLE roles ADD COLUMN password_is_asked INTEGER NOT NULL DEFAULT 0;
+  UPDATE roles SET password_is_asked = 1 WHERE branch_id IN
+    (SELECT id FROM branches WHERE catalog_applied < catalog_version AND (catalog_applied > 0 OR parent_id IS NULL));
+  ALTER TABLE databases ADD COLUMN position INTEGER NOT NULL DEFAULT 0;
+  ALTER TABLE branches ADD COLUMN catalog_is_seen INTEGER NOT NULL DEFAULT 0;
+  UPDATE branches SET catalog_is_seen = 1
+   WHERE (catalog_applied = 0 AND parent_id IS NULL) ` +
+    `OR (catalog_applied > 0 AND project_id IN (SELECT project_id FROM imports));
+  ALTER TABLE branches DROP COLUMN catalog_version;
+  ALTER TABLE branches DROP COLUMN catalog_applied;
+  `,
+  // Each endpoint gets its own loopback address (endpoint-addresses.ts).
+  `
+  ALTER TABLE endpoints ADD COLUMN address TEXT;
+  UPDATE endpoints SET address = printf('127.%d.%d.%d', 16 + (number >> 16), (number >> 8) & 255, number & 255)
+    FROM (SELECT id AS numbered_id, row_number() OVER (ORDER BY created_at, id) AS number FROM endpoints) ` +
+    `WHERE id = numbered_id;
+  CREATE UNIQUE INDEX endpoints_address ON endpoints (address);
+  INSERT INTO settings (name, value) SELECT 'last-endpoint-number', count(*) FROM endpoints HAVING count(*) > 0;
+  `,
+  // Recoverable project deletion. Projects that were already being deleted cannot be recovered.
+  `
+  ALTER TABLE projects ADD COLUMN recoverable_until INTEGER;
+  `,
+  `
+  ALTER TABLE branches ADD COLUMN annotation TEXT NOT NULL DEFAULT '{}';
+  `,
+  `
+  ALTER TABLE roles ADD COLUMN can_log_in INTEGER NOT NULL DEFAULT 1;
+  `,
+  // In-place restores (restores.ts), after which a branch's ancestor timeline can differ from its parent.
+  `
+  ALTER TABLE branches ADD COLUMN parent_lsn INTEGER;
+  ALTER TABLE branches ADD COLUMN last_reset_at INTEGER;
+  UPDATE branches SET parent_lsn = ancestor_lsn WHERE parent_id IS NOT NULL;
+  CREATE INDEX branches_ancestor ON branches (ancestor_timeline_id);
+  CREATE TABLE restores (
+    backup_id TEXT PRIMARY KEY,
+    branch_id TEXT NOT NULL,
+    shared_until_us INTEGER NOT NULL,
+    restored_at INTEGER
+  ) STRICT;
+  CREATE INDEX restores_branch ON restores (branch_id);
+  `,
+  // An API key can be limited to reading metrics, and to one project.
+  `
+  ALTER TABLE api_keys ADD COLUMN scope TEXT NOT NULL DEFAULT 'all';
+  ALTER TABLE api_keys ADD COLUMN project_id TEXT;
+  `,
+  // Branch expiration (branch-expiry.ts).
+  `
+  ALTER TABLE branches ADD COLUMN expires_at INTEGER;
+  ALTER TABLE branches ADD COLUMN ttl_seconds INTEGER;
+  CREATE INDEX branches_expiring ON branches (expires_at) WHERE expires_at IS NOT NULL;
+  `,
+  // Recoverable branch deletion (deleted-branches.ts). Branches that were already being deleted cannot be recovered.
+  `
+  ALTER TABLE branches ADD COLUMN recoverable_until INTEGER;
+  CREATE INDEX branches_recoverable ON branches (recoverable_until) WHERE recoverable_until IS NOT NULL;
+  `,
+  // Internal branches, and schema-only branches (schema-branches.ts).
+  `
+  ALTER TABLE branches ADD COLUMN init_source TEXT NOT NULL DEFAULT 'parent-data';
+  ALTER TABLE branches ADD COLUMN kept_for TEXT;
+  CREATE INDEX branches_kept ON branches (kept_for) WHERE kept_for IS NOT NULL;
+  `,
+  // Branches restored from snapshots, and snapshot schedules (snapshots.ts).
+  `
+  ALTER TABLE branches ADD COLUMN restored_from TEXT;
+  ALTER TABLE branches ADD COLUMN restored_as TEXT;
+  ALTER TABLE branches ADD COLUMN restore_status TEXT;
+  ALTER TABLE branches ADD COLUMN backup_schedule TEXT NOT NULL DEFAULT '[]';
+  ALTER TABLE branches ADD COLUMN backed_up_at INTEGER;
+  `,
+  // The record of merges, which provides the base of the next merge (branch-merge.ts).
+  `
+  CREATE TABLE merges (
+    from_timeline_id TEXT NOT NULL,
+    from_lsn INTEGER NOT NULL,
+    into_timeline_id TEXT NOT NULL,
+    merged_at INTEGER NOT NULL
+  ) STRICT;
+  CREATE INDEX merges_from ON merges (from_timeline_id);
+  CREATE INDEX merges_into ON merges (into_timeline_id);
+  `,
+  // Projects whose import has not finished (`Control.recover`).
+  `
+  ALTER TABLE projects ADD COLUMN is_incomplete INTEGER NOT NULL DEFAULT 0;
+  `,
+  // Owners get more privileges, which a start grants if the catalog is marked as unread
+  // (compute/admin/owner-privileges.ts).
+  `
+  UPDATE branches SET catalog_is_seen = 0;
+  `,
+  // The position of a merge's commit in its target, for undo, and the stored conflict resolutions.
+  `
+  ALTER TABLE merges ADD COLUMN db_name TEXT;
+  ALTER TABLE merges ADD COLUMN before_lsn INTEGER;
+  ALTER TABLE merges ADD COLUMN after_lsn INTEGER;
+  ALTER TABLE merges ADD COLUMN undone_at INTEGER;
+  ALTER TABLE merges ADD COLUMN is_partial INTEGER NOT NULL DEFAULT 0;
+  CREATE TABLE settled_conflicts (
+    from_timeline_id TEXT NOT NULL,
+    into_timeline_id TEXT NOT NULL,
+    conflict_id TEXT NOT NULL,
+    settlement TEXT NOT NULL,
+    PRIMARY KEY (from_timeline_id, into_timeline_id, conflict_id)
+  ) STRICT;
+  `,
+  // Databases get a view of the project's computes, which a start creates if the catalog is marked as unread
+  // (compute/pgdata/compute-nodes.ts).
+  `
+  UPDATE branches SET catalog_is_seen = 0;
+  `,
+  // The record to store if a merge's transaction committed. The platform may crash before it learns the outcome
+  // (merge-records.ts).
+  `
+  CREATE TABLE started_merges (
+    into_timeline_id TEXT NOT NULL,
+    xid TEXT NOT NULL,
+    record TEXT NOT NULL,
+    PRIMARY KEY (into_timeline_id, xid)
+  ) STRICT;
+  `,
+  `
+  ALTER TABLE branches ADD COLUMN ids_ahead INTEGER NOT NULL DEFAULT 0;
+  ALTER TABLE branches ADD COLUMN ids_apart INTEGER NOT NULL DEFAULT 0;
+  `,
+  // Sequence offsets are never reused, and the offset of each past state is known (disjoint-sequences.ts).
+  `
+  ALTER TABLE projects ADD COLUMN ids_taken INTEGER NOT NULL DEFAULT 0;
+  UPDATE projects SET ids_taken = COALESCE((SELECT max(max(ids_ahead, ids_apart)) ` +
+    `FROM branches WHERE project_id = projects.id), 0);
+  CREATE TABLE ids_moves (
+    timeline_id TEXT NOT NULL,
+    lsn INTEGER NOT NULL,
+    ids_ahead INTEGER NOT NULL
+  ) STRICT;
+  CREATE INDEX ids_moves_of_timeline ON ids_moves (timeline_id, lsn);
+  `,
+  // Compute sizes (compute-size.ts). Limits that were set earlier had no effect, and stay inactive until they are set
+  // again.
+  `
+  ALTER TABLE endpoints ADD COLUMN size_cu REAL;
+  ALTER TABLE endpoints ADD COLUMN size_reason TEXT;
+  UPDATE projects SET default_endpoint_settings =
+    json_remove(default_endpoint_settings, '$.autoscaling_limit_min_cu', '$.autoscaling_limit_max_cu');
+  `,
+  // Merges and passwords get an explicit ordering column, because Postgres has no equivalent of SQLite's rowid order.
+  `
+  CREATE TABLE ordered_merges (
+    sequence INTEGER PRIMARY KEY AUTOINCREMENT,
+    from_timeline_id TEXT NOT NULL,
+    from_lsn INTEGER NOT NULL,
+    into_timeline_id TEXT NOT NULL,
+    merged_at INTEGER NOT NULL,
+    db_name TEXT,
+    before_lsn INTEGER,
+    after_lsn INTEGER,
+    undone_at INTEGER,
+    is_partial INTEGER NOT NULL DEFAULT 0
+  ) STRICT;
+  INSERT INTO ordered_merges
+    SELECT rowid, from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, ` +
+    `undone_at, is_partial FROM merges;
+  DROP TABLE merges;
+  ALTER TABLE ordered_merges RENAME TO merges;
+  CREATE INDEX merges_from ON merges (from_timeline_id);
+  CREATE INDEX merges_into ON merges (into_timeline_id);
+  ALTER TABLE passwords ADD COLUMN created_at INTEGER NOT NULL DEFAULT 0;
+  UPDATE passwords SET created_at = rowid;
+  `,
+  // From here on, each migration also runs on Postgres, with only the type names changed
+  // (control/metadata/postgres-schema.ts).
+  //
+  // The mapping of corresponding objects in a merge, so that the next merge can follow renames
+  // (merge/diff/counterparts.ts).
+  `
+  ALTER TABLE merges ADD COLUMN counterparts TEXT;
+  `,
+  // The values that a cherry-pick copied, and the rows that a merge renumbered in the target (earlier-merges.ts).
+  `
+  ALTER TABLE merges ADD COLUMN remembered TEXT;
+  `,
+  // The LSN at which a merge was undone in its target. For earlier undos, it is set just past the last state that was
+  // merged from the target before the undo.
+  `
+  ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
+  UPDATE merges SET undone_lsn = COALESCE((
+      SELECT max(later.from_lsn) + 1 FROM merges AS later
+      WHERE later.from_timeline_id = merges.into_timeline_id AND later.from_lsn >= merges.after_lsn ` +
+    `AND later.merged_at <= merges.undone_at
+    ), after_lsn) WHERE undone_at IS NOT NULL;
+  `,
+  // An operation stores its branch's label, because it outlives the branch (branch-labels.ts).
+  `
+  ALTER TABLE operations ADD COLUMN branch_label TEXT;
+  `,
+  // These tables have rows only in a multi-host cluster.
+  `
+  CREATE TABLE nodes (
+    id TEXT PRIMARY KEY,
+    role TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    secret_hash TEXT NOT NULL UNIQUE,
+    host TEXT NOT NULL,
+    port INTEGER NOT NULL,
+    version TEXT NOT NULL,
+    created_at INTEGER NOT NULL
+  ) STRICT;
+  CREATE TABLE placements (
+    endpoint_id TEXT PRIMARY KEY,
+    node_id TEXT NOT NULL REFERENCES nodes (id)
+  ) STRICT;
+  `,
+  `
+  CREATE TABLE attachments (
+    tenant_id TEXT PRIMARY KEY,
+    safekeeper_group INTEGER NOT NULL,
+    node_id TEXT REFERENCES nodes (id),
+    generation INTEGER UNIQUE,
+    is_pinned INTEGER NOT NULL
+  ) STRICT;
+  `,
+  `
+  ALTER TABLE nodes ADD COLUMN pod_name TEXT;
+  ALTER TABLE nodes ADD COLUMN pod_uid TEXT;
+  ALTER TABLE nodes ADD COLUMN project_id TEXT;
+  `,
+  `
+  CREATE TABLE shard_layouts (
+    timeline_id TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    since_us INTEGER NOT NULL,
+    source_timeline_id TEXT,
+    db_name TEXT NOT NULL,
+    db_oid INTEGER NOT NULL,
+    shards TEXT NOT NULL,
+    next_number INTEGER NOT NULL,
+    PRIMARY KEY (timeline_id, version)
+  ) STRICT;
+  `,
+  `
+  ALTER TABLE branches ADD COLUMN pg_version INTEGER NOT NULL DEFAULT 0;
+  ALTER TABLE branches ADD COLUMN upgraded_lsn INTEGER;
+  UPDATE branches SET pg_version = (SELECT projects.pg_version FROM projects WHERE projects.id = branches.project_id);
+  `,
+];

@@ -1,0 +1,478 @@
+/**
+ * The worker thread that owns the session with the Postgres metadata database. The main thread blocks on each response
+ * (postgres-database.ts).
+ *
+ * Only one platform at a time may use the database. Its session holds an advisory lock until Postgres ends the session.
+ * The `state_holder` row identifies the platform and counts its committed transactions.
+ *
+ * A lost session is replaced transparently. Once the new session has the lock, the old one can no longer write. If the
+ * row is unchanged, no other platform has written either. The open transaction is then replayed, and must give the same
+ * results. The commit count shows whether a commit with a lost response succeeded. Any mismatch stops the platform, and
+ * so does a server that is unreachable for longer than `AWAY_MAX_MS`.
+ */
+import { randomUUID } from 'node:crypto';
+import { hostname } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type MessagePort, parentPort, workerData } from 'node:worker_threads';
+import { type Client, DatabaseError, type QueryResult } from 'pg';
+import type { ErrorCode } from '../../base/errors.ts';
+import { connectionOf } from '../../pg-tools/raw-query.ts';
+import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
+import { openSession } from '../../pg-tools/source/source-session.ts';
+import { CommitCount } from './commit-count.ts';
+import { IN_USE, STATE_LOCK, STATEMENTS_MAX } from './metadata-database.ts';
+
+export interface ThreadData {
+  readonly port: MessagePort;
+  /** A shared flag that is 1 while a response is ready. */
+  readonly answered: Int32Array;
+  /** The connection parameters, with all defaults already applied. */
+  readonly parameters: ConnectionParameters;
+  /** The path of the file with the last known commit count. If undefined, the count is not stored locally. */
+  readonly commitCountPath: string | undefined;
+}
+
+/** The row of `state_holder`. */
+export interface Holder {
+  /** The number of applied migrations. 0 means that the database has no metadata yet. */
+  readonly schema_version: number;
+  /** The ID of the installation that owns the database. Empty if none has used it yet. */
+  readonly platform: string;
+  /** 1 if a platform uses this database. 0 if it is only a copy of metadata that a platform uses elsewhere. */
+  readonly is_in_use: number;
+  /** The number of committed transactions. It never decreases, even if the metadata is moved elsewhere and back. */
+  readonly commits: number;
+}
+
+export type Request =
+  | {
+      readonly kind: 'statement';
+      readonly sql: string;
+      readonly parameters: readonly unknown[];
+      /** A `script` has several statements and no parameters. */
+      readonly way: 'read' | 'write' | 'script';
+    }
+  /** `open` changes nothing and returns the `state_holder` row. `take` then claims the database for this platform. */
+  | { readonly kind: 'open' | 'take' | 'begin' | 'commit' | 'rollback' | 'keep' | 'close' };
+
+export interface Answer {
+  readonly rows: readonly unknown[];
+  readonly count: number;
+  readonly error?: { readonly message: string; readonly code: ErrorCode };
+}
+
+type Statement = Extract<Request, { kind: 'statement' }>;
+
+/** How long to wait for the advisory lock, which a platform that is stopping may still hold. */
+const LOCK_WAIT_MS = 5_000;
+const ANSWER_MAX_MS = 20_000;
+const UNREACHABLE_MAX_MS = 60_000;
+const RETRY_MS = 100;
+const NOTHING: Answer = { rows: [], count: 0 };
+
+/**
+ * Session settings. The search path excludes other schemas, so that their tables are never mistaken for Strata's. The
+ * server's timeouts are disabled. TCP keepalives end the session soon if this machine disappears.
+ */
+const SETTINGS = `
+  SELECT set_config('search_path', quote_ident(current_schema()), false);
+  SELECT set_config(name, '0', false) FROM pg_settings
+    WHERE name IN (
+      'statement_timeout', 'lock_timeout', 'transaction_timeout',
+      'idle_session_timeout', 'idle_in_transaction_session_timeout');
+  SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';
+  SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
+  SET client_min_messages = warning; SET standard_conforming_strings = on; SET bytea_output = hex`;
+const HOLDER = `CREATE TABLE IF NOT EXISTS state_holder (
+  schema_version BIGINT NOT NULL, platform TEXT NOT NULL, is_in_use BIGINT NOT NULL,
+  session TEXT NOT NULL, host TEXT NOT NULL, process_id BIGINT NOT NULL, since TIMESTAMPTZ NOT NULL,
+  commits BIGINT NOT NULL)`;
+
+/** Selects one relation of another program in the schema, if there is any. Relations of extensions are ignored. */
+const FOREIGN_RELATION = `SELECT relname AS name FROM pg_class
+  WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
+    AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
+    AND NOT EXISTS (
+      SELECT 1 FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e')
+  ORDER BY relname LIMIT 1`;
+
+/**
+ * The SQLSTATEs with which the server ends a session, including its timeouts
+ * (https://www.postgresql.org/docs/current/errcodes-appendix.html).
+ */
+const ENDS_SESSION = /^(?:08|57P0|25P0[34])/;
+/**
+ * character_not_in_repertoire and untranslatable_character. Postgres raises them for a NUL character, which SQLite
+ * accepts.
+ */
+const IS_NO_TEXT = /^22(?:021|P05)$/;
+
+/** The OIDs of the numeric types: int8, int2, int4, float4, float8 and numeric. */
+const NUMBERS = new Set([20, 21, 23, 700, 701, 1700]);
+const types = {
+  getTypeParser: (type: number) => (value: string) => {
+    if (type === 16) return value === 't' ? 1 : 0;
+    if (type === 17) return Buffer.from(value.slice('\\x'.length), 'hex');
+    return NUMBERS.has(type) ? Number(value) : value;
+  },
+};
+
+/** Identifies this process in `state_holder.session`. */
+const SESSION = randomUUID();
+
+/** Thrown when this platform has permanently lost the metadata database. */
+class MetadataLost extends Error {}
+
+class MetadataSession {
+  readonly #parameters: ConnectionParameters;
+  readonly #onEnd: () => void;
+  #client: Client | undefined;
+  /** The backend process ID of the latest session. */
+  #processId = 0;
+  /** The statements of the open transaction with their results, for replay. Undefined if no transaction is open. */
+  #done: { readonly statement: Statement; readonly answer: Answer }[] | undefined;
+  /** True once BEGIN has been sent on the current session. */
+  #hasBegun = false;
+  #hasWritten = false;
+  #commitCount = 0;
+  #isCommitting = false;
+  /** The commit count that `state_holder` had when the session was opened. */
+  #storedCount = 0;
+  readonly #statements = new Map<string, { readonly name: string; readonly text: string }>();
+  /** A counter for the names of prepared statements, so that no name is reused. */
+  #preparedCount = 0;
+  #isTaken = false;
+  readonly #remembered: CommitCount | undefined;
+
+  /** `onEnd` is called when the session ends while it is idle. */
+  constructor(parameters: ConnectionParameters, remembered: CommitCount | undefined, onEnd: () => void) {
+    this.#parameters = parameters;
+    this.#remembered = remembered;
+    this.#onEnd = onEnd;
+  }
+
+  async do(request: Request): Promise<Answer> {
+    switch (request.kind) {
+      case 'open':
+        return this.#open();
+      case 'take':
+        return this.#take();
+      case 'begin':
+        this.#done = [];
+        return NOTHING;
+      case 'commit':
+        return this.#commit();
+      case 'rollback':
+        return this.#rollback();
+      case 'close':
+        await this.#close();
+        return NOTHING;
+      case 'keep':
+        await this.#inSession(async () => {});
+        return NOTHING;
+      case 'statement':
+        if (this.#done !== undefined || request.way === 'read') return this.#run(request);
+        this.#done = [];
+        try {
+          const answer = await this.#run(request);
+          await this.#commit();
+          return answer;
+        } catch (error) {
+          await this.#rollback();
+          throw error;
+        }
+    }
+  }
+
+  /** Opens the first session and takes the advisory lock. */
+  async #open(): Promise<Answer> {
+    const client = await this.#connect();
+    try {
+      await this.#lock(client);
+      const { rows: tables } = await client.query(`SELECT 1 WHERE to_regclass('state_holder') IS NOT NULL`);
+      const sql = 'SELECT schema_version, platform, is_in_use, commits FROM state_holder';
+      const rows = tables.length === 0 ? [] : (await client.query<Holder>({ text: sql, types })).rows;
+      const holder = rows[0] ?? { schema_version: 0, platform: '', is_in_use: 0, commits: 0 };
+      const [stranger] = holder.schema_version > 0 ? [] : (await client.query<{ name: string }>(FOREIGN_RELATION)).rows;
+      if (stranger !== undefined) {
+        throw new MetadataLost(
+          `the schema must be empty, but contains ${stranger.name}: create a separate database for the metadata, ` +
+            'or create a schema and select it with ?options=-csearch_path%3DNAME',
+        );
+      }
+      this.#client = client;
+      return { rows: [holder], count: 1 };
+    } catch (error) {
+      await client.end().catch(() => {});
+      throw error;
+    }
+  }
+
+  /** Claims the database. This runs in the first session, so the row that `open` returned is still current. */
+  async #take(): Promise<Answer> {
+    await this.#inSession(async (client) => {
+      await client.query(HOLDER);
+      const make = `INSERT INTO state_holder SELECT 0, '', 0, '', '', 0, now(), 0
+        WHERE NOT EXISTS (SELECT 1 FROM state_holder)`;
+      await client.query(make);
+      const take = `UPDATE state_holder
+        SET session = $1, host = $2, process_id = $3, since = now(), commits = greatest(commits, $4)
+        RETURNING commits`;
+      const values = [SESSION, hostname(), process.pid, this.#remembered?.read() ?? 0];
+      const { rows } = await client.query<{ commits: number }>({ text: take, values, types });
+      this.#commitCount = rows[0]!.commits;
+    });
+    this.#isTaken = true;
+    this.#remembered?.write(this.#commitCount);
+    return NOTHING;
+  }
+
+  async #run(statement: Statement): Promise<Answer> {
+    const answer = await this.#inSession(async (client) => {
+      if (this.#done !== undefined && !this.#hasBegun) await this.#begin(client);
+      return this.#ask(client, statement);
+    });
+    this.#done?.push({ statement, answer });
+    return answer;
+  }
+
+  async #begin(client: Client): Promise<void> {
+    await client.query('BEGIN');
+    this.#hasBegun = true;
+  }
+
+  async #ask(client: Client, { sql, parameters, way }: Statement): Promise<Answer> {
+    if (way === 'script') {
+      // Deallocate the prepared statements, because the script may change the tables that their plans refer to.
+      await client.query(`${sql};\nDEALLOCATE ALL`);
+      this.#statements.clear();
+      this.#hasWritten = true;
+      return NOTHING;
+    }
+    const result: QueryResult<object> = await client.query({ ...this.#prepared(sql), values: [...parameters], types });
+    if (result.command !== 'SELECT') this.#hasWritten = true;
+    return { rows: result.rows, count: result.rowCount ?? 0 };
+  }
+
+  async #commit(): Promise<Answer> {
+    if (this.#done === undefined) return NOTHING;
+    if (this.#hasWritten) {
+      const next = this.#commitCount + 1;
+      this.#isCommitting = true;
+      await this.#inSession(async (client) => {
+        if (this.#storedCount !== next) await client.query(`UPDATE state_holder SET commits = ${next}; COMMIT`);
+      });
+      this.#commitCount = next;
+      this.#remembered?.write(next);
+    } else if (this.#hasBegun) {
+      await this.#inSession((client) => client.query('COMMIT'));
+    }
+    this.#endTransaction();
+    return NOTHING;
+  }
+
+  async #rollback(): Promise<Answer> {
+    const client = this.#client;
+    const hasBegun = this.#hasBegun;
+    this.#endTransaction();
+    // If the session was lost, the server has already rolled the transaction back.
+    if (hasBegun && client !== undefined) {
+      await inTime(client, () => client.query('ROLLBACK')).catch(() => connectionOf(client).stream.destroy());
+    }
+    return NOTHING;
+  }
+
+  async #close(): Promise<void> {
+    const client = this.#client;
+    this.#client = undefined;
+    if (client !== undefined) await inTime(client, () => client.end()).catch(() => {});
+  }
+
+  #endTransaction(): void {
+    this.#done = undefined;
+    this.#hasBegun = false;
+    this.#hasWritten = false;
+    this.#isCommitting = false;
+  }
+
+  /** Runs `work` in the current session, and retries it in a new session if the current one is lost. */
+  async #inSession<T>(work: (client: Client) => Promise<T>): Promise<T> {
+    for (;;) {
+      this.#client ??= await this.#reconnect();
+      const client = this.#client;
+      const { stream } = connectionOf(client);
+      try {
+        return await inTime(client, () => work(client));
+      } catch (error) {
+        const isEnded = error instanceof DatabaseError && ENDS_SESSION.test(error.code ?? '');
+        if (!isEnded && !stream.destroyed) throw error;
+        stream.destroy();
+        if (this.#client === client) this.#client = undefined;
+      }
+    }
+  }
+
+  /** Opens a session to replace a lost one, retrying for up to `AWAY_MAX_MS`. */
+  async #reconnect(): Promise<Client> {
+    const deadline = performance.now() + UNREACHABLE_MAX_MS;
+    for (;;) {
+      let client: Client | undefined;
+      try {
+        client = await this.#connect();
+        await this.#lock(client);
+        await this.#resume(client);
+        return client;
+      } catch (error) {
+        if (client !== undefined) connectionOf(client).stream.destroy();
+        if (error instanceof MetadataLost) throw error;
+        const reason = error instanceof Error ? error.message : String(error);
+        if (performance.now() > deadline) throw new MetadataLost(`the server is unreachable: ${reason}`);
+      }
+      await sleep(RETRY_MS);
+    }
+  }
+
+  /**
+   * Verifies `state_holder` and replays the open transaction. `client` has the advisory lock, so the previous session
+   * has ended.
+   */
+  async #resume(client: Client): Promise<void> {
+    if (!this.#isTaken) throw new MetadataLost('the connection was lost during startup: start the platform again');
+    const { rows } = await client.query({ text: 'SELECT session, commits FROM state_holder', types });
+    const [row] = rows as { session: string; commits: number }[];
+    if (row?.session !== SESSION)
+      throw new MetadataLost('another platform used the database while the connection was lost');
+    this.#storedCount = row.commits;
+    this.#hasBegun = false;
+    if (this.#isCommitting && row.commits === this.#commitCount + 1) return;
+    if (row.commits !== this.#commitCount) {
+      throw new MetadataLost(
+        `the database has only ${row.commits} of ${this.#commitCount} commits: ` +
+          'it was restored to an earlier point in time',
+      );
+    }
+    if (this.#done === undefined || this.#done.length === 0) return;
+    await this.#begin(client);
+    for (const { statement, answer } of this.#done) {
+      if (textOf(await this.#ask(client, statement)) === textOf(answer)) continue;
+      throw new MetadataLost('the connection was lost during a transaction that could not be replayed');
+    }
+  }
+
+  async #connect(): Promise<Client> {
+    const client = await openSession(this.#parameters, this.#parameters['dbname']!, SETTINGS);
+    // After a FATAL message, the driver rejects statements although the socket may still be open.
+    client.on('error', () => connectionOf(client).stream.destroy());
+    client.once('end', () => {
+      if (this.#client !== client) return;
+      this.#client = undefined;
+      this.#onEnd();
+    });
+    return client;
+  }
+
+  async #lock(client: Client): Promise<void> {
+    const deadline = performance.now() + LOCK_WAIT_MS;
+    for (;;) {
+      const asked = `SELECT pg_try_advisory_lock(${STATE_LOCK}) AS has_lock, current_schema() AS schema,
+        pg_backend_pid() AS process_id`;
+      const { rows } = await client.query<{ has_lock: boolean; schema: string | null; process_id: number }>(asked);
+      const { has_lock: hasLock, schema, process_id: processId } = rows[0]!;
+      if (schema === null) throw new Error('no schema in search_path exists');
+      if (hasLock) {
+        this.#processId = processId;
+        return;
+      }
+      // Terminate this platform's previous session, which the server may not have noticed is disconnected.
+      const ours = `SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND pid = $1
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`;
+      if (this.#processId !== 0) await client.query(ours, [this.#processId]);
+      if (performance.now() > deadline) throw new MetadataLost(await readHolder(client));
+      await sleep(RETRY_MS);
+    }
+  }
+
+  /**
+   * Converts SQLite placeholders: `?` is the next parameter, and `?2` the second. Once `STATEMENTS_MAX` statements are
+   * prepared, others are parsed on every use.
+   */
+  #prepared(sql: string): { readonly name?: string; readonly text: string } {
+    let statement = this.#statements.get(sql);
+    if (statement === undefined) {
+      let last = 0;
+      const text = sql.replace(/'[^']*'|"[^"]*"|\?(\d*)/g, (token, number: string | undefined) => {
+        if (number === undefined) return token;
+        const place = number === '' ? last + 1 : Number(number);
+        last = Math.max(last, place);
+        return `$${place}`;
+      });
+      if (this.#statements.size >= STATEMENTS_MAX) return { text };
+      statement = { name: `s${++this.#preparedCount}`, text };
+      this.#statements.set(sql, statement);
+    }
+    return statement;
+  }
+}
+
+/** Runs `work`, and destroys the connection if it takes longer than `ANSWER_MAX_MS`. */
+async function inTime<T>(client: Client, work: () => Promise<T>): Promise<T> {
+  const timer = setTimeout(() => connectionOf(client).stream.destroy(), ANSWER_MAX_MS);
+  try {
+    return await work();
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+async function readHolder(client: Client): Promise<string> {
+  const sql = `SELECT host, process_id, to_char(since AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') AS since
+    FROM state_holder`;
+  const { rows } = await client.query<{ host: string; process_id: string; since: string }>(sql);
+  const [row] = rows;
+  if (row === undefined) return 'another platform is starting to use the database';
+  return `${IN_USE} on ${row.host} (process ${row.process_id}) since ${row.since} UTC: stop that platform first`;
+}
+
+/**
+ * Serializes a result for comparison. The rows are sorted, because a query without ORDER BY may return them in any
+ * order.
+ */
+function textOf({ rows, count }: Answer): string {
+  return `${count} ${rows
+    .map((row) => JSON.stringify(row))
+    .toSorted()
+    .join()}`;
+}
+
+const { port, answered, parameters, commitCountPath } = workerData as ThreadData;
+let lost: MetadataLost | undefined;
+let turn: Promise<unknown> = Promise.resolve();
+const remembered = commitCountPath === undefined ? undefined : new CommitCount(commitCountPath);
+const session = new MetadataSession(parameters, remembered, () => (turn = turn.then(() => settle({ kind: 'keep' }))));
+
+port.on('message', (request: Request) => {
+  turn = turn.then(async () => {
+    port.postMessage(await settle(request));
+    Atomics.store(answered, 0, 1);
+    Atomics.notify(answered, 0);
+  });
+});
+
+async function settle(request: Request): Promise<Answer> {
+  try {
+    if (lost !== undefined && request.kind !== 'close') throw lost;
+    return await session.do(request);
+  } catch (error) {
+    const message = error instanceof Error ? error.message : String(error);
+    if (request.kind === 'open' || request.kind === 'take') {
+      return { ...NOTHING, error: { message, code: error instanceof MetadataLost ? 'conflict' : 'unavailable' } };
+    }
+    if (error instanceof MetadataLost) {
+      if (lost === undefined) parentPort!.postMessage(message);
+      lost = error;
+      return { ...NOTHING, error: { message, code: 'unavailable' } };
+    }
+    const isNoText = error instanceof DatabaseError && IS_NO_TEXT.test(error.code ?? '');
+    return { ...NOTHING, error: { message, code: isNoText ? 'bad-request' : 'internal' } };
+  }
+}

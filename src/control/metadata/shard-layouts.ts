@@ -1,0 +1,193 @@
+/**
+ * The layouts of sharded branches (docs/internals/sharding.md). A layout belongs to the timeline of the home shard, so
+ * it follows the data when a restore swaps timelines. The layout with the highest version is the current one.
+ *
+ * Every other shard is a hidden branch whose `kept_for` names that timeline. It is marked as deleted while it serves no
+ * clients: after an undo, in a snapshot, and while its home branch is deleted.
+ */
+import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { db, lit, type Parameter, prepared } from './query.ts';
+import { type BranchRow, type Row, SHARD_OF, type Metadata } from './metadata.ts';
+
+export const HOME_SHARD = 's1';
+
+export interface Shard extends BucketRange {
+  readonly name: string;
+  /** The ID of the shard's hidden branch. Null for the home shard. */
+  readonly branchId: string | null;
+}
+
+export interface Layout {
+  readonly timelineId: string;
+  readonly version: number;
+  readonly sinceUs: number;
+  /** Set in the first layout of a copied branch: the timeline that has the earlier layouts. */
+  readonly sourceTimelineId: string | null;
+  readonly database: ShardSpec['database'];
+  /** The shards in bucket order. Empty if the branch is no longer sharded. */
+  readonly shards: readonly Shard[];
+  /** The number of the next new shard. A number selects a block of sequence values, so none is reused. */
+  readonly nextNumber: number;
+}
+
+const newestFirst = (timelineId: Parameter<string>) =>
+  db.selectFrom('shard_layouts').selectAll().where('timeline_id', '=', timelineId).orderBy('version', 'desc');
+const allOfTimeline = prepared(newestFirst);
+const lastOfTimeline = prepared((timelineId: Parameter<string>) => newestFirst(timelineId).limit(lit(1)));
+const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
+);
+const keptFor = prepared((holder: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('kept_for', '=', holder),
+);
+
+/** Returns the timeline's newest layout, which has no shards if the branch is no longer sharded. */
+export function lastLayout(metadata: Metadata, timelineId: string): Layout | undefined {
+  const row = metadata.get(lastOfTimeline(timelineId));
+  return row && toLayout(row);
+}
+
+/** Returns the branch's current layout, or undefined if it is not sharded. */
+export function currentLayout(metadata: Metadata, home: BranchRow): Layout | undefined {
+  const layout = lastLayout(metadata, home.timeline_id);
+  return layout?.shards.length === 0 ? undefined : layout;
+}
+
+/** Returns all retained layouts of the timeline, newest first. */
+export function layoutsOf(metadata: Metadata, timelineId: string): Layout[] {
+  return metadata.all(allOfTimeline(timelineId)).map(toLayout);
+}
+
+/**
+ * Returns the layout at a time, or undefined before the first `strata shards init`. Throws `history-gone` if that
+ * layout was removed.
+ */
+export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number): Layout | undefined {
+  let layouts = layoutsOf(metadata, timelineId);
+  if (layouts.length === 0) return undefined;
+  for (let oldest = layouts.at(-1); oldest !== undefined; oldest = layouts.at(-1)) {
+    const found = layouts.find(({ sinceUs }) => sinceUs <= timeUs);
+    if (found !== undefined) return found;
+    if (oldest.sourceTimelineId === null && oldest.version === 1) return undefined;
+    layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(metadata, oldest.sourceTimelineId);
+  }
+  throw shardsGone(timeUs);
+}
+
+export function shardsGone(timeUs: number): StrataError {
+  const time = new Date(timeUs / 1000).toISOString();
+  return new StrataError('history-gone', `the shards of ${time} are no longer kept: specify a later time`);
+}
+
+export function insertLayout(metadata: Metadata, layout: Layout): void {
+  metadata.insert('shard_layouts', {
+    timeline_id: layout.timelineId,
+    version: layout.version,
+    since_us: layout.sinceUs,
+    source_timeline_id: layout.sourceTimelineId,
+    db_name: layout.database.name,
+    db_oid: layout.database.oid,
+    shards: JSON.stringify(layout.shards),
+    next_number: layout.nextNumber,
+  });
+}
+
+/** Builds the successor of `layout`. It takes effect after every commit in the millisecond `nowMs`. */
+export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
+  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
+  return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
+}
+
+/** The branches that have layouts, including snapshots and deleted branches. */
+export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
+  return metadata.all(
+    db
+      .selectFrom('branches')
+      .selectAll()
+      .where('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
+      .$if(projectId !== undefined, (query) => query.where('project_id', '=', projectId!)),
+  );
+}
+
+/** Whether the branch is a shard other than a home shard. */
+export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): boolean {
+  return holder?.startsWith(SHARD_OF) === true;
+}
+
+/** Returns a shard's home branch. A branch that is not a shard is its own home. */
+export function homeOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
+  return isShard(branch) ? metadata.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
+}
+
+/** Returns true if any retained layout includes the shard. */
+export function isInLayout(metadata: Metadata, shard: BranchRow): boolean {
+  const layouts = layoutsOf(metadata, shard.kept_for!.slice(SHARD_OF.length));
+  return layouts.some(({ shards }) => shards.some(({ branchId }) => branchId === shard.id));
+}
+
+export function branchOfShard(metadata: Metadata, home: BranchRow, { branchId }: Shard): BranchRow {
+  return branchId === null ? home : metadata.byId('branches', branchId)!;
+}
+
+/** The branches of the current layout, without the home branch. */
+export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] {
+  return (currentLayout(metadata, home)?.shards.slice(1) ?? []).flatMap(
+    ({ branchId }) => metadata.byId('branches', branchId) ?? [],
+  );
+}
+
+/** Returns all shard branches of the timeline, including those of earlier layouts and one that a split is creating. */
+export function retainedShards(metadata: Metadata, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
+  return metadata.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
+}
+
+/** The columns that make a new branch a shard. Branch names are unique, so the name includes the ID. */
+export function shardColumns(home: BranchRow, id: string, shardName: string) {
+  return {
+    ...{ id, name: `${shardName} ${id}`, project_id: home.project_id, kept_for: `${SHARD_OF}${home.timeline_id}` },
+    ...{ protected: home.protected, deleted_at: home.deleted_at },
+  } satisfies Partial<BranchRow>;
+}
+
+export function shardNameOf({ name }: BranchRow): string {
+  return name.split(' ')[0]!;
+}
+
+/**
+ * Propagates the branch's deletion and protection status to its shards. Call it in the transaction that changes either.
+ */
+export function updateShardsOf(metadata: Metadata, homeId: string): void {
+  const home = metadata.byId('branches', homeId)!;
+  for (const { id } of servingShards(metadata, home)) {
+    metadata.update('branches', id, { protected: home.protected, deleted_at: home.deleted_at });
+  }
+}
+
+/** Returns true if the timeline is sharded now, or was sharded at some point of its history. */
+export function hasShardHistory(metadata: Metadata, timelineId: string): boolean {
+  const layout = lastLayout(metadata, timelineId);
+  return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
+}
+
+/**
+ * Throws if the branch is or was sharded, for features that would see only the home shard. In the message, the branch's
+ * name follows `action`.
+ */
+export function rejectSharded(metadata: Metadata, branch: BranchRow, action: string, nextStep: string): void {
+  if (!hasShardHistory(metadata, branch.timeline_id)) return;
+  const reason = currentLayout(metadata, branch) === undefined ? 'its history has shards' : 'it is sharded';
+  throw new StrataError('bad-request', `cannot ${action} branch ${branch.name} because ${reason}: ${nextStep}`);
+}
+
+function toLayout(row: Row<'shard_layouts'>): Layout {
+  return {
+    timelineId: row.timeline_id,
+    version: row.version,
+    sinceUs: row.since_us,
+    sourceTimelineId: row.source_timeline_id,
+    database: { name: row.db_name, oid: row.db_oid },
+    shards: JSON.parse(row.shards) as Shard[],
+    nextNumber: row.next_number,
+  };
+}

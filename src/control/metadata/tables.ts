@@ -1,0 +1,398 @@
+/**
+ * The tables of the metadata database after all migrations. Queries are checked against these types, row types are
+ * derived from them, and tables.test.ts compares them with the migrated schema.
+ *
+ * Only identity columns are `Generated`: an insert must name every other column, even one that has a default.
+ */
+import type { Generated } from 'kysely';
+import type { NodeRole } from '../../api/cluster-options.ts';
+
+export interface Tables {
+  readonly projects: ProjectsTable;
+  readonly branches: BranchesTable;
+  readonly restores: RestoresTable;
+  readonly merges: MergesTable;
+  readonly started_merges: StartedMergesTable;
+  readonly ids_moves: IdsMovesTable;
+  readonly settled_conflicts: SettledConflictsTable;
+  readonly endpoints: EndpointsTable;
+  readonly roles: RolesTable;
+  readonly databases: DatabasesTable;
+  readonly passwords: PasswordsTable;
+  readonly operations: OperationsTable;
+  readonly api_keys: ApiKeysTable;
+  readonly imports: ImportsTable;
+  readonly settings: SettingsTable;
+  readonly nodes: NodesTable;
+  readonly placements: PlacementsTable;
+  readonly attachments: AttachmentsTable;
+  readonly shard_layouts: ShardLayoutsTable;
+}
+
+interface ProjectsTable {
+  readonly id: string;
+  readonly tenant_id: string;
+  readonly name: string;
+  /** The Postgres major version of the default branch. */
+  readonly pg_version: number;
+  /** The project's settings: `ProjectSettingsData` as JSON. */
+  readonly settings: string;
+  /** The defaults for the project's endpoints: `DefaultEndpointSettings` as JSON. */
+  readonly default_endpoint_settings: string;
+  readonly store_passwords: number;
+  readonly history_retention_seconds: number;
+  readonly created_at: number;
+  readonly updated_at: number;
+  readonly deleted_at: number | null;
+  /** For a deleted project, the time until which it can be recovered. Null once it is being removed. */
+  readonly recoverable_until: number | null;
+  /** 1 until the client that is importing the project marks it as complete. */
+  readonly is_incomplete: number;
+  /** The last sequence offset that was allocated for a branch's `ids_ahead` or `ids_apart`. */
+  readonly ids_taken: number;
+}
+
+interface BranchesTable {
+  readonly id: string;
+  readonly project_id: string;
+  readonly timeline_id: string;
+  /** The timeline and LSN at which the branch's history starts. For a project's first branch, this is the template. */
+  readonly ancestor_timeline_id: string;
+  readonly ancestor_lsn: number;
+  readonly pg_version: number;
+  /**
+   * Set if a major upgrade created the timeline: the LSN at which the upgrade is complete. Earlier points belong to the
+   * ancestor.
+   */
+  readonly upgraded_lsn: number | null;
+  /**
+   * The parent that users see. Null for a project's first branch. A restore does not change it, even if the ancestor
+   * timeline changes.
+   */
+  readonly parent_id: string | null;
+  /** The parent's LSN when the branch was created or last reset. Null if the data came from another branch. */
+  readonly parent_lsn: number | null;
+  /** The requested time, if the point in the parent was given as a time. */
+  readonly parent_timestamp_us: number | null;
+  readonly name: string;
+  readonly state: 'init' | 'ready';
+  readonly is_default: number;
+  readonly protected: number;
+  /**
+   * 0 if the stored roles and databases were copied from the parent and have not yet been read from the branch's own
+   * cluster.
+   */
+  readonly catalog_is_seen: number;
+  /** 1 if the branch may have enabled subscriptions that belong to its source. The next compute start disables them. */
+  readonly copies_subscriptions: number;
+  /**
+   * JSON array of the disabled subscriptions' names, for display. Before the first start, the parent's known
+   * subscriptions.
+   */
+  readonly disabled_subscriptions: string;
+  /** The number of steps by which the branch's sequences are currently ahead (disjoint-sequences.ts). */
+  readonly ids_ahead: number;
+  /** The unique offset to which a compute start advances the branch's sequences. 0 leaves them as they were copied. */
+  readonly ids_apart: number;
+  /** JSON object of string annotations, stored for clients. */
+  readonly annotation: string;
+  readonly creation_source: string;
+  readonly init_source: 'parent-data' | 'schema-only';
+  /**
+   * For an internal branch, identifies what needs it. Most such branches have `deleted_at` set from the start, and are
+   * removed once this is null.
+   */
+  readonly kept_for: string | null;
+  /**
+   * For a branch restored from a snapshot: the snapshot's ID, and the ID of the branch that it can replace or has
+   * replaced.
+   */
+  readonly restored_from: string | null;
+  readonly restored_as: string | null;
+  readonly restore_status: 'restored' | 'finalized' | null;
+  /** The schedule of automatic snapshots: `ScheduleItem[]` as JSON. */
+  readonly backup_schedule: string;
+  /** Scheduled snapshots that were due by this time have been taken, or predate the schedule. */
+  readonly backed_up_at: number | null;
+  /** The time of the branch's last in-place restore. */
+  readonly last_reset_at: number | null;
+  /** When the branch expires. Null if it never does. */
+  readonly expires_at: number | null;
+  /** The time to live: the interval from when `expires_at` was set until `expires_at`. */
+  readonly ttl_seconds: number | null;
+  readonly state_changed_at: number;
+  readonly created_at: number;
+  readonly updated_at: number;
+  readonly deleted_at: number | null;
+  /**
+   * For a deleted branch, the time until which it can be recovered. Null if it is being removed or remains only for its
+   * child timelines.
+   */
+  readonly recoverable_until: number | null;
+}
+
+/** One row per merge and database. It records which state of the source the target contains from then on. */
+interface MergesTable {
+  readonly sequence: Generated<number>;
+  readonly from_timeline_id: string;
+  readonly from_lsn: number;
+  readonly into_timeline_id: string;
+  readonly merged_at: number;
+  /** Null for a fast-forward, and for merges by releases that did not record the database. */
+  readonly db_name: string | null;
+  /**
+   * The merge's commit record lies between `before_lsn` and `after_lsn`. `after_lsn` is null if the merge changed
+   * nothing, and 0 if its commit was not found. In both cases, `before_lsn` is the target's head when the merge began.
+   */
+  readonly before_lsn: number | null;
+  readonly after_lsn: number | null;
+  readonly undone_at: number | null;
+  /** The LSN in the target at which the merge was undone. */
+  readonly undone_lsn: number | null;
+  /** 1 for a cherry-pick, which merges only some tables or rows. */
+  readonly is_partial: number;
+  /** The merge's mapping of corresponding objects: `Counterparts` as JSON. Null if the mapping is unknown. */
+  readonly counterparts: string | null;
+  /**
+   * The rows that the merge cherry-picked or renumbered: `RememberedTable[]` as JSON. Null if the merge predates this
+   * column or its data was discarded.
+   */
+  readonly remembered: string | null;
+}
+
+interface IdsMovesTable {
+  readonly timeline_id: string;
+  /** The LSN up to which the timeline had the sequence offset `ids_ahead`. */
+  readonly lsn: number;
+  readonly ids_ahead: number;
+}
+
+interface StartedMergesTable {
+  readonly into_timeline_id: string;
+  readonly xid: string;
+  /** The record to store if the merge's transaction commits: `MergeRecord` as JSON. */
+  readonly record: string;
+}
+
+interface SettledConflictsTable {
+  readonly from_timeline_id: string;
+  readonly into_timeline_id: string;
+  readonly conflict_id: string;
+  /** The conflict's resolution: a `Settlement` as JSON. */
+  readonly settlement: string;
+}
+
+/** One row per in-place restore. The branch's previous data is in a separate branch, the backup. */
+interface RestoresTable {
+  /** The ID of the backup branch. It is not a foreign key, because that branch may be deleted. */
+  readonly backup_id: string;
+  readonly branch_id: string;
+  /** The branch and its backup have the same history up to this time, in microseconds since 1970. */
+  readonly shared_until_us: number;
+  /** The time of the restore. Null while the restore is running; the backup's row then still has the new timeline. */
+  readonly restored_at: number | null;
+}
+
+interface EndpointsTable {
+  readonly id: string;
+  /** The endpoint's loopback address, or null if it has none. */
+  readonly address: string | null;
+  readonly project_id: string;
+  readonly branch_id: string;
+  readonly name: string | null;
+  readonly type: 'read_write' | 'read_only';
+  readonly state: 'init' | 'active' | 'idle';
+  readonly pending_state: 'active' | 'idle' | null;
+  /** The endpoint's settings: `EndpointSettingsData` as JSON. */
+  readonly settings: string;
+  readonly autoscaling_limit_min_cu: number;
+  readonly autoscaling_limit_max_cu: number;
+  /** The current size, between the two limits. Null if the compute may use the whole machine. */
+  readonly size_cu: number | null;
+  /** The reason for the last autoscaling change. */
+  readonly size_reason: string | null;
+  /** The idle time before the endpoint is suspended. 0 means the platform's default, and -1 means never suspend. */
+  readonly suspend_timeout_seconds: number;
+  readonly pooler_enabled: number;
+  readonly disabled: number;
+  readonly passwordless_access: number;
+  readonly last_active: number | null;
+  readonly started_at: number | null;
+  readonly suspended_at: number | null;
+  /**
+   * JSON array of the subscriptions that were enabled at the compute's last poll. An endpoint that has any stays active
+   * (idle-monitor.ts).
+   */
+  readonly subscriptions: string;
+  /** 1 if a user suspended the endpoint. Cleared by the next start. */
+  readonly suspended_by_user: number;
+  readonly creation_source: string;
+  readonly created_at: number;
+  readonly updated_at: number;
+  readonly deleted_at: number | null;
+}
+
+interface RolesTable {
+  readonly branch_id: string;
+  readonly name: string;
+  /** The SCRAM verifier, as in pg_authid. Empty if the role has no password. */
+  readonly scram_verifier: string;
+  /** 1 if the password was set through the API and may not have been applied to the cluster yet. */
+  readonly password_is_asked: number;
+  readonly can_log_in: number;
+  readonly protected: number;
+  readonly created_at: number;
+  readonly updated_at: number;
+}
+
+interface DatabasesTable {
+  readonly id: Generated<number>;
+  readonly branch_id: string;
+  readonly name: string;
+  /** Empty if Strata's own role owns the database. */
+  readonly owner_name: string;
+  /** The database's position in the branch's list. The first is the default database. */
+  readonly position: number;
+  readonly created_at: number;
+  readonly updated_at: number;
+}
+
+/**
+ * The passwords that Strata generated. They are looked up by verifier, so a point-in-time branch finds the password
+ * that its role had then.
+ */
+interface PasswordsTable {
+  readonly project_id: string;
+  readonly scram_verifier: string;
+  /** The role for which the password was generated. */
+  readonly role_name: string;
+  readonly sealed: Uint8Array;
+  /** The context with which the password was encrypted (secrets.ts). */
+  readonly sealed_for: string;
+  /** The time at which the password was generated. Passwords from earlier releases have a small ordinal instead. */
+  readonly created_at: number;
+}
+
+interface OperationsTable {
+  readonly sequence: Generated<number>;
+  readonly id: string;
+  readonly project_id: string;
+  readonly branch_id: string | null;
+  /** The branch's label when the operation began. Null in operations of earlier releases. */
+  readonly branch_label: string | null;
+  readonly endpoint_id: string | null;
+  readonly action: OperationAction;
+  readonly status: OperationStatus;
+  readonly error: string | null;
+  readonly failures_count: number;
+  readonly retry_at: number | null;
+  readonly created_at: number;
+  readonly updated_at: number;
+}
+
+/** Data directory imports (imports.ts). There are no foreign keys, because a failed import outlives its project. */
+interface ImportsTable {
+  readonly id: string;
+  readonly project_id: string;
+  readonly branch_id: string;
+  readonly timeline_id: string;
+  readonly data_directory: string;
+  readonly owner_name: string;
+  /** 1 if the project is to be retained even if its cluster fails to start. */
+  readonly keep: number;
+  readonly state: 'importing' | 'starting' | 'finished' | 'failed';
+  readonly error: string | null;
+  /** JSON array of notes for the user on how the project differs from the imported cluster. */
+  readonly notes: string;
+  readonly created_at: number;
+  readonly updated_at: number;
+}
+
+interface ApiKeysTable {
+  readonly id: Generated<number>;
+  readonly name: string;
+  readonly hash: string;
+  readonly created_at: number;
+  readonly last_used_at: number | null;
+  readonly last_used_from_addr: string;
+  readonly scope: ApiKeyScope;
+  /** The only project that the key can access. Null for a platform-wide key. */
+  readonly project_id: string | null;
+}
+
+/** The scope of an API key. access.ts defines what each scope permits. */
+type ApiKeyScope = 'all' | 'read' | 'metrics';
+
+type OperationAction =
+  | 'create_timeline'
+  | 'import_data'
+  | 'create_branch'
+  | 'delete_timeline'
+  | 'start_compute'
+  | 'suspend_compute'
+  | 'apply_config'
+  /** Merges are recorded under this action, because it is the closest one that Neon's clients know. */
+  | 'apply_schema_from_branch';
+
+type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
+
+/** A node of a cluster: any process other than the control plane. */
+interface NodesTable {
+  /** The node's role and number, as in `agent-2`, or the name of its pod if `pod_uid` is set. */
+  readonly id: string;
+  readonly role: NodeRole;
+  /** The node's number, counted from 1 within each role. For a safekeeper, this is its ID in the consensus protocol. */
+  readonly number: number;
+  /** SHA-256 of the secret in the node's data directory. */
+  readonly secret_hash: string;
+  readonly host: string;
+  readonly port: number;
+  /** The Strata release that the node ran when it last joined. */
+  readonly version: string;
+  readonly created_at: number;
+  /** The name of the node's pod, on Kubernetes. */
+  readonly pod_name: string | null;
+  /** The pod's UID, for a node whose identity ends with its pod. Null for a safekeeper, which outlives its pod. */
+  readonly pod_uid: string | null;
+  /** The only project that an agent in a pod may ever serve. Null while the pod is a spare. */
+  readonly project_id: string | null;
+}
+
+/** The agent on which an endpoint was last started. The computes of a schema copy have no endpoint row. */
+interface PlacementsTable {
+  readonly endpoint_id: string;
+  readonly node_id: string;
+}
+
+/**
+ * The pageserver and safekeeper group of a project in a cluster. The row outlives its project until the pageserver has
+ * deleted the project's objects.
+ */
+interface AttachmentsTable {
+  readonly tenant_id: string;
+  /** A project's safekeeper group never changes. */
+  readonly safekeeper_group: number;
+  /** The pageserver that serves the project. This and the generation are null before the first attachment. */
+  readonly node_id: string | null;
+  readonly generation: number | null;
+  /** 1 if an operator chose the pageserver, so that rebalancing does not move the project. */
+  readonly is_pinned: number;
+}
+
+/** The layouts of sharded branches (shard-layouts.ts). */
+interface ShardLayoutsTable {
+  readonly timeline_id: string;
+  readonly version: number;
+  readonly since_us: number;
+  readonly source_timeline_id: string | null;
+  readonly db_name: string;
+  readonly db_oid: number;
+  /** The layout's shards: `Shard[]` as JSON. */
+  readonly shards: string;
+  readonly next_number: number;
+}
+
+interface SettingsTable {
+  readonly name: string;
+  readonly value: string;
+}

@@ -1,0 +1,127 @@
+/**
+ * The verification pass for rows: before the commit, reads the rows that the merge wrote and compares them with their
+ * expected values. The rows are locked, so any difference comes from the merge itself or from an ENABLE ALWAYS trigger.
+ */
+import type { Client } from 'pg';
+import type { Cells } from '../../api/row-comparison.ts';
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { hasKeyIn } from '../core/by-keys.ts';
+import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
+import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
+import { readCells } from '../core/tables.ts';
+
+export interface ExpectedRow {
+  readonly key: Cells;
+  /** The indexes of `cells` in the table's columns. Undefined if the row is expected to be absent. */
+  readonly places: readonly number[] | undefined;
+  readonly cells: Cells;
+}
+
+const BATCH_ROWS = 5000;
+/** If the buffered rows exceed this size, they are verified at once instead of after all tables are written. */
+const BUFFERED_CHARACTERS_MAX = 16 * 1024 * 1024;
+
+/**
+ * Builds the expected row. Cells that a merge rule computes in SQL are omitted, because only Postgres knows their
+ * values.
+ */
+export function expectedRow(key: Cells, cells: PlacedCells | undefined): ExpectedRow {
+  const known = [...(cells ?? [])].filter(([, cell]) => cell === null || typeof cell === 'string');
+  return { key, places: cells && known.map(([place]) => place), cells: known.map(([, cell]) => cell as string | null) };
+}
+
+export class RowVerifier {
+  /** The number of differing rows, and the key of one of them. */
+  remaining = 0;
+  example: Cells = [];
+  readonly #client: Client;
+  readonly #keyed: KeyedTable;
+  /** The expected rows, grouped by their list of columns. */
+  readonly #rows = new Map<string | undefined, ExpectedRow[]>();
+  #characters = 0;
+  /** The `ctid`s of the rows inserted into a table without a key. */
+  readonly #ctids: string[] = [];
+
+  constructor(client: Client, keyed: KeyedTable) {
+    this.#client = client;
+    this.#keyed = keyed;
+  }
+
+  /** Adds the expected values of rows that have already been written. */
+  async expect(rows: readonly ExpectedRow[]): Promise<void> {
+    let alike: ExpectedRow[] = [];
+    for (const row of rows) {
+      if (alike.length === 0 || row.places !== alike.at(-1)!.places) {
+        const places = row.places?.join();
+        alike = this.#rows.get(places) ?? [];
+        this.#rows.set(places, alike);
+      }
+      alike.push(row);
+      for (const cell of row.cells) this.#characters += cell?.length ?? 0;
+    }
+    if (this.#characters > BUFFERED_CHARACTERS_MAX) await this.compare();
+  }
+
+  isAt(ctid: string): void {
+    this.#ctids.push(ctid);
+  }
+
+  /** Verifies the buffered rows. Must run as the table's owner. */
+  async compare(): Promise<void> {
+    const { key } = this.#keyed;
+    const size = key.length === 0 ? Infinity : BATCH_ROWS;
+    for (const alike of this.#rows.values()) {
+      for (let at = 0; at < alike.length; at += size) {
+        const rows = alike.slice(at, at + size);
+        const keys = rows.map((row) => row.key);
+        const differing = await (key.length === 0
+          ? withoutSeqScan(this.#client, () => this.#differing(rows, hasCtidIn(this.#ctids)))
+          : this.#differing(rows, hasKeyIn(key, keys)));
+        if (this.remaining === 0) this.example = differing[0]?.key ?? [];
+        this.remaining += differing.length;
+      }
+    }
+    this.#rows.clear();
+    this.#characters = 0;
+  }
+
+  /** Returns the rows that differ from the table. All `rows` must have the same `places`. */
+  async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
+    const { table, key } = this.#keyed;
+    const { places } = rows[0]!;
+    const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
+    const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')}
+      FROM ${ownRows(table)} WHERE ${isWanted}`;
+    const found = await readCells(this.#client, text);
+    // Fast path: the rows are usually returned in the order in which they were written.
+    const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
+      found[at]?.every((cell, place) => cell === (place < key.length ? values[place] : cells[place - key.length])) ===
+      true;
+    if (places !== undefined && rows.every(isAsFound)) return [];
+    const counts = new Map<string, number>();
+    for (const row of found) {
+      const line = JSON.stringify(row);
+      counts.set(line, (counts.get(line) ?? 0) + 1);
+    }
+    const take = (row: Cells): boolean => {
+      const line = JSON.stringify(row);
+      const count = counts.get(line) ?? 0;
+      if (count > 0) counts.set(line, count - 1);
+      return count > 0;
+    };
+    if (places === undefined) return rows.filter((row) => take(row.key));
+    const others = rows.filter((row) => !take([...row.key, ...row.cells]));
+    if (others.length === 0) return [];
+    // Cast the expected values, because a type may print a value differently than it was given, such as 7 as 7.00.
+    const names = columns.map((_, at) => `c${at}`);
+    const typed = await readCells(
+      this.#client,
+      `SELECT ${columns.map(({ type }, at) => `c${at}::${type}`).join(', ')}
+       FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')})
+         WITH ORDINALITY AS given (${names.join(', ')}, number)
+       ORDER BY number`,
+      columns.map((_, at) => others.map((row) => (at < key.length ? row.key[at]! : row.cells[at - key.length]!))),
+    );
+    return others.filter((_, at) => !take(typed[at]!));
+  }
+}

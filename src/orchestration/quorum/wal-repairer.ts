@@ -1,0 +1,272 @@
+/**
+ * Repairs the safekeepers' WAL for suspended branches. A safekeeper that was down while a branch was written, or has
+ * lost its disk, catches up from the others. A running compute's proposer does this for its own branch. For other
+ * branches, a temporary proposer is elected, which yields to any leader and so never disturbs a compute. WAL that a
+ * majority has lost is rebuilt (log-rebuild.ts).
+ *
+ * Committed WAL on disk is also verified, some time after startup and then hourly, and corrupt ranges are repaired from
+ * the other safekeepers (safekeeper/mended-wal.ts).
+ *
+ * Each safekeeper reports the LSNs of all its timelines in one message, so checking thousands of timelines is cheap.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { PageserverClient } from '../../api/pageserver.ts';
+import type { RebuiltLog } from '../../api/files/rebuilt-wal.ts';
+import { SafekeeperClient, type TimelineProgress } from '../../api/safekeeper.ts';
+import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
+import { toStrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
+import type { Token } from '../../base/trust/credentials.ts';
+import { electProposer } from '../../proposer/proposer.ts';
+import type { LogRebuild } from './log-rebuild.ts';
+
+export interface WalRepairerOptions {
+  readonly safekeepers: SafekeeperDirectory;
+  readonly pageserver: Pick<PageserverClient, 'timelineIdentity' | 'listTimelines'>;
+  readonly token: Token;
+  readonly log: Logger;
+  /** Rebuilds WAL that a majority has lost. If absent, such WAL stays lost. */
+  readonly rebuild?: LogRebuild;
+  readonly onRebuilt?: (rebuilt: RebuiltLog) => void;
+  /** Called once for each timeline whose rebuild needs an operator to accept data loss. */
+  readonly onLoss?: (reason: string) => void;
+  readonly intervalMs?: number;
+}
+
+const INTERVAL_MS = 30_000;
+const SECOND_LOOK_MS = 1_000;
+/** Number of concurrent rebuilds. Each waits for the object store, and there may be thousands. */
+const REBUILT_AT_A_TIME = 16;
+const HEALING_TIMEOUT_MS = 120_000;
+/** Interval at which each timeline's WAL on disk is verified. */
+const MEND_INTERVAL_MS = 3_600_000;
+/** Time budget of one pass for verifying WAL on disk. After it, no further timeline is started. */
+const MENDING_MS = 1_000;
+
+interface Unequal {
+  readonly timelineId: string;
+  /** The safekeepers' commit LSNs. They change between two passes if the timeline's compute is writing. */
+  readonly positions: string;
+}
+
+export class WalRepairer {
+  readonly #options: WalRepairerOptions;
+  #seen = new Map<string, string>();
+  /** Each safekeeper's timeline count at the last pass. A lower count means that timelines were lost or deleted. */
+  #counts: readonly number[] | undefined;
+  readonly #toldLosses = new Set<string>();
+  #clients: readonly SafekeeperClient[] = [];
+  readonly #stopWatching: () => void;
+  readonly #closing = new AbortController();
+  readonly #timer: NodeJS.Timeout;
+  #healing: Promise<void> | undefined;
+  #mending: Promise<void> | undefined;
+  /** When each safekeeper's WAL was last verified, keyed by `timeline id/node id`. */
+  readonly #mendedAtMs = new Map<string, number>();
+  #lookCount = 0;
+
+  constructor(options: WalRepairerOptions) {
+    this.#options = options;
+    this.#connect();
+    this.#stopWatching = options.safekeepers.watch(() => this.#connect());
+    this.#timer = setInterval(() => void this.repair(), options.intervalMs ?? INTERVAL_MS);
+    this.#timer.unref();
+  }
+
+  /**
+   * Runs one pass, and repairs the timelines whose safekeepers differ exactly as they did at the previous pass. Never
+   * rejects.
+   */
+  heal(): Promise<void> {
+    this.#healing ??= this.#heal().finally(() => (this.#healing = undefined));
+    return this.#healing;
+  }
+
+  /**
+   * Runs two passes now instead of waiting two intervals, during which one more disk loss would leave a single copy.
+   * Never rejects.
+   */
+  async healSoon(): Promise<void> {
+    const { signal } = this.#closing;
+    // Wait for a running repair pass instead of relying on it, because it may have seen an outdated state.
+    await this.#healing;
+    if (!signal.aborted) await this.heal();
+    if (await sleep(SECOND_PASS_MS, true, { signal }).catch(() => false)) await this.heal();
+  }
+
+  #connect(): void {
+    const { token, safekeepers } = this.#options;
+    for (const client of this.#clients) client.close();
+    this.#clients = addressesOf(safekeepers.current).map((address) => new SafekeeperClient({ address, token }));
+    this.#seen.clear();
+    this.#counts = undefined;
+  }
+
+  async close(): Promise<void> {
+    this.#stopWatching();
+    clearInterval(this.#timer);
+    this.#closing.abort();
+    await this.#repairing;
+    for (const client of this.#clients) client.close();
+    await this.#corruptionRepairs;
+  }
+
+  /** Resolves when the WAL verification that a pass started has finished. */
+  async mended(): Promise<void> {
+    await this.#corruptionRepairs;
+  }
+
+  async #repair(): Promise<void> {
+    await this.#look().catch((error: unknown) => {
+      this.#options.log.warn({ reason: toStrataError(error).message }, 'could not check the safekeepers');
+    });
+  }
+
+  async #look(): Promise<void> {
+    // Skip repair during a membership change, which synchronizes the safekeepers itself.
+    if (this.#options.safekeepers.current.configuration.newMembers !== undefined) return;
+    const lists = await Promise.all(this.#clients.map((client) => client.list().catch(() => undefined)));
+    const answers = lists.filter((list) => list !== undefined);
+    if (answers.length < lists.length) return; // Skip the pass if a safekeeper is down. It is repaired when it returns.
+    // Skip the verification in the first pass, because the safekeepers are busy just after startup.
+    if (this.#lookCount++ > 0) this.#mending ??= this.#mend(answers).finally(() => (this.#mending = undefined));
+    await this.#rebuildLost(answers);
+    const unequal = unequalTimelines(answers);
+    const stuck = unequal.filter(({ timelineId, positions }) => this.#seen.get(timelineId) === positions);
+    this.#seen = new Map(unequal.map(({ timelineId, positions }) => [timelineId, positions]));
+    for (const { timelineId } of stuck) {
+      if (this.#closing.signal.aborted) return;
+      await this.#healOne(timelineId).catch((error: unknown) => {
+        // A conflict means that another proposer leads the timeline, and repairs it.
+        if (toStrataError(error).code === 'conflict') return;
+        this.#options.log.warn({ timelineId, err: error }, 'could not synchronize the safekeepers');
+      });
+    }
+  }
+
+  /**
+   * Verifies and repairs the WAL on each safekeeper's disk. `lists` has each member's timelines, in configuration
+   * order.
+   */
+  async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
+    const { safekeepers, token, log } = this.#options;
+    // Clear the verification times once most of them belong to deleted timelines.
+    if (this.#mendedAtMs.size > 2 * lists.flat().length) this.#mendedAtMs.clear();
+    const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
+      nodeId,
+      address: safekeepers.current.addresses.get(nodeId)!,
+      commitLsns: new Map(lists[index]!.map(({ timelineId, commitLsn }) => [timelineId, commitLsn])),
+    }));
+    const startedAtMs = performance.now();
+    for (const [index, { nodeId, address }] of members.entries()) {
+      // Use a separate connection, so that a slow verification does not block other calls.
+      const client = new SafekeeperClient({ address, token });
+      const onClosing = (): void => client.close();
+      this.#closing.signal.addEventListener('abort', onClosing);
+      try {
+        for (const { tenantId, timelineId } of lists[index]!) {
+          const [key, nowMs] = [`${timelineId}/${nodeId}`, performance.now()];
+          if (nowMs - (this.#mendedAtMs.get(key) ?? -Infinity) < MEND_INTERVAL_MS) continue;
+          if (this.#closing.signal.aborted || nowMs - startedAtMs > MENDING_MS) return;
+          // An unresponsive safekeeper is not a failed repair. The next pass tries it again.
+          const failure = await client.status(tenantId, timelineId).then(() => undefined, toStrataError);
+          if (failure?.code === 'unavailable' || failure?.code === 'timeout') break;
+          this.#mendedAtMs.set(key, nowMs);
+          const sources = members
+            .filter((member) => member.nodeId !== nodeId)
+            .map((member) => ({
+              nodeId: member.nodeId,
+              address: member.address,
+              endLsn: member.commitLsns.get(timelineId) ?? 0,
+            }));
+          const count = await client.mendWal({ tenantId, timelineId, sources }).catch((error: unknown) => {
+            const { code, message } = toStrataError(error);
+            // `not-found` and `conflict` mean that the timeline was deleted or recreated meanwhile.
+            if (code !== 'not-found' && code !== 'conflict' && !this.#closing.signal.aborted)
+              log.error({ timelineId, nodeId, reason: message }, 'could not repair corrupt WAL on a safekeeper');
+            return 0;
+          });
+          if (count > 0)
+            log.warn({ timelineId, nodeId, count }, 'repaired corrupt WAL on a safekeeper from the other safekeepers');
+        }
+      } finally {
+        this.#closing.signal.removeEventListener('abort', onClosing);
+        client.close();
+      }
+    }
+  }
+
+  async #rebuildLost(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
+    const { rebuild, onRebuilt, onLoss, pageserver, log } = this.#options;
+    const counts = lists.map((list) => list.length);
+    const before = this.#counts;
+    if (rebuild === undefined || (before !== undefined && counts.every((count, index) => count >= before[index]!)))
+      return;
+    const quorum = Math.floor(lists.length / 2) + 1;
+    const known = lists.map((list) => new Set(list.map(({ timelineId }) => timelineId)));
+    const missing = (await pageserver.listTimelines()).filter(
+      ({ timelineId }) => known.filter((ids) => !ids.has(timelineId)).length >= quorum,
+    );
+    let failedCount = 0;
+    await rebuild.exclusively(async () => {
+      await forEachLimited(await rebuild.written(missing), REBUILT_AT_A_TIME, async (timelineId) => {
+        if (this.#closing.signal.aborted) return;
+        try {
+          const rebuilt = await rebuild.rebuild(timelineId);
+          if (rebuilt !== undefined) onRebuilt?.(rebuilt);
+        } catch (error) {
+          failedCount++;
+          const { code, message } = toStrataError(error);
+          log.error({ timelineId, reason: message }, 'could not rebuild lost WAL');
+          if (code !== 'conflict' || this.#toldLosses.has(timelineId)) return;
+          this.#toldLosses.add(timelineId);
+          onLoss?.(message);
+        }
+      });
+    });
+    if (failedCount === 0) this.#counts = counts;
+  }
+
+  async #repairOne(timelineId: string): Promise<void> {
+    const { safekeepers, pageserver, token, log } = this.#options;
+    let copiedSoFar = (): string | undefined => undefined;
+    const signal = AbortSignal.any([
+      this.#closing.signal,
+      timeLimitSignal({
+        step: `synchronizing the safekeepers of timeline ${timelineId}`,
+        limitMs: REPAIR_TIMEOUT_MS,
+        isProgressing: hasChanged(() => copiedSoFar()),
+        outcome: 'it was cancelled',
+      }),
+    ]);
+    const timeline = await pageserver.timelineIdentity(timelineId, signal);
+    const election = { safekeepers, token, timeline, mayCreate: false, yieldsToLeader: true, signal, log };
+    const proposer = await electProposer(election);
+    copiedSoFar = () => proposer.ackedLsns.join();
+    try {
+      await proposer.waitEqual(signal);
+      log.info({ timelineId }, 'safekeepers are in sync again');
+    } finally {
+      await proposer.close();
+    }
+  }
+}
+
+function unequalTimelines(lists: readonly (readonly TimelineProgress[])[]): Unequal[] {
+  const byTimeline = new Map<string, TimelineProgress[]>();
+  for (const progress of lists.flat()) {
+    const known = byTimeline.get(progress.timelineId);
+    if (known === undefined) byTimeline.set(progress.timelineId, [progress]);
+    else known.push(progress);
+  }
+  const unequal: Unequal[] = [];
+  for (const [timelineId, all] of byTimeline) {
+    // Compare commit LSNs, which a clean shutdown leaves equal. The flush LSN of an unopened timeline is only a lower
+    // bound.
+    const isEqual = all.length === lists.length && all.every(({ commitLsn }) => commitLsn === all[0]!.commitLsn);
+    if (!isEqual) unequal.push({ timelineId, positions: all.map(({ commitLsn }) => commitLsn).join() });
+  }
+  return unequal;
+}
