@@ -3,7 +3,7 @@
  * calls it only to wake an endpoint. These calls use the link between a role and the control plane.
  *
  *   control → proxy   updateRoutes RouteUpdate
- *   control → agent   updateGates GateUpdate
+ *   control → agent   updateGates AdmissionRuleUpdate
  *                     holdDoor {endpointId, waitsForClients} → {isKeptAwake}   admits no client until releaseDoor
  *                     releaseDoor {endpointId}                                 also implied by the loss of the link
  *   proxy → control   wake EndpointRequest → Destination, or null if the compute's agent has just disconnected

@@ -1,5 +1,5 @@
 /**
- * Limits the WAL on a compute's disk that is not yet durable to `WAL_ROOM_BYTES` beyond what a quorum has received.
+ * Limits the WAL on a compute's disk that is not yet durable to `WAL_LIMIT_BYTES` beyond what a quorum has received.
  * Small transactions never reach this limit. A large transaction waits at the limit until the safekeepers have received
  * more, as commits do (backpressure.ts). The limit is not based on the commit LSN, because that stays before a record
  * until the whole record has arrived, and one record can exceed the limit. The shim enforces the limit (shim/wal/wal.c,

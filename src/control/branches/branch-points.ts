@@ -104,7 +104,7 @@ export class BranchPoints {
     }
   }
 
-  /** Returns the error for an LSN outside the branch's history. `kept` describes the retained range. */
+  /** Returns the error for an LSN outside the branch's history. `retained` describes the retained range. */
   outside(branch: BranchRow, lsn: Lsn, retained: TimelineStatus): StrataError {
     const where = lsn < retained.oldestLsn ? 'before the beginning' : 'in the future';
     const backup = this.#context.metadata.get(

@@ -102,7 +102,7 @@ export class CatalogSync {
     return this.#lifecycle.withCompute(branch, () => Promise.resolve());
   }
 
-  /** Like `lookOrFail()`, but only logs a failure. For callers that can use the stored roles and databases. */
+  /** Like `refreshOrFail()`, but only logs a failure. For callers that can use the stored roles and databases. */
   refreshOrWake(branch: BranchRow): Promise<void> {
     return this.refreshOrFail(branch).catch((error: unknown) =>
       this.#context.log.warn({ branchId: branch.id, err: error }, 'could not read the roles and databases of a branch'),

@@ -1,5 +1,5 @@
 /**
- * The metadata's copy of a branch's roles and databases, as last read from its cluster (`see`). The cluster is the
+ * The metadata's copy of a branch's roles and databases, as last read from its cluster (`store`). The cluster is the
  * source of truth: every change made with SQL is followed, and nothing that was dropped there is recreated.
  *
  * Only pending changes flow from the metadata to the cluster: a project's initial role, database and password, and new
@@ -249,7 +249,7 @@ export class Catalog {
     });
   }
 
-  /** Renames the database's row and preserves its ID. `see()` would treat the rename as a drop and a create. */
+  /** Renames the database's row and preserves its ID. `store()` would treat the rename as a drop and a create. */
   renameDatabase(id: number, name: string): void {
     this.#context.metadata.run(
       db.updateTable('databases').set({ name, updated_at: this.#context.now() }).where('id', '=', id),
@@ -293,7 +293,7 @@ export class Catalog {
   }
 
   /**
-   * After a change of `RIGHTS_REVISION`, marks every branch's catalog as unread, so that its next start applies the new
+   * After a change of `PRIVILEGES_REVISION`, marks every branch's catalog as unread, so that its next start applies the new
    * privileges. Call it before any compute starts.
    */
   invalidateOldRevision(): void {

@@ -8,7 +8,7 @@
  * A lost session is replaced transparently. Once the new session has the lock, the old one can no longer write. If the
  * row is unchanged, no other platform has written either. The open transaction is then replayed, and must give the same
  * results. The commit count shows whether a commit with a lost response succeeded. Any mismatch stops the platform, and
- * so does a server that is unreachable for longer than `AWAY_MAX_MS`.
+ * so does a server that is unreachable for longer than `UNREACHABLE_MAX_MS`.
  */
 import { randomUUID } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -312,7 +312,7 @@ class MetadataSession {
     }
   }
 
-  /** Opens a session to replace a lost one, retrying for up to `AWAY_MAX_MS`. */
+  /** Opens a session to replace a lost one, retrying for up to `UNREACHABLE_MAX_MS`. */
   async #reconnect(): Promise<Client> {
     const deadline = performance.now() + UNREACHABLE_MAX_MS;
     for (;;) {

@@ -2,7 +2,7 @@
 import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
 
 /**
- * Deletes the finished decisions. Call it through `shardLanes.step()`. It does nothing unless all shards are running,
+ * Deletes the finished decisions. Call it through `shardLocks.step()`. It does nothing unless all shards are running,
  * as they are after a commit.
  */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {

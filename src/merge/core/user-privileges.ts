@@ -114,7 +114,7 @@ export interface MergeRole {
   /** Acts as the merge role again, with a search path that has only built-in objects. */
   actAsMergeRole(): Promise<void>;
   /**
-   * Like `actForAll()`, for schema changes. A statement that would run a user function fails with `FUNCTION_REFUSED`.
+   * Like `actAsMergeRole()`, for schema changes. A statement that would run a user function fails with `FUNCTION_REFUSED`.
    */
   actAsMergeRoleWithoutFunctions(): Promise<void>;
   /**
@@ -123,8 +123,8 @@ export interface MergeRole {
    */
   actAsGrantor(statement: string): Promise<void>;
   /**
-   * Makes statements that would run a user function fail, as `actForAllAlone()` does, but keeps the search path. Call
-   * it after `actForAll()`.
+   * Makes statements that would run a user function fail, as `actAsMergeRoleWithoutFunctions()` does, but keeps the search path. Call
+   * it after `actAsMergeRole()`.
    */
   refuseFunctions(): Promise<void>;
   /**
@@ -140,7 +140,7 @@ export async function actAs(client: Client, role: string, keep = KEEP): Promise<
   await client.query(keep);
 }
 
-/** Like `UsersRights.asPlatform`. `rights` is undefined if the sessions act as superuser throughout. */
+/** Like `UserPrivileges.asPlatform`. `rights` is undefined if the sessions act as superuser throughout. */
 export function asPlatformWith<T>(
   rights: UserPrivileges | undefined,
   clients: readonly Client[],

@@ -182,7 +182,7 @@ export async function findViolations(
   }
 }
 
-/** Like `findBroken`, for tables whose written rows can be identified only by their transaction ID. */
+/** Like `findViolations`, for tables whose written rows can be identified only by their transaction ID. */
 export async function findViolationsInTables(
   { client, role }: { readonly client: Client; readonly role: MergeRole | undefined },
   names: readonly Pick<Table, 'schema' | 'name'>[],

@@ -20,7 +20,7 @@ const UNKNOWN = '\0';
 const HASH_CHARACTERS = 11;
 
 /**
- * A cherry-picked row's recorded cells (see `PickedCells`), by index in the compared columns. Null if the row was
+ * A cherry-picked row's recorded cells (see `CherryPickedCells`), by index in the compared columns. Null if the row was
  * deleted.
  */
 type PickedRow = ReadonlyMap<number, string | null> | null;

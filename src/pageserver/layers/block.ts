@@ -131,7 +131,7 @@ export function storedBlockBytes(header: Buffer): number {
   return BLOCK_HEADER_BYTES + header.readUInt32LE(12);
 }
 
-/** Verifies the length and checksum of a block read at `offset` of `file`. Throws LayerDamagedError on a mismatch. */
+/** Verifies the length and checksum of a block read at `offset` of `file`. Throws LayerCorruptError on a mismatch. */
 export function checkBlock(block: Buffer, file: string, offset: number): void {
   if (block.length < BLOCK_HEADER_BYTES) {
     throw new LayerCorruptError(file, offset, `${block.length} bytes are too few for a block`);

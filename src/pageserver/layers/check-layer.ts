@@ -10,7 +10,7 @@ import { decodeFooter, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES } from './layer-fo
 const READ_BYTES = 512 * 1024;
 
 /**
- * Verifies all blocks and the footer, and returns the CRC-32 of the whole file. Throws LayerDamagedError if the file is
+ * Verifies all blocks and the footer, and returns the CRC-32 of the whole file. Throws LayerCorruptError if the file is
  * corrupt.
  */
 export async function checkLayer(path: string): Promise<number> {

@@ -1,6 +1,6 @@
 /**
  * Fuzzes layer files. Random mutations are applied either to the raw file, or to the contents of its blocks, index and
- * footer with recomputed checksums. A reader must get the original data or a LayerDamagedError, promptly and with
+ * footer with recomputed checksums. A reader must get the original data or a LayerCorruptError, promptly and with
  * memory use proportional to the file.
  */
 
@@ -107,7 +107,7 @@ describe('a corrupt layer file', () => {
   after(() => rmSync(directory, { recursive: true }));
 
   /**
-   * Reads the file through every access path. Any failure must be a LayerDamagedError. If `isChecked`, all returned
+   * Reads the file through every access path. Any failure must be a LayerCorruptError. If `isChecked`, all returned
    * data must also be correct.
    */
   async function read(bytes: Buffer, isChecked: boolean): Promise<void> {

@@ -73,7 +73,7 @@ export class StoredPages {
     return indexes[0]!;
   }
 
-  /** Returns the page, or undefined if a needed layer is not on this disk. Throws LayerDamagedError or a redo error. */
+  /** Returns the page, or undefined if a needed layer is not on this disk. Throws LayerCorruptError or a redo error. */
   read(fork: RelationFork, blk: number, lsn: Lsn): Promise<Buffer | undefined> {
     return this.#readWhole((versions) => {
       const page = Buffer.alloc(BLOCK_SIZE);

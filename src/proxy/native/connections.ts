@@ -208,7 +208,7 @@ class PolledConnection extends EventEmitter implements Connection {
   }
 
   /**
-   * Unsent bytes are copied, so that they do not keep a shared receive buffer alive. `isKept` means that `bytes` is
+   * Unsent bytes are copied, so that they do not keep a shared receive buffer alive. `isRetained` means that `bytes` is
    * already such a copy.
    */
   #send(bytes: Buffer, isRetained = false): void {

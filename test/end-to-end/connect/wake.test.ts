@@ -187,7 +187,7 @@ suite('a wake', () => {
   });
 });
 
-/** Returns the pids of the Postgres servers whose data directory is under `folder`, including orphaned ones. */
+/** Returns the pids of the Postgres servers whose data directory is under `directory`, including orphaned ones. */
 function postgresBelow(directory: string): string[] {
   return readdirSync('/proc').filter((pid) => {
     try {
