@@ -1,20 +1,20 @@
 /**
- * Implements the compute sizes of api/settings/compute-sizes.ts for this host, with compute/cgroups/control-groups.ts.
+ * Implements the compute sizes of api/settings/compute-sizes.ts for this host, with compute/cgroups/cgroups.ts.
  */
 import { appendFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { ComputeLoad, ComputeSizes } from '../api/settings/compute-sizes.ts';
-import type { ControlGroups } from '../compute/cgroups/cgroups.ts';
+import type { Cgroups } from '../compute/cgroups/cgroups.ts';
 import type { AnyCompute } from './computes.ts';
 import { inTime } from './optional-timeout.ts';
 
 export class LocalComputeSizes implements ComputeSizes {
   readonly #computes: ReadonlyMap<string, AnyCompute>;
-  readonly #groups: ControlGroups;
+  readonly #groups: Cgroups;
   readonly #logsDir: string;
 
   /** `computes` has the running computes, by endpoint ID. */
-  constructor(computes: ReadonlyMap<string, AnyCompute>, groups: ControlGroups, logsDir: string) {
+  constructor(computes: ReadonlyMap<string, AnyCompute>, groups: Cgroups, logsDir: string) {
     this.#computes = computes;
     this.#groups = groups;
     this.#logsDir = logsDir;

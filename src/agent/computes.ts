@@ -20,7 +20,7 @@ import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { OLD_LINES } from '../base/log-file.ts';
-import type { ControlGroups } from '../compute/cgroups/control-groups.ts';
+import type { Cgroups } from '../compute/cgroups/cgroups.ts';
 import { Compute } from '../compute/compute.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
@@ -54,7 +54,7 @@ export interface LocalComputesOptions {
     readonly tokens: TimelineCredentials;
   };
   readonly ownWal: OwnWal;
-  readonly groups: ControlGroups;
+  readonly groups: Cgroups;
   readonly disk: DiskMonitor;
   readonly installations: Installations;
   readonly certificates: CertificateSource;
@@ -168,7 +168,7 @@ export class LocalComputes implements ComputeLifecycle {
     exited: () => void,
   ): Promise<StartedCompute> {
     const { directory, environment, installations, certificates, ownWal, groups, log } = this.#options;
-    if (spec.readOnly === undefined) await ownWal.bring(spec.timelineId);
+    if (spec.readOnly === undefined) await ownWal.flushFinalWal(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
     const socketDir = join(directory.runDir, spec.endpointId);
     makeDirectoryFor(environment.user, cacheDir);

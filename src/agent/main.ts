@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import { ControlGroups } from '../compute/cgroups/cgroups.ts';
+import { Cgroups } from '../compute/cgroups/cgroups.ts';
 import { OwnWal } from '../compute/wal/own-wal.ts';
 import { LocalComputeAdmin } from './compute-admin.ts';
 import { LocalComputeFiles } from './compute-files.ts';
@@ -44,8 +44,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   });
   // Safekeepers with a full disk cannot accept the WAL. In that case, each branch's WAL is sent when its head is first
   // needed.
-  if (disk.level !== 'exhausted') await ownWal.bringAll();
-  const groups = new ControlGroups(directory.runDir, log, config.isInPod);
+  if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
+  const groups = new Cgroups(directory.runDir, log, config.isInPod);
   const computes = new LocalComputes({ ...config, ownWal, groups });
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());

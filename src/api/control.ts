@@ -454,7 +454,7 @@ export interface SafekeeperRebuild {
     /** The safekeepers that receive the rebuilt WAL. */
     readonly safekeepers: readonly number[];
     /** The corruption that was found, and how each case is handled. */
-    readonly damage?: readonly RebuildDamage[];
+    readonly damage?: readonly RebuildCorruption[];
   }[];
   /** The timelines that cannot be rebuilt for now. */
   readonly failed: readonly { readonly timelineId: string; readonly reason: string }[];

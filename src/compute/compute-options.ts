@@ -7,8 +7,8 @@ import type { ServiceAddress } from '../api/process-config.ts';
 import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
-import type { SharedProcessor } from '../base/process/processors.ts';
-import type { ComputeGroup } from './cgroups/control-groups.ts';
+import type { SharedCpu } from '../base/process/cpu-affinity.ts';
+import type { ComputeGroup } from './cgroups/cgroups.ts';
 import type { Bases, BaseUse } from './pgdata/bases.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
 import { shardVariable } from './pgdata/shard-fence.ts';
@@ -42,7 +42,7 @@ export interface ComputeEnvironment {
   /** Other ports of the platform's services, to which sessions may not connect. */
   readonly servicePorts?: readonly number[];
   /** CPU affinity shared with the proposer. Undefined leaves placement to the kernel's scheduler. */
-  readonly processors?: SharedProcessor | undefined;
+  readonly processors?: SharedCpu | undefined;
   /** The tokens of the compute's timeline. */
   readonly access: TimelineAccess;
   readonly adminPassword: string;

@@ -175,7 +175,7 @@ export class Compute extends BaseCompute {
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
       // Connect early: a branch comparison lists this compute's databases as soon as its other computes are up.
-      if (spec.hasNoClients) compute.sessions.kept().catch(() => {});
+      if (spec.hasNoClients) compute.sessions.shared().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
         // Run a checkpoint, so that a replica that starts at the earlier shutdown checkpoint learns the locks of
@@ -328,7 +328,7 @@ export class Compute extends BaseCompute {
    * Makes the disabling of subscriptions durable before it is reported, because the control plane will not request it
    * again. When the commit here returns, all earlier WAL is on a quorum.
    */
-  async #keepDisabled(subscriptions: readonly string[]): Promise<void> {
+  async #persistDisabledSubscriptions(subscriptions: readonly string[]): Promise<void> {
     const client = await this.sessions.open();
     try {
       await client.query(`SELECT pg_logical_emit_message(true, 'strata', 'subscriptions are disabled')`);
@@ -443,7 +443,7 @@ export class Compute extends BaseCompute {
    * Sends any WAL that only this compute has to the safekeepers. Resolves to false if that must wait for the next
    * start. Nothing else may be appended to the timeline's WAL until then.
    */
-  #bringOwnWal(): Promise<boolean> {
+  #sendFinalWal(): Promise<boolean> {
     this.#lastWal ??= (async () => {
       const { environment, log } = this.options;
       try {

@@ -28,7 +28,7 @@ import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import type { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig, ControlContext } from './core/context.ts';
-import { KeyedMutex } from '../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';

@@ -10,7 +10,7 @@
  */
 import { createHash, createHmac, pbkdf2, pbkdf2Sync, randomBytes, timingSafeEqual } from 'node:crypto';
 import { promisify } from 'node:util';
-import { KeyedMutex } from '../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Semaphore } from '../base/concurrency/semaphore.ts';
 import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';

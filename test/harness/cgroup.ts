@@ -1,8 +1,8 @@
 /** Reads the limits and statistics of a process's cgroup, with cgroup v1 or v2. */
 import { readFileSync, writeFileSync } from 'node:fs';
-import { groupsIn } from '../../src/compute/cgroups/control-groups-v1.ts';
+import { groupsIn } from '../../src/compute/cgroups/cgroups-v1.ts';
 
-export interface ControlGroup {
+export interface Cgroup {
   readonly directories: readonly string[];
   /** Returns the memory limit that `limits` reports for a size in bytes. With cgroup v1, memory is not limited. */
   held(bytes: number): number;
@@ -15,7 +15,7 @@ export interface ControlGroup {
   liftCpuLimit(): void;
 }
 
-export function cgroupOf(pid: number): ControlGroup {
+export function cgroupOf(pid: number): Cgroup {
   const list = readFileSync(`/proc/${pid}/cgroup`, 'utf8');
   const first = groupsIn(list, readFileSync('/proc/self/mountinfo', 'utf8'));
   const unified = `/sys/fs/cgroup${/^0::(.*)$/m.exec(list)?.[1]}`;

@@ -6,8 +6,8 @@
 /** The memory of one compute unit. */
 export const BYTES_PER_CU = 4 * 2 ** 30;
 /** The smallest compute size, which is also the step between sizes. */
-export const LEAST_CU = 0.25;
-export const GREATEST_CU = 64;
+export const MIN_CU = 0.25;
+export const MAX_CU = 64;
 
 export interface ComputeSizes {
   /**

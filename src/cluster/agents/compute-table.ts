@@ -14,7 +14,7 @@ import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { db } from '../../control/metadata/query.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';

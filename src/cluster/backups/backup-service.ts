@@ -6,7 +6,7 @@ import { gzip } from 'node:zlib';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
 import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { StrataError } from '../../base/errors.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { formatTimestampMs } from '../../control/core/timestamps.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';

@@ -8,7 +8,7 @@ import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 
 export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
 
-export interface Place {
+export interface CgroupHierarchy {
   /** Returns the named cgroup's directories, one in each hierarchy that enforces part of its size. */
   directories(group: string): readonly string[];
   /** The files to which a process with one thread writes `0` to join the group. */
@@ -38,7 +38,7 @@ const REMOVE_PAUSE_MS = 20;
 export function readOnlyPlace(
   usage: () => Promise<GroupUsage>,
   noteSize?: (sizeCu: number | undefined) => void,
-): Place {
+): CgroupHierarchy {
   return {
     directories: () => [],
     entrances: () => [],

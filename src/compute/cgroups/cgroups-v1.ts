@@ -31,7 +31,7 @@ export type OwnGroups = Readonly<Record<'cpu' | 'cpuacct' | 'memory', string>>;
  * `name` must be unique among the platforms on this machine. Returns undefined if the machine does not use cgroup v1
  * for CPU and memory.
  */
-export async function findPlaceV1(name: string): Promise<Place | undefined> {
+export async function findPlaceV1(name: string): Promise<CgroupHierarchy | undefined> {
   const own = await readOwnGroups();
   if (own === undefined) return undefined;
   for (const directory of Object.values(own)) {
@@ -47,7 +47,7 @@ export async function findPlaceV1(name: string): Promise<Place | undefined> {
 }
 
 /** Returns a read-only place for this process's own cgroups, or undefined if the machine does not use cgroup v1. */
-export async function findContainerV1(): Promise<Place | undefined> {
+export async function findContainerV1(): Promise<CgroupHierarchy | undefined> {
   const own = await readOwnGroups();
   const place = own && new PlaceV1(own, '');
   return (

@@ -39,7 +39,7 @@ const CONTROLLERS = ['cpu', 'memory'];
 const PLATFORM_GROUP = 'platform';
 
 /** `name` must be unique among the platforms on this machine. Throws with the reason if cgroups cannot be created. */
-export async function findPlaceV2(name: string): Promise<Place> {
+export async function findPlaceV2(name: string): Promise<CgroupHierarchy> {
   const top = await mountPoint();
   const path = await ownPath();
   const own = join(top, path);
@@ -53,7 +53,7 @@ export async function findPlaceV2(name: string): Promise<Place> {
 }
 
 /** Returns a read-only place for this process's own cgroup. */
-export async function findContainerV2(): Promise<Place> {
+export async function findContainerV2(): Promise<CgroupHierarchy> {
   const place = placeIn(join(await mountPoint(), await ownPath()), '', async () => {});
   return readOnlyPlace(() => place.usage(''));
 }
@@ -63,7 +63,7 @@ async function ownPath(): Promise<string> {
 }
 
 /** `prefix` marks the names of the platform's cgroups in `parent`. */
-function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Place {
+function placeIn(parent: string, prefix: string, leave: () => Promise<void>): CgroupHierarchy {
   const directory = (group: string): string => join(parent, prefix + group);
   return {
     directories: (group) => [directory(group)],

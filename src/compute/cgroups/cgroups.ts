@@ -1,6 +1,6 @@
 /**
  * Enforces compute sizes. Each Postgres that has a size runs in its own cgroup, whose limits can change while it runs.
- * No cgroup is created before the first size is needed. control-groups-v1.ts and control-groups-v2.ts say where.
+ * No cgroup is created before the first size is needed. cgroups-v1.ts and cgroups-v2.ts say where.
  *
  * A compute that exceeds its CPU quota waits for the next period. The quota applies only once Postgres has started, so
  * that a small compute wakes as fast as a large one. A query that would exceed the memory of the greatest size fails
@@ -10,7 +10,7 @@ import { chmodSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs
 import { mkdir } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
-import { Lanes } from '../../base/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Logger } from '../../base/log.ts';
 import { type GroupUsage, moveWithChildren, type CgroupHierarchy, remove } from './cgroup-hierarchy.ts';
 import { findContainerV1, findPlaceV1 } from './cgroups-v1.ts';
@@ -18,29 +18,29 @@ import { findContainerV2, findPlaceV2 } from './cgroups-v2.ts';
 
 /** What a Postgres is started with. */
 export interface ComputeGroup {
-  /** See `Place.entrances`. Empty if the compute starts without a cgroup. */
+  /** See `CgroupHierarchy.entrances`. Empty if the compute starts without a cgroup. */
   readonly entrances: readonly string[];
   /** For the shim. It exists while the compute has a memory limit. */
   readonly memoryLimitFile: string;
 }
 
 interface HeldGroup {
-  readonly place: Place;
+  readonly place: CgroupHierarchy;
   /** Set while the kernel's memory limit is still above the size. */
   capRetry?: NodeJS.Timeout;
 }
 
 const CAP_RETRY_MS = 1_000;
 
-export class ControlGroups {
-  readonly #findPlace: () => Promise<Place>;
+export class Cgroups {
+  readonly #findPlace: () => Promise<CgroupHierarchy>;
   readonly #limitsDir: string;
   readonly #log: Logger;
-  #place: Promise<Place> | undefined;
+  #place: Promise<CgroupHierarchy> | undefined;
   /** Undefined for a compute that is starting or running without a cgroup. */
   readonly #groups = new Map<string, HeldGroup | undefined>();
   #refusal: string | undefined;
-  readonly #lanes = new Lanes();
+  readonly #locks = new KeyedMutex();
   readonly #changes = new Set<Promise<void>>();
 
   /** The name of `runDir` is unique on this machine. In a pod, Kubernetes enforces sizes, and this only measures. */
@@ -158,7 +158,7 @@ export class ControlGroups {
   }
 
   #change(group: string, work: () => Promise<void>, failed: (reason: string) => void): Promise<void> {
-    const change = this.#lanes
+    const change = this.#locks
       .run(group, work)
       .catch((error: unknown) => failed(reasonOf(error)))
       .finally(() => this.#changes.delete(change));

@@ -74,7 +74,7 @@ export class PostgresProcess {
    * exits first.
    */
   static async start(options: PostgresProcessOptions, signal?: AbortSignal): Promise<PostgresProcess> {
-    const memory = lendSharedMemory(options.sharedMemoryDir, options.user);
+    const memory = allocateSharedMemory(options.sharedMemoryDir, options.user);
     const child = spawnPostmaster(options, memory.env);
     const postgres = new PostgresProcess(child, options);
     void postgres.exited.then(memory.release);

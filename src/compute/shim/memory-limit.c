@@ -2,7 +2,7 @@
  * Fails a query that would take its compute over the memory limit. The kernel can only stall or kill processes, and a
  * killed backend ends the whole server. Here malloc() fails before that, which Postgres reports as SQLSTATE 53200.
  *
- * STRATA_MEMORY_LIMIT names a file that exists while the compute has a limit (compute/cgroups/control-groups.ts). It
+ * STRATA_MEMORY_LIMIT names a file that exists while the compute has a limit (compute/cgroups/cgroups.ts). It
  * contains the limit in bytes, a space, and the path of the memory.stat of the compute's cgroup.
  *
  * A process checks once for each megabyte that it allocates, and only where Postgres can recover from an error. The

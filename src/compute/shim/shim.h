@@ -186,7 +186,7 @@ void map_seal(void);
 int map_reserve(const struct map_entry *entry, uint32_t blocks);
 
 /* Returns true if the path is a database directory, and sets `*spc` and `*db`. */
-bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db);
+bool map_find_directory(const char *path, uint32_t *spc, uint32_t *db);
 /* Returns true if `path` refers to the file `name` in the data directory. */
 bool map_is_file(const char *path, const char *name);
 /* Returns the map entry with this index, or NULL past the last entry. */
@@ -240,9 +240,9 @@ bool memory_limit_hint(char *hint, size_t size);
  */
 int files_make(const struct map_entry *entry, const char *path);
 /* Call before listing a directory. Creates all of its mapped files that do not exist yet. */
-int files_make_all(const char *folder);
+int files_make_all(const char *directory);
 /* Builds the path of the entry's file in its database directory. Returns false if the path is too long. */
-bool files_path(const struct map_entry *entry, const char *folder, char *path, size_t size);
+bool files_path(const struct map_entry *entry, const char *directory, char *path, size_t size);
 /*
  * Call before removing the entry's path. Returns true if the file was never created, and ensures that it never will be.
  */
@@ -329,7 +329,7 @@ bool pages_stayed(int fd);
  * Like `pages_ensure`, but puts all blocks in the local file and pins them. They are not evicted while the caller has
  * an `evict_hold`.
  */
-int pages_keep(int fd, uint32_t first, uint32_t end);
+int pages_pin(int fd, uint32_t first, uint32_t end);
 
 /* Set by a process whose misses do not predict further reads. It never fetches whole chunks. */
 extern bool fetches_exactly;
@@ -364,7 +364,7 @@ bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t 
  * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until they are marked
  * clean again.
  */
-bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end);
+bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end);
 /* Sets the states of blocks [first, end). The caller must have claimed them. */
 void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
 
@@ -401,7 +401,7 @@ void evict_load(void);
 void evict_count(int64_t pages);
 /* Counts page reads, and the cache misses among them. */
 void evict_count_reads(uint32_t pages, uint32_t misses);
-/* Until `evict_resume`, pages that `pages_keep` has pinned are not evicted. Holds nest. */
+/* Until `evict_resume`, pages that `pages_pin` has pinned are not evicted. Holds nest. */
 void evict_hold(void);
 void evict_resume(void);
 /* Evicts pages if the cache exceeds its limit. The caller must hold no claims, and must have blocked signals. */
@@ -455,7 +455,7 @@ void flush_forget(int fd);
  * Call before sending on a socket. In a subscription's worker, waits until a quorum has all WAL written so far. Returns
  * -1 with errno set if the server stops first.
  */
-int subscriber_settle(void);
+int subscriber_await_quorum(void);
 /*
  * Waits until a quorum has the WAL before `end`, which must already be written. With `own_wal`, waits only for the
  * local flush. Returns -1 with errno set if the server stops first.
@@ -482,18 +482,18 @@ int decoding_before_read(int fd, off_t offset, size_t length);
 
 /* --- handoff.c --- */
 
-void handover_load(void);
+void handoff_load(void);
 /* Reads the bytes that the proxy had already received from this client. Returns 0 when none are left. */
-ssize_t handover_read(int fd, void *bytes, size_t length, int flags);
+ssize_t handoff_read(int fd, void *bytes, size_t length, int flags);
 /* Returns true if the bytes to send are a response that the proxy has already sent to the client. */
-bool handover_is_sent(int fd, size_t length);
+bool handoff_is_sent(int fd, size_t length);
 /* True for a TLS client that is not authenticated yet. Sets its descriptor and that of the connection to the proxy. */
-bool handover_is_tls(int *client, int *proxy);
+bool handoff_is_tls(int *client, int *proxy);
 /*
- * Call `handover_sleep` before the process waits for an event, and `handover_closed` after it has closed a descriptor.
+ * Call `handoff_sleep` before the process waits for an event, and `handoff_closed` after it has closed a descriptor.
  */
-void handover_sleep(void);
-void handover_closed(int fd);
+void handoff_sleep(void);
+void handoff_closed(int fd);
 
 /* --- probe.c --- */
 

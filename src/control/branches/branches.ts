@@ -33,7 +33,7 @@ import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from './disjoint-sequences.ts';
 import { newBranchId } from '../core/ids.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import {

@@ -4,7 +4,7 @@
  * for the short phase in which the operation changes the layout.
  */
 import { StrataError } from '../../base/errors.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 export class ShardLocks {

@@ -6,7 +6,7 @@ import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import { db } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';

@@ -4,7 +4,7 @@
  * running changes, and new changes are rejected until it ends.
  */
 import { StrataError } from '../../base/errors.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 export class CatalogLocks {

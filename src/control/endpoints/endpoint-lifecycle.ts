@@ -15,7 +15,7 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { db } from '../metadata/query.ts';
 import { isShard } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
@@ -68,7 +68,7 @@ export class EndpointLifecycle {
    * Controls admission at the agents' gateways. Undefined on a single machine, where every client passes through
    * `admit`.
    */
-  doors: RemoteDoors | undefined;
+  gateways: RemoteGateways | undefined;
   readonly temporary: TemporaryEndpoints;
   readonly wakes: WakeQueue;
   readonly shardStarts: ShardStarts;
@@ -154,7 +154,7 @@ export class EndpointLifecycle {
 
   /** Applies the stored size to a running compute. */
   async resize(endpointId: string, reason?: string): Promise<void> {
-    await this.#lanes.run(endpointId, () => this.#applySize(endpointId, reason));
+    await this.#locks.run(endpointId, () => this.#applySize(endpointId, reason));
   }
 
   async #applySize(endpointId: string, reason?: string): Promise<void> {
@@ -363,8 +363,8 @@ export class EndpointLifecycle {
    * the holder of the primary's mutex may be waiting for it.
    */
   async makeFollowable(branchId: string): Promise<void> {
-    const { state, storage, log } = this.#context;
-    const branch = state.byId('branches', branchId);
+    const { metadata, storage, log } = this.#context;
+    const branch = metadata.byId('branches', branchId);
     // Do nothing for a branch that is deleted or not ready: the replica's start reports that error.
     if (branch?.state !== 'ready' || branch.deleted_at !== null) return;
     try {
@@ -569,7 +569,7 @@ export class EndpointLifecycle {
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
       // Read the final roles and databases before the suspend, now that no new client can connect.
-      if (endpoint?.type === 'read_write') await this.#observer.look(endpoint.branch_id);
+      if (endpoint?.type === 'read_write') await this.#observer.refresh(endpoint.branch_id);
       await computes.suspend(endpointId);
     };
     return operations.run(operationId, work, {

@@ -1,6 +1,6 @@
 /** The dependencies and result types that merges and fast-forwards share. */
 import type { MergeOutcome } from '../../api/row-comparison.ts';
-import type { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { Catalog } from '../endpoints/catalog.ts';

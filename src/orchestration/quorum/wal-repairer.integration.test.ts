@@ -197,18 +197,18 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
   }).listen(0, '127.0.0.1');
   context.after(() => busy.close());
   await once(busy, 'listening');
-  const healer = new WalHealer({
+  const repairer = new WalRepairer({
     safekeepers: fixedSafekeepers(addresses.with(0, { host: '127.0.0.1', port: (busy.address() as AddressInfo).port })),
     pageserver,
     token,
     log,
     intervalMs: 1 << 30,
   });
-  context.after(() => healer.close());
+  context.after(() => repairer.close());
   // The first pass does not verify the WAL on disk, and the second loses its connection.
   for (let look = 0; look < 3; look++) {
-    await healer.heal();
-    await healer.mended();
+    await repairer.repair();
+    await repairer.verified();
   }
   assert((await walOf(0)).equals(whole), 'nobody had to ask for it');
 

@@ -36,14 +36,14 @@ export interface WalRepairerOptions {
 }
 
 const INTERVAL_MS = 30_000;
-const SECOND_LOOK_MS = 1_000;
+const SECOND_PASS_MS = 1_000;
 /** Number of concurrent rebuilds. Each waits for the object store, and there may be thousands. */
 const REBUILT_AT_A_TIME = 16;
-const HEALING_TIMEOUT_MS = 120_000;
+const REPAIR_TIMEOUT_MS = 120_000;
 /** Interval at which each timeline's WAL on disk is verified. */
-const MEND_INTERVAL_MS = 3_600_000;
+const VERIFY_INTERVAL_MS = 3_600_000;
 /** Time budget of one pass for verifying WAL on disk. After it, no further timeline is started. */
-const MENDING_MS = 1_000;
+const VERIFY_BUDGET_MS = 1_000;
 
 interface Unequal {
   readonly timelineId: string;
@@ -56,16 +56,16 @@ export class WalRepairer {
   #seen = new Map<string, string>();
   /** Each safekeeper's timeline count at the last pass. A lower count means that timelines were lost or deleted. */
   #counts: readonly number[] | undefined;
-  readonly #toldLosses = new Set<string>();
+  readonly #reportedLosses = new Set<string>();
   #clients: readonly SafekeeperClient[] = [];
   readonly #stopWatching: () => void;
   readonly #closing = new AbortController();
   readonly #timer: NodeJS.Timeout;
-  #healing: Promise<void> | undefined;
-  #mending: Promise<void> | undefined;
+  #repairing: Promise<void> | undefined;
+  #corruptionRepairs: Promise<void> | undefined;
   /** When each safekeeper's WAL was last verified, keyed by `timeline id/node id`. */
-  readonly #mendedAtMs = new Map<string, number>();
-  #lookCount = 0;
+  readonly #repairedAtMs = new Map<string, number>();
+  #passCount = 0;
 
   constructor(options: WalRepairerOptions) {
     this.#options = options;
@@ -79,21 +79,21 @@ export class WalRepairer {
    * Runs one pass, and repairs the timelines whose safekeepers differ exactly as they did at the previous pass. Never
    * rejects.
    */
-  heal(): Promise<void> {
-    this.#healing ??= this.#heal().finally(() => (this.#healing = undefined));
-    return this.#healing;
+  repair(): Promise<void> {
+    this.#repairing ??= this.#repair().finally(() => (this.#repairing = undefined));
+    return this.#repairing;
   }
 
   /**
    * Runs two passes now instead of waiting two intervals, during which one more disk loss would leave a single copy.
    * Never rejects.
    */
-  async healSoon(): Promise<void> {
+  async repairSoon(): Promise<void> {
     const { signal } = this.#closing;
     // Wait for a running repair pass instead of relying on it, because it may have seen an outdated state.
-    await this.#healing;
-    if (!signal.aborted) await this.heal();
-    if (await sleep(SECOND_PASS_MS, true, { signal }).catch(() => false)) await this.heal();
+    await this.#repairing;
+    if (!signal.aborted) await this.repair();
+    if (await sleep(SECOND_PASS_MS, true, { signal }).catch(() => false)) await this.repair();
   }
 
   #connect(): void {
@@ -114,7 +114,7 @@ export class WalRepairer {
   }
 
   /** Resolves when the WAL verification that a pass started has finished. */
-  async mended(): Promise<void> {
+  async verified(): Promise<void> {
     await this.#corruptionRepairs;
   }
 
@@ -131,14 +131,15 @@ export class WalRepairer {
     const answers = lists.filter((list) => list !== undefined);
     if (answers.length < lists.length) return; // Skip the pass if a safekeeper is down. It is repaired when it returns.
     // Skip the verification in the first pass, because the safekeepers are busy just after startup.
-    if (this.#lookCount++ > 0) this.#mending ??= this.#mend(answers).finally(() => (this.#mending = undefined));
+    if (this.#passCount++ > 0)
+      this.#corruptionRepairs ??= this.#mend(answers).finally(() => (this.#corruptionRepairs = undefined));
     await this.#rebuildLost(answers);
     const unequal = unequalTimelines(answers);
     const stuck = unequal.filter(({ timelineId, positions }) => this.#seen.get(timelineId) === positions);
     this.#seen = new Map(unequal.map(({ timelineId, positions }) => [timelineId, positions]));
     for (const { timelineId } of stuck) {
       if (this.#closing.signal.aborted) return;
-      await this.#healOne(timelineId).catch((error: unknown) => {
+      await this.#repairOne(timelineId).catch((error: unknown) => {
         // A conflict means that another proposer leads the timeline, and repairs it.
         if (toStrataError(error).code === 'conflict') return;
         this.#options.log.warn({ timelineId, err: error }, 'could not synchronize the safekeepers');
@@ -153,7 +154,7 @@ export class WalRepairer {
   async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
     // Clear the verification times once most of them belong to deleted timelines.
-    if (this.#mendedAtMs.size > 2 * lists.flat().length) this.#mendedAtMs.clear();
+    if (this.#repairedAtMs.size > 2 * lists.flat().length) this.#repairedAtMs.clear();
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,
       address: safekeepers.current.addresses.get(nodeId)!,
@@ -168,12 +169,12 @@ export class WalRepairer {
       try {
         for (const { tenantId, timelineId } of lists[index]!) {
           const [key, nowMs] = [`${timelineId}/${nodeId}`, performance.now()];
-          if (nowMs - (this.#mendedAtMs.get(key) ?? -Infinity) < MEND_INTERVAL_MS) continue;
-          if (this.#closing.signal.aborted || nowMs - startedAtMs > MENDING_MS) return;
+          if (nowMs - (this.#repairedAtMs.get(key) ?? -Infinity) < VERIFY_INTERVAL_MS) continue;
+          if (this.#closing.signal.aborted || nowMs - startedAtMs > VERIFY_BUDGET_MS) return;
           // An unresponsive safekeeper is not a failed repair. The next pass tries it again.
           const failure = await client.status(tenantId, timelineId).then(() => undefined, toStrataError);
           if (failure?.code === 'unavailable' || failure?.code === 'timeout') break;
-          this.#mendedAtMs.set(key, nowMs);
+          this.#repairedAtMs.set(key, nowMs);
           const sources = members
             .filter((member) => member.nodeId !== nodeId)
             .map((member) => ({
@@ -220,8 +221,8 @@ export class WalRepairer {
           failedCount++;
           const { code, message } = toStrataError(error);
           log.error({ timelineId, reason: message }, 'could not rebuild lost WAL');
-          if (code !== 'conflict' || this.#toldLosses.has(timelineId)) return;
-          this.#toldLosses.add(timelineId);
+          if (code !== 'conflict' || this.#reportedLosses.has(timelineId)) return;
+          this.#reportedLosses.add(timelineId);
           onLoss?.(message);
         }
       });

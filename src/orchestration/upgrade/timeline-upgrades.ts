@@ -22,7 +22,7 @@ import type {
 } from '../../api/upgrade/timelines.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Logger } from '../../base/log.ts';
 import { Cleanup } from '../../base/process/cleanup.ts';
 import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';

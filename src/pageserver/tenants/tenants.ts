@@ -16,7 +16,7 @@ import {
   type TenantService,
 } from '../../api/cluster/attachments.ts';
 import { StrataError } from '../../base/errors.ts';
-import { KeyedMutex } from '../../base/concurrency/lanes.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Logger } from '../../base/log.ts';
 import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';

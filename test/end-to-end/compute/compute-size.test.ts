@@ -96,7 +96,7 @@ describe('compute sizes', () => {
       const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
       const { size_refusal: refusal } = await setSize('0.5');
       if (refusal !== undefined) return context.skip(refusal);
-      const group = groupOf(rows[0]!.pid);
+      const group = cgroupOf(rows[0]!.pid);
       // Allocate 1.2 GB of session-local memory.
       await client.query(`SET temp_buffers = '1200MB'`);
       await client.query('CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)');

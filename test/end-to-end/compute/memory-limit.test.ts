@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
-import { groupOf } from '../../harness/control-group.ts';
+import { cgroupOf } from '../../harness/cgroup.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const OUT_OF_MEMORY = { code: '53200', hint: /^The compute has reached its memory limit of 1024 MB\. / };
@@ -32,7 +32,7 @@ describe('the memory limit of a compute', () => {
     platform.cliJson<{ size_refusal?: string }>(['endpoints', 'set', 'main', '--cu', size]);
   const setMemory = async (size: string): Promise<void> => {
     await setSize(size);
-    groupOf(postmaster).liftCpuLimit();
+    cgroupOf(postmaster).liftCpuLimit();
   };
 
   before(async () => {
@@ -69,7 +69,7 @@ describe('the memory limit of a compute', () => {
 
   limited('counts the memory that Postgres allocates while it starts', async () => {
     const residentKb = /^RssShmem:\s+(\d+)/m.exec(readFileSync(`/proc/${postmaster}/status`, 'utf8'))![1]!;
-    const statistics = groupOf(postmaster).memoryStatistics();
+    const statistics = cgroupOf(postmaster).memoryStatistics();
     assert(Number(/^shmem (\d+)/m.exec(statistics)![1]) >= 0.9 * 1024 * Number(residentKb), statistics);
   });
 

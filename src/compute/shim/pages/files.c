@@ -70,19 +70,19 @@ int files_make(const struct map_entry *entry, const char *path)
 	return 0;
 }
 
-bool files_path(const struct map_entry *entry, const char *folder, char *path, size_t size)
+bool files_path(const struct map_entry *entry, const char *directory, char *path, size_t size)
 {
 	char segment[16] = "";
 	if (entry->segment > 0)
 		snprintf(segment, sizeof segment, ".%u", entry->segment);
-	int length = snprintf(path, size, "%s/%u%s%s", folder, entry->rel, fork_suffixes[entry->fork & 3], segment);
+	int length = snprintf(path, size, "%s/%u%s%s", directory, entry->rel, fork_suffixes[entry->fork & 3], segment);
 	return length > 0 && (size_t)length < size;
 }
 
-int files_make_all(const char *folder)
+int files_make_all(const char *directory)
 {
 	uint32_t spc, db;
-	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster || !map_find_directory(folder, &spc, &db))
+	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster || !map_find_directory(directory, &spc, &db))
 		return 0;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
@@ -90,7 +90,7 @@ int files_make_all(const char *folder)
 		if (entry->spc != spc || entry->db != db || name == NAME_MADE || name == NAME_GONE)
 			continue; /* `files_make` waits for a file that is still being created */
 		char path[PATH_MAX];
-		if (!files_path(entry, folder, path, sizeof path)) {
+		if (!files_path(entry, directory, path, sizeof path)) {
 			errno = ENAMETOOLONG;
 			return -1;
 		}
