@@ -595,7 +595,7 @@ CONSTANT(BM_TAG_VALID, 1 << 25)
 
 /* --- Pages, for hints.c: bufpage.h, htup_details.h, nbtree.h, hash.h, gist.h --- */
 
-/* page_lsn() in shim.h reads the LSN. */
+/* page_lsn() in pages/pages.h reads the LSN. */
 ASSUME(offsetof(PageHeaderData, pd_lsn) == 0)
 DERIVED(PD_CHECKSUM, 8, offsetof(PageHeaderData, pd_checksum))
 DERIVED(PD_FLAGS, 10, offsetof(PageHeaderData, pd_flags))

@@ -28,7 +28,7 @@
 #include "checksums.h"
 #include "hints.h"
 #include "page-checksum.h"
-#include "../shim.h"
+#include "pages.h"
 
 #define LOCK_WAIT_MS 100
 /* Eviction frees this many pages below the limit, or a quarter of a small limit. */

@@ -20,6 +20,7 @@
 
 #include "checksums.h"
 #include "page-checksum.h"
+#include "pages.h"
 
 #define SLOT_BYTES 8
 /* A checksum file grows by this many slots, and never shrinks, because other processes have mapped it. */

@@ -5,7 +5,7 @@
 #ifndef STRATA_SHIM_CHECKSUMS_H
 #define STRATA_SHIM_CHECKSUMS_H
 
-#include "../shim.h"
+#include "map.h"
 
 /*
  * Like preadv, for whole pages. Call `pages_ensure` first. Returns READ_AGAIN if a page changed during the read or was

@@ -21,7 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../shim.h"
+#include "pages.h"
 
 #define PREFIX "strata-pages/"
 #define SETTLE PREFIX "settle"

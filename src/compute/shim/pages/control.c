@@ -10,7 +10,7 @@
  */
 #include <string.h>
 
-#include "../shim.h"
+#include "pages.h"
 
 #define CONTROL_FILE "global/pg_control"
 

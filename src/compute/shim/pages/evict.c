@@ -19,7 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../shim.h"
+#include "pages.h"
 
 /*
  * Eviction frees this many pages below the limit, or a quarter of a small cache. This is several times what one process

@@ -16,7 +16,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "pages.h"
 
 static const char *const fork_suffixes[] = {"", "_fsm", "_vm", "_init"};
 

@@ -20,7 +20,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "pages.h"
 
 /* Files with fewer blocks get no entry. Entries are limited, and most short-lived files are small. */
 #define MIN_BLOCKS 32

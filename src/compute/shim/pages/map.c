@@ -45,8 +45,11 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../privileges/privileges.h"
+#include "../sessions/hooks.h"
+#include "../wal/wal.h"
 #include "page-checksum.h"
+#include "pages.h"
 #include "warm.h"
 
 /* Disk space for the page map is reserved at load only up to this size. The map has one byte per 8 KiB of relations. */

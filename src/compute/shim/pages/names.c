@@ -7,8 +7,10 @@
 #include <fcntl.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../privileges/privileges.h"
+#include "../wal/wal.h"
 #include "checksums.h"
+#include "pages.h"
 
 /* Returns the path's map entry if its file may still have absent pages, and otherwise NULL. */
 static const struct map_entry *live_entry(const char *path)

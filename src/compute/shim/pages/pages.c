@@ -27,9 +27,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../shim.h"
-#include "repair-wait.h"
 #include "checksums.h"
+#include "pages.h"
 
 #define REFUSED_PATIENCE_MS 3000
 #define MAX_BACKOFF_MS 500

@@ -15,7 +15,7 @@
 #include <unistd.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "pages.h"
 #include "warm.h"
 
 #define FETCH "LOAD 'strata: fetch "

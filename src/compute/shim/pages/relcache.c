@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "pages.h"
 
 #define INIT_FILE "/pg_internal.init"
 

@@ -16,8 +16,8 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-#include "../shim.h"
 #include "checksums.h"
+#include "pages.h"
 #include "slru.h"
 
 #define MAX_PAUSE_MS 500

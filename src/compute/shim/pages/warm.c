@@ -19,7 +19,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "pages.h"
 #include "warm.h"
 
 #define LIST "warm-pages"

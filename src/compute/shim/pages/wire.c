@@ -23,8 +23,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../shim.h"
-#include "repair-wait.h"
+#include "../privileges/privileges.h"
+#include "pages.h"
 
 /* TCP_USER_TIMEOUT: a dead peer is detected when sent data stays unacknowledged for this long. */
 #define USER_TIMEOUT_MS 10000

@@ -20,8 +20,11 @@
 #include <sys/sendfile.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../privileges/privileges.h"
+#include "../sessions/hooks.h"
+#include "../wal/wal.h"
 #include "checksums.h"
+#include "pages.h"
 
 /* A copy between descriptors transfers at most this much per call. */
 #define COPY_BYTES (32 * PAGE_SIZE_BYTES)

@@ -6,7 +6,8 @@
 #include <string.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "../sessions/hooks.h"
+#include "privileges.h"
 
 #define SCHEMAS_HINT "A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate ALTER PUBLICATION ... ADD TABLE."
 

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../shim.h"
+#include "privileges.h"
 
 #define SUFFIX ".control"
 #define MAX_CONTROL_BYTES 16384

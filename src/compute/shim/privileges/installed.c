@@ -17,7 +17,7 @@
 #include <strings.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "privileges.h"
 
 #define MAX_PACKAGES 16
 #define MAX_LISTINGS 8 /* Postgres has at most two listings open at once. */

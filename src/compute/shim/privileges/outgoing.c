@@ -23,7 +23,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../sessions/hooks.h"
+#include "privileges.h"
 
 #define MOST_PORTS 256
 

@@ -23,7 +23,7 @@
 #include <string.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "privileges.h"
 
 #define OWNER_GROUP "strata_owner" /* OWNER_GROUP must match compute/admin/admin.ts. */
 

@@ -17,7 +17,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "privileges.h"
 
 #define PREFIX "strata-question/"
 #define LOOK_MS 100 /* poll interval, because a signal can arrive just before the wait begins */

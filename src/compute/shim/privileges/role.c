@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "privileges.h"
 
 #define KEEP "LOAD 'strata: keep role'"
 #define KEEP_ALONE "LOAD 'strata: keep role, without functions'"

@@ -16,7 +16,7 @@
 #include <string.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "privileges.h"
 
 static fmgr_hook_type next_call;
 static ProcessUtility_hook_type next_utility;

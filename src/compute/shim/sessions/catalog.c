@@ -17,8 +17,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "../pages/pages.h"
 #include "../server.h"
-#include "../shim.h"
+#include "hooks.h"
 
 #define CLAIMS 126
 

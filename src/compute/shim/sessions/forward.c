@@ -23,8 +23,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "hooks.h"
 #include "session.h"
-#include "../shim.h"
 
 #define REFUSED 'r'
 #define BEGUN 'b'

@@ -26,7 +26,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "hooks.h"
 
 #define LENGTH_BYTES 4
 #define MIN_PACKET_BYTES 8

@@ -43,7 +43,7 @@
 #include <unistd.h>
 
 #include "../server.h"
-#include "../shim.h"
+#include "hooks.h"
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 #define MOST_BYTES 16384 /* the most bytes that the proxy sends with a handoff */

@@ -25,8 +25,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "hooks.h"
 #include "session.h"
-#include "../shim.h"
 
 #define ENTER 'N'
 #define ACCESS 'A'

@@ -27,7 +27,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../sessions/hooks.h"
 
 #define COMES_AGAIN_MS 10
 

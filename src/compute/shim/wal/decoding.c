@@ -26,10 +26,11 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "../server.h"
-#include "../shim.h"
 #include "../pages/slru.h"
 #include "../pages/warm.h"
+#include "../privileges/privileges.h"
+#include "../server.h"
+#include "wal.h"
 
 #define SLOTS "pg_replslot/"
 #define SNAPSHOTS "pg_logical/snapshots/"

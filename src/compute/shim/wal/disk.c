@@ -20,8 +20,9 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "../pages/pages.h"
 #include "../server.h"
-#include "../shim.h"
+#include "wal.h"
 
 #define MAX_REQUIRED_BYTES (256ull << 20)
 #define MAX_REQUIRED_INODES 1000

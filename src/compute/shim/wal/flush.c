@@ -8,7 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "wal.h"
 
 /*
  * The descriptor of the WAL segment that this process writes. It is cached because looking up the path would add 5 µs

@@ -21,7 +21,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "wal.h"
 
 #define FIRST_WAIT_NS 50000L
 #define MOST_WAIT_NS 5000000L

@@ -16,7 +16,8 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../shim.h"
+#include "../pages/pages.h"
+#include "wal.h"
 
 #define SEGMENT_BYTES ((uint64_t)DEFAULT_XLOG_SEG_SIZE)
 #define SEGMENTS_PER_NAME (0x100000000ull / SEGMENT_BYTES)

@@ -29,8 +29,10 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
+#include "../pages/pages.h"
 #include "../sessions/channel.h"
-#include "../shim.h"
+#include "../sessions/hooks.h"
+#include "wal.h"
 
 /*
  * Threshold for the size of recent messages, each weighted half as much as its successor. Above it, WAL is streaming in

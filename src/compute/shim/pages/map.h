@@ -1,0 +1,74 @@
+/* Lookups in the compute's page map (map.c). format.h has the layout of that file. */
+#ifndef STRATA_MAP_H
+#define STRATA_MAP_H
+
+#include "../shim.h"
+
+extern const struct map_header *map;
+extern struct map_use *map_use; /* the page map's usage block; NULL if there is no page map */
+
+struct file_key {
+	uint32_t spc, db, rel, fork, segment;
+};
+
+const struct map_entry *map_find(const struct file_key *key);
+/* Returns true if the path is a relation file in the data directory, and sets `*key`. */
+bool map_key_of(const char *path, struct file_key *key);
+/* Returns the path's map entry, or NULL. Paths outside the data directory have no entry. */
+const struct map_entry *map_find_path(const char *path);
+_Atomic uint8_t *map_states(const struct map_entry *entry);
+_Atomic uint32_t *map_name(const struct map_entry *entry);
+static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
+/*
+ * Returns true if WAL fully describes the entry's pages: it is the main fork of a logged relation in the default
+ * tablespace.
+ */
+static inline bool map_is_logged(const struct map_entry *entry)
+{
+	return entry->spc == DEFAULTTABLESPACE_OID && entry->fork == 0 && entry->source_fork == 0;
+}
+/* Returns whether this entry of a growing map can get more blocks. */
+static inline bool map_has_room(const struct map_header *header, const struct map_entry *entry)
+{
+	bool is_catalog = entry->rel < FirstNormalObjectId && entry->rel != LargeObjectRelationId;
+	return map_is_logged(entry) && !(is_catalog && (header->flags & MAP_FIXED_CATALOGS) != 0);
+}
+/* Returns `end`, clamped to the entry's block count. */
+static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
+{
+	uint32_t blocks = entry->blocks;
+	return end < blocks ? end : blocks;
+}
+
+/*
+ * Returns the state for a page that becomes absent again. The page may have been written meanwhile, so it must never be
+ * read from the base.
+ */
+static inline uint8_t map_absent_state(const struct map_entry *entry) { return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT; }
+
+static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
+/* Returns true if the map may add an entry for this file when it grows. */
+static inline bool map_may_get(const struct file_key *key)
+{
+	return map_grows() && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0;
+}
+/*
+ * Extends the file's entry to `blocks`, and creates the entry if necessary. The new blocks are present. Only one
+ * process may call this at a time, and it must call `map_seal` afterwards. Returns -1 with errno set on failure.
+ */
+int map_extend(const struct file_key *key, uint32_t blocks);
+void map_seal(void);
+/*
+ * Reserves disk space for the states of `blocks` blocks. Otherwise, a full disk would kill the process that claims a
+ * page. Returns -1 with errno set on failure.
+ */
+int map_reserve(const struct map_entry *entry, uint32_t blocks);
+
+/* Returns true if the path is a database directory, and sets `*spc` and `*db`. */
+bool map_find_directory(const char *path, uint32_t *spc, uint32_t *db);
+/* Returns true if `path` refers to the file `name` in the data directory. */
+bool map_is_file(const char *path, const char *name);
+/* Returns the map entry with this index, or NULL past the last entry. */
+const struct map_entry *map_entry_at(uint32_t number);
+
+#endif

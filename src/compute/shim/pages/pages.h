@@ -1,0 +1,259 @@
+/*
+ * The functions that fetch, claim and evict the pages of relation files.
+ *
+ * Invariants:
+ * - A page leaves the state `absent` only by a compare-and-swap to `claimed`. Only the claiming process writes that
+ *   page to the local file, and it changes the state only after the write has returned. A page becomes `absent` again
+ *   through a claim too, and only from `clean`.
+ * - A process marks a cached page `present` before writing it, so that the page cannot be evicted. A reader checks
+ *   after the read whether any page was evicted meanwhile.
+ * - A process that holds claims for a fetch never waits for another claim. A process that holds claims for a write or
+ *   truncation waits only for claims on higher blocks of the same entry. This rules out deadlocks.
+ * - Signals are blocked while claims are held or the connection is in use, except for those of a crash or an immediate
+ *   shutdown. A signal handler that longjmps therefore cannot leak a claim. Signals are not blocked during sleeps.
+ * - The page code allocates no memory. Postgres is single-threaded, and so is the shim's state.
+ */
+#ifndef STRATA_PAGES_H
+#define STRATA_PAGES_H
+
+#include "map.h"
+
+/* --- control.c --- */
+
+/* Returns the control file's real location if `path` names the control file, and otherwise `path`. */
+const char *control_path(const char *path);
+
+/* --- relcache.c --- */
+
+/* Returns true for a relation cache file that Postgres wants to delete at startup but that is still valid. */
+bool relcache_stays(const char *path);
+
+/* --- files.c --- */
+
+/*
+ * Call before using the entry's file as `path`. Creates the file if it is created on first use. Returns -1 with errno
+ * set on failure.
+ */
+int files_make(const struct map_entry *entry, const char *path);
+/* Call before listing a directory. Creates all of its mapped files that do not exist yet. */
+int files_make_all(const char *directory);
+/* Builds the path of the entry's file in its database directory. Returns false if the path is too long. */
+bool files_path(const struct map_entry *entry, const char *directory, char *path, size_t size);
+/*
+ * Call before removing the entry's path. Returns true if the file was never created, and ensures that it never will be.
+ */
+bool files_forgo(const struct map_entry *entry);
+
+/* --- grow.c --- */
+
+/* The placeholder entry for relation files that are not in the map. It has no blocks. */
+extern const struct map_entry no_entry;
+
+/* Adds new blocks and files to the map. Returns the number of blocks added, or -1 with errno set. */
+int64_t grow_map(void);
+/* Blocks map growth until `grow_resume`. Holds nest. */
+void grow_hold(void);
+void grow_resume(void);
+/* Call before writing blocks [first, end). Counts those that the map does not cover yet. */
+void grow_count_write(int fd, uint32_t first, uint32_t end);
+/* Attaches the file's map entry to the descriptor, if map growth has added one since the file was opened. */
+void grow_find_entry(int fd);
+/*
+ * Returns true if a relation in the default tablespace is unlogged, or if that cannot be determined. An index is
+ * recognizable as unlogged only after it has been built.
+ */
+bool grow_is_unlogged(uint32_t db, uint32_t rel);
+
+/* --- pages.c --- */
+
+/* Blocks all signals except those of a crash or an immediate shutdown. */
+void block_signals(sigset_t *before);
+void restore_signals(const sigset_t *before);
+
+/* The shim's state for an open descriptor of a relation file. */
+struct open_file {
+	const struct map_entry *entry; /* NULL if the descriptor is not a relation file */
+	int flags;                     /* flags passed to open() */
+	uint32_t read_end;             /* the block after the last read */
+	uint32_t streak;               /* number of blocks read consecutively up to read_end */
+	uint32_t miss_end;             /* the block after the last fetch that a read caused */
+	uint32_t run;                  /* length of the last fetch, in pages */
+	struct file_key key;           /* identifies the relation file */
+	bool may_get_entry;            /* true if the file has no map entry yet, but map growth may add one */
+	uint32_t seen_entries;         /* the map's entry count when the file was last looked up */
+	uint32_t slot_count;           /* number of mapped slots of the checksum file (checksums.c) */
+	_Atomic uint64_t *slots;       /* the mapped checksum slots; NULL until first needed */
+};
+
+extern struct open_file open_files[MAX_TRACKED_FD];
+
+static inline struct open_file *tracked(int fd)
+{
+	if ((unsigned)fd >= MAX_TRACKED_FD || open_files[fd].entry == NULL)
+		return NULL;
+	if (open_files[fd].may_get_entry && open_files[fd].seen_entries != map->entry_count)
+		grow_find_entry(fd);
+	return &open_files[fd];
+}
+
+static inline uint64_t page_lsn(const void *page)
+{
+	uint32_t halves[2];
+	memcpy(halves, page, sizeof halves);
+	return (uint64_t)halves[0] << 32 | halves[1];
+}
+
+/* Where a page can be read or, if it is missing, where it will be stored once fetched. */
+enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
+
+/* Returns where the block is. `block` must be within the entry's block count. */
+enum page_place pages_place(const struct map_entry *entry, uint32_t block);
+/* Marks the absent blocks of [first, end) as unshared, so that they are no longer read from the base. */
+void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
+
+/*
+ * Makes blocks [first, end) readable, in the local file or in the base. On failure, returns -1 with errno set to EIO or
+ * to the error of the local write.
+ */
+int pages_ensure(int fd, uint32_t first, uint32_t end);
+/*
+ * Call after reading pages. Returns false if any of them may have been evicted during the read, which must then be
+ * retried.
+ */
+bool pages_stayed(int fd);
+/*
+ * Like `pages_ensure`, but puts all blocks in the local file and pins them. They are not evicted while the caller has
+ * an `evict_hold`.
+ */
+int pages_pin(int fd, uint32_t first, uint32_t end);
+
+/* Set by a process whose misses do not predict further reads. It never fetches whole chunks. */
+extern bool fetches_exactly;
+
+/* Requests the absent blocks of [first, end), without waiting for them or claiming them. */
+void pages_prefetch(int fd, uint32_t first, uint32_t end);
+/* Waits until every prefetch request has been stored or has failed. */
+void pages_await_prefetched(void);
+
+/* Call before closing the descriptor, so that responses still in flight are not written through it. */
+void pages_forget_fd(int fd);
+
+/*
+ * `pages_claim` claims every absent block of [first, end), and waits for other processes' claims. Afterwards, each
+ * block of the range is present or claimed by the caller. If another claim does not end in time, it claims nothing and
+ * returns -1 with EIO. Signals stay blocked until `pages_release` or `pages_release_cut`. `pages_release` marks the
+ * claimed blocks below `present_end` as present, and the rest as absent.
+ */
+struct claim {
+	const struct map_entry *entry;
+	uint32_t first, end;
+	sigset_t signals;
+};
+int pages_claim(struct claim *claim, const struct map_entry *entry, uint32_t first, uint32_t end);
+void pages_release(struct claim *claim, uint32_t present_end);
+/* Releases a claim on blocks that no longer exist, because the file was truncated or replaced. */
+void pages_release_cut(struct claim *claim);
+
+/* Returns true if all blocks of [first, end) are in the local file or in the base. */
+bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
+/*
+ * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until they are marked
+ * clean again.
+ */
+bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end);
+/* Sets the states of blocks [first, end). The caller must have claimed them. */
+void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
+
+/* --- base.c --- */
+
+#define READ_AGAIN (-2)
+
+void base_load(void);
+bool base_owns_fd(int fd);
+/* Call before the descriptor number `fd` is reassigned to another file, in case the base is using it. */
+void base_leave_fd(int fd);
+uint64_t base_lsn(void);
+/* Returns the place of a block whose state is PAGE_ABSENT. */
+enum page_place base_place(const struct map_entry *entry, uint32_t block);
+/* Stores pages that were fetched at `base_lsn`. Signals must be blocked. */
+bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
+/* Like `evict_has_spare_room`, for the base. */
+bool base_has_spare_room(uint32_t count);
+/* Evicts up to about `most` pages if the base exceeds its limit. Signals must be blocked. */
+void base_evict(uint32_t most);
+/* Returns true if pages from this offset on may be in the base. `base_read` and `base_advise` require this. */
+bool base_covers(int fd, off_t offset);
+/* Like `checksums_read`, but also reads from the base. `length` is the sum of the parts' lengths, and must not be 0. */
+ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
+/* Like posix_fadvise with POSIX_FADV_WILLNEED, for a range that may be in the base. */
+int base_advise(int fd, off_t offset, size_t length);
+/* True when the write only changes hints of a page that is in the base, and can be skipped. */
+bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset);
+
+/* --- evict.c --- */
+
+void evict_load(void);
+/* Adds `pages`, which may be negative, to the count of cached pages. */
+void evict_count(int64_t pages);
+/* Counts page reads, and the cache misses among them. */
+void evict_count_reads(uint32_t pages, uint32_t misses);
+/* Until `evict_resume`, pages that `pages_pin` has pinned are not evicted. Holds nest. */
+void evict_hold(void);
+void evict_resume(void);
+/* Evicts pages if the cache exceeds its limit. The caller must hold no claims, and must have blocked signals. */
+void evict_surplus(void);
+/* Returns whether `count` prefetched pages fit within the limit. Prefetching must not evict pages that are in use. */
+bool evict_has_room(uint32_t count);
+/*
+ * Like `evict_has_room`, but also requires that no page has been evicted yet. The room that an eviction leaves is not
+ * spare.
+ */
+bool evict_has_spare_room(uint32_t count);
+
+/* --- clean.c --- */
+
+/* Returns the LSN at which absent pages are fetched. */
+uint64_t clean_lsn(void);
+/*
+ * `clean_is_command` tests whether the path is a cache command. `clean_open` executes the command, and returns NULL
+ * with errno set on failure.
+ */
+bool clean_is_command(const char *path);
+FILE *clean_open(const char *path);
+
+/* --- prefetch.c --- */
+
+void prefetch_load(void);
+
+/* --- wire.c --- */
+
+enum wire_result { WIRE_OK, WIRE_LOST, WIRE_REFUSED };
+
+/*
+ * Connects to the pageserver if this process has no connection. Returns WIRE_LOST if the pageserver is unreachable, and
+ * WIRE_REFUSED if it rejects the connection.
+ */
+enum wire_result wire_connect(int64_t deadline_ms);
+enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms);
+enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
+/* Connects, sends the request and receives its pages. Sets the request's op. No other request may be in flight. */
+enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms);
+/*
+ * Returns whether the pageserver is downloading or rebuilding a layer, so that a read may wait beyond its time limit.
+ * It replaces the connection, because only the reply to a hello has this information (api/pages.ts).
+ */
+bool wire_is_repairing(int64_t deadline_ms);
+void wire_drop(void);
+/* Returns the hint flags to add to the op of a request for relation pages at this LSN, on the current connection. */
+uint32_t wire_hints(uint64_t lsn);
+/* Returns this process's pageserver socket, or -1. */
+int wire_fd(void);
+/*
+ * Returns a counter that increases when the connection is dropped, and after a fork. Requests from an earlier
+ * generation get no response.
+ */
+uint64_t wire_generation(void);
+int64_t now_ms(void);
+void pause_ms(int64_t duration_ms);
+
+#endif

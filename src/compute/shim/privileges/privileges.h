@@ -1,0 +1,69 @@
+/* The entry points of the code that extends and restricts what a project's roles may do. */
+#ifndef STRATA_PRIVILEGES_H
+#define STRATA_PRIVILEGES_H
+
+#include "../shim.h"
+
+/* --- owner.c --- */
+
+void owner_load(void);
+
+/* Installs the hooks of upgrade.c. Called instead of `owner_load` under pg_upgrade. */
+void upgrade_load(void);
+
+/* --- role.c --- */
+
+void role_load(void);
+/*
+ * A security context bit that Postgres does not use. It marks queries that the shim runs itself, which contain no user
+ * code.
+ */
+#define WORK_OF_SHIM 0x4000
+
+/* --- outgoing.c --- */
+
+void outgoing_load(void);
+/* Calls libc's connect without the restrictions, for the shim's own connections. */
+int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length);
+bool outgoing_may_open(const char *path, int flags);
+
+/* --- error-hints.c --- */
+
+void refusal_load(void);
+
+/* --- extension.c --- */
+
+void extension_load(void);
+/* Opens an extension's control file with `trusted = true` appended. Returns NULL if the file needs no change. */
+FILE *extension_open(const char *path);
+/*
+ * Looks up why an owner may not create the extension that Postgres' message names. Returns false if no reason is
+ * configured.
+ */
+bool extension_refusal(const char *message, char *reason, size_t size);
+
+/* --- installed.c --- */
+
+void installed_load(void);
+/*
+ * Returns the file of an installed package that stands in for `path`, or else `path`. The result is valid until the
+ * next call.
+ */
+const char *installed_path(const char *path);
+/* Whether `path` is the control file of the extension that a package is named after. */
+bool installed_is_main_control(const char *path);
+DIR *installed_opendir(const char *path);
+/* Builds the hint for an error about a missing extension or library. Returns false for other errors. */
+bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size);
+
+/* --- platform-request.c --- */
+
+void question_load(void);
+/*
+ * `question_is` tests whether the path is a request to the platform. `question_open` returns a stream with the
+ * response, or NULL with errno set.
+ */
+bool question_is(const char *path);
+FILE *question_open(const char *path);
+
+#endif

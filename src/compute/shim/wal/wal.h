@@ -1,0 +1,62 @@
+/* The functions that the libc wrappers call for WAL files, disk space and logical replication. */
+#ifndef STRATA_WAL_H
+#define STRATA_WAL_H
+
+#include "../shim.h"
+
+/* --- wal.c --- */
+
+/*
+ * Call before opening a file. If it is a WAL segment opened for writing, waits until the agent's WAL limit allows the
+ * segment.
+ */
+void wal_await_room(const char *path, int flags);
+/*
+ * Returns true if the path is a WAL segment, and sets `*start` to the segment's first LSN. Such a path is `pg_wal/`
+ * followed by 8 hex digits each for the timeline and the two parts of the segment number.
+ */
+bool wal_is_segment(const char *path, uint64_t *start);
+
+/* --- disk.c --- */
+
+void disk_load(void);
+/* Returns false, with errno ENOSPC, if a statement would extend a relation or temporary file on a nearly full disk. */
+bool disk_may_write(int fd, off_t offset);
+
+/* --- flush.c --- */
+
+/* Call when a descriptor number is closed or reused for another file. */
+void flush_forget(int fd);
+
+/* --- subscriber.c --- */
+
+/*
+ * Call before sending on a socket. In a subscription's worker, waits until a quorum has all WAL written so far. Returns
+ * -1 with errno set if the server stops first.
+ */
+int subscriber_await_quorum(void);
+/*
+ * Waits until a quorum has the WAL before `end`, which must already be written. With `own_wal`, waits only for the
+ * local flush. Returns -1 with errno set if the server stops first.
+ */
+int quorum_await(uint64_t end);
+
+/* --- decoding.c --- */
+
+/* Call before renaming a file. Returns -1 with errno set if the rename must not happen. */
+int decoding_before_rename(const char *from, const char *to);
+void decoding_renamed(const char *from, const char *to);
+void decoding_unlinked(const char *path);
+/*
+ * Call with the result of `open`. Returns the descriptor to use, which may be that of a WAL segment that was just
+ * fetched.
+ */
+int decoding_opened(const char *path, int flags, int fd);
+void decoding_forget(int fd);
+/*
+ * Call before a read. For WAL that is being decoded, waits until a quorum has the bytes. Returns -1 with errno set on
+ * failure.
+ */
+int decoding_before_read(int fd, off_t offset, size_t length);
+
+#endif
