@@ -146,7 +146,7 @@ int main(int argc, char **argv)
 
 	for (uint32_t i = 0; i < singles; i++)
 		printf(i == 0 ? "%lld" : " %lld", (long long)took_ns[i]);
-	printf("\n%lld %llu %lld %lld\n", (long long)singles_server_ns, (unsigned long long)batches * batch * PAGE_SIZE_BYTES,
-	       (long long)batches_ns, (long long)batches_server_ns);
+	printf("\n%lld %llu %lld %lld\n", (long long)singles_server_ns,
+	       (unsigned long long)batches * batch * PAGE_SIZE_BYTES, (long long)batches_ns, (long long)batches_server_ns);
 	return 0;
 }

@@ -43,8 +43,17 @@ export const ROWS: readonly Row[] = [
     paths: ['bench/', 'test/kubernetes/', 'test/vm/', 'test/hosts', 'test/majors', 'test/runner/durations.json'],
     tests: [],
   },
-  { paths: ['.ci/tested-commit', '.oxfmtrc.json', '.oxlintrc.json'], tests: [] },
-  { paths: ['tools/layout.ts', 'tools/links.ts', 'tools/check-boundaries.ts', 'tools/cli-reference.ts'], tests: [] },
+  { paths: ['.ci/tested-commit', '.clang-format', '.oxfmtrc.json', '.oxlintrc.json'], tests: [] },
+  {
+    paths: [
+      'tools/format-c',
+      'tools/layout.ts',
+      'tools/links.ts',
+      'tools/check-boundaries.ts',
+      'tools/cli-reference.ts',
+    ],
+    tests: [],
+  },
 
   // Files that tests read or run.
   {

@@ -71,7 +71,17 @@
 
 enum { MAP_FILES_ON_FIRST_USE = 1, MAP_GROWS = 2, MAP_FIXED_CATALOGS = 4 };
 enum { NAME_AT_START = 0, NAME_GONE = 1, NAME_MADE = 2, NAME_BEING_MADE = 3 };
-enum { PAGE_ABSENT = 0, PAGE_UNSHARED = 4, PAGE_CLAIMED = 1, PAGE_PRESENT = 2, PAGE_CLAIMED_AWAITED = 3, PAGE_CLEAN = 6, PAGE_SETTLING = 10, PAGE_CLEAN_UNUSED = 14, PAGE_CUT = 18 };
+enum {
+	PAGE_ABSENT = 0,
+	PAGE_UNSHARED = 4,
+	PAGE_CLAIMED = 1,
+	PAGE_PRESENT = 2,
+	PAGE_CLAIMED_AWAITED = 3,
+	PAGE_CLEAN = 6,
+	PAGE_SETTLING = 10,
+	PAGE_CLEAN_UNUSED = 14,
+	PAGE_CUT = 18
+};
 
 static inline int is_present(uint8_t state) { return (state & 3) == PAGE_PRESENT; }
 static inline bool is_absent(uint8_t state) { return (state & 3) == PAGE_ABSENT; }
@@ -106,10 +116,10 @@ struct map_entry {
 
 /* The cache's limit and counters. Every page read reads the first 64 bytes, and every miss writes the last 64. */
 struct map_use {
-	uint64_t limit;             /* maximum number of local pages; 0 means unlimited */
-	_Atomic uint64_t evictions; /* number of pages evicted so far */
-	_Atomic uint64_t fetch_lsn; /* LSN at which absent pages are now fetched; 0 means the start LSN */
-	uint64_t kept_lsn;          /* LSN at which the kept cache was restarted; 0 for a new cache */
+	uint64_t limit;               /* maximum number of local pages; 0 means unlimited */
+	_Atomic uint64_t evictions;   /* number of pages evicted so far */
+	_Atomic uint64_t fetch_lsn;   /* LSN at which absent pages are now fetched; 0 means the start LSN */
+	uint64_t kept_lsn;            /* LSN at which the kept cache was restarted; 0 for a new cache */
 	_Atomic uint64_t written_lsn; /* highest LSN of a page written since `kept_lsn` */
 	uint8_t zero[24];
 	_Atomic uint64_t pages;    /* number of local pages in the entries' files */
@@ -118,7 +128,7 @@ struct map_use {
 	_Atomic uint64_t evict_at; /* page count above which eviction starts */
 	_Atomic uint32_t evicting; /* 1 while a process is evicting; that process owns `next_entry` and `next_block` */
 	uint32_t next_entry, next_block;
-	_Atomic uint32_t holds; /* while nonzero, no page is marked clean */
+	_Atomic uint32_t holds;          /* while nonzero, no page is marked clean */
 	_Atomic uint64_t written_beyond; /* pages written outside the map since it last grew */
 	_Atomic uint32_t cutting;        /* number of processes that block map growth; the top bit is set during growth */
 	uint8_t zeroes[4];

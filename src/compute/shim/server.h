@@ -21,13 +21,21 @@ static inline int server_major(void);
 #define CALLBACK(result, name, parameters) typedef result(*name) parameters;
 #define CONSTANT(name, value) enum { name = value };
 #define DERIVED(name, value, expression) enum { name = value };
-#define VARYING(name, value) static inline int name(void) { return value; }
-#define STRUCT(name, ...) typedef struct name name; struct name { __VA_ARGS__ };
+#define VARYING(name, value) \
+	static inline int name(void) { return value; }
+#define STRUCT(name, ...)     \
+	typedef struct name name; \
+	struct name {             \
+		__VA_ARGS__           \
+	};
 #define WHOLE_STRUCT STRUCT
 #define FIELD(type, name) __typeof__(type) name;
 #define METHOD(result, name, parameters) result(*name) parameters;
-#define STORAGE(name, size) typedef struct { _Alignas(8) char bytes[size]; } name;
-#define OFFSET(structure, type, field, offset) \
+#define STORAGE(name, size)           \
+	typedef struct {                  \
+		_Alignas(8) char bytes[size]; \
+	} name;
+#define OFFSET(structure, type, field, offset)                                 \
 	static inline size_t structure##_##field##_offset(void) { return offset; } \
 	static inline __typeof__(type) *structure##_##field(const void *base) { return (void *)((char *)base + (offset)); }
 #define ASSUME(condition)

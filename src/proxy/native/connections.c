@@ -39,19 +39,19 @@ typedef struct Watch {
 static uint32_t take_events(int epoll, int32_t *events, uint32_t events_max, char *bytes, size_t room)
 {
 	struct epoll_event ready[EVENTS_MAX];
-	int most = events_max / 2 < EVENTS_MAX ? (int) events_max / 2 : EVENTS_MAX;
+	int most = events_max / 2 < EVENTS_MAX ? (int)events_max / 2 : EVENTS_MAX;
 	int count;
 	uint32_t at = 0;
 
-	if (most > (int) (room / READ_MAX))
-		most = (int) (room / READ_MAX);
+	if (most > (int)(room / READ_MAX))
+		most = (int)(room / READ_MAX);
 	count = most < 1 ? 0 : epoll_wait(epoll, ready, most, 0);
 	for (int index = 0; index < count; index++) {
-		uint32_t low = (uint32_t) ready[index].data.u64;
+		uint32_t low = (uint32_t)ready[index].data.u64;
 		ssize_t length = IS_WRITABLE;
 
 		if (low & READS) {
-			length = recv((int) (low & ~READS), bytes, READ_MAX, MSG_DONTWAIT);
+			length = recv((int)(low & ~READS), bytes, READ_MAX, MSG_DONTWAIT);
 			if (length < 0 && (errno == EAGAIN || errno == EINTR))
 				length = IS_WRITABLE;
 			else if (length <= 0)
@@ -59,27 +59,27 @@ static uint32_t take_events(int epoll, int32_t *events, uint32_t events_max, cha
 			else
 				bytes += length;
 		}
-		events[at++] = (int32_t) (ready[index].data.u64 >> 32);
-		events[at++] = (int32_t) length;
+		events[at++] = (int32_t)(ready[index].data.u64 >> 32);
+		events[at++] = (int32_t)length;
 	}
 	return at / 2;
 }
 
 static void on_ready(uv_poll_t *poll, int status, int ready)
 {
-	Watch *watch = (Watch *) poll;
+	Watch *watch = (Watch *)poll;
 	napi_env env = watch->env;
 	napi_handle_scope scope;
 	napi_value receive, global, error;
 
-	(void) status;
-	(void) ready;
+	(void)status;
+	(void)ready;
 	if (napi_open_handle_scope(env, &scope) != napi_ok)
 		return;
 	if (napi_get_reference_value(env, watch->receive, &receive) == napi_ok &&
-		napi_get_global(env, &global) == napi_ok &&
-		napi_make_callback(env, NULL, global, receive, 0, NULL, NULL) == napi_pending_exception &&
-		napi_get_and_clear_last_exception(env, &error) == napi_ok)
+	    napi_get_global(env, &global) == napi_ok &&
+	    napi_make_callback(env, NULL, global, receive, 0, NULL, NULL) == napi_pending_exception &&
+	    napi_get_and_clear_last_exception(env, &error) == napi_ok)
 		napi_fatal_exception(env, error);
 	napi_close_handle_scope(env, scope);
 }
@@ -93,15 +93,15 @@ napi_value watch_connections_js(napi_env env, napi_callback_info info)
 	Watch *watch = calloc(1, sizeof(Watch));
 
 	if (watch == NULL || napi_get_cb_info(env, info, &count, &receive, NULL, NULL) != napi_ok ||
-		napi_create_reference(env, receive, 1, &watch->receive) != napi_ok ||
-		napi_get_uv_event_loop(env, &loop) != napi_ok || (watch->epoll = epoll_create1(EPOLL_CLOEXEC)) < 0 ||
-		uv_poll_init(loop, &watch->poll, watch->epoll) != 0 || uv_poll_start(&watch->poll, UV_READABLE, on_ready) != 0)
-	{
+	    napi_create_reference(env, receive, 1, &watch->receive) != napi_ok ||
+	    napi_get_uv_event_loop(env, &loop) != napi_ok || (watch->epoll = epoll_create1(EPOLL_CLOEXEC)) < 0 ||
+	    uv_poll_init(loop, &watch->poll, watch->epoll) != 0 ||
+	    uv_poll_start(&watch->poll, UV_READABLE, on_ready) != 0) {
 		napi_throw_error(env, NULL, "could not watch connections");
 		return NULL;
 	}
 	watch->env = env;
-	uv_unref((uv_handle_t *) &watch->poll);
+	uv_unref((uv_handle_t *)&watch->poll);
 	napi_create_int32(env, watch->epoll, &result);
 	return result;
 }
@@ -116,12 +116,12 @@ napi_value receive_from_connections_js(napi_env env, napi_callback_info info)
 	uint32_t from;
 
 	if (napi_get_cb_info(env, info, &count, arguments, NULL, NULL) != napi_ok ||
-		napi_get_value_int32(env, arguments[0], &epoll) != napi_ok ||
-		napi_get_typedarray_info(env, arguments[1], NULL, &events_max, &events, NULL, NULL) != napi_ok ||
-		napi_get_buffer_info(env, arguments[2], &bytes, &length) != napi_ok ||
-		napi_get_value_uint32(env, arguments[3], &from) != napi_ok || from > length ||
-		napi_create_uint32(env, take_events(epoll, events, events_max, (char *) bytes + from, length - from), &result) != napi_ok)
-	{
+	    napi_get_value_int32(env, arguments[0], &epoll) != napi_ok ||
+	    napi_get_typedarray_info(env, arguments[1], NULL, &events_max, &events, NULL, NULL) != napi_ok ||
+	    napi_get_buffer_info(env, arguments[2], &bytes, &length) != napi_ok ||
+	    napi_get_value_uint32(env, arguments[3], &from) != napi_ok || from > length ||
+	    napi_create_uint32(env, take_events(epoll, events, events_max, (char *)bytes + from, length - from), &result) !=
+	        napi_ok) {
 		napi_throw_type_error(env, NULL, "receiveFromConnections takes a watch, events, a buffer and a place in it");
 		return NULL;
 	}
@@ -140,15 +140,16 @@ napi_value await_connection_js(napi_env env, napi_callback_info info)
 	int done;
 
 	if (napi_get_cb_info(env, info, &count, arguments, NULL, NULL) != napi_ok ||
-		napi_get_value_int32(env, arguments[0], &epoll) != napi_ok || napi_get_value_int32(env, arguments[1], &fd) != napi_ok ||
-		napi_get_value_uint32(env, arguments[2], &id) != napi_ok || napi_get_value_bool(env, arguments[3], &reads) != napi_ok ||
-		napi_get_value_bool(env, arguments[4], &writes) != napi_ok)
-	{
+	    napi_get_value_int32(env, arguments[0], &epoll) != napi_ok ||
+	    napi_get_value_int32(env, arguments[1], &fd) != napi_ok ||
+	    napi_get_value_uint32(env, arguments[2], &id) != napi_ok ||
+	    napi_get_value_bool(env, arguments[3], &reads) != napi_ok ||
+	    napi_get_value_bool(env, arguments[4], &writes) != napi_ok) {
 		napi_throw_type_error(env, NULL, "awaitConnection takes a watch, a descriptor, an id and what is awaited");
 		return NULL;
 	}
 	event.events = (reads ? EPOLLIN : 0) | (writes ? EPOLLOUT : 0);
-	event.data.u64 = (uint64_t) id << 32 | (reads ? READS : 0) | (uint32_t) fd;
+	event.data.u64 = (uint64_t)id << 32 | (reads ? READS : 0) | (uint32_t)fd;
 	/* Remove a descriptor that awaits nothing, because epoll would keep reporting its hangup. */
 	if (event.events == 0)
 		done = epoll_ctl(epoll, EPOLL_CTL_DEL, fd, NULL);
@@ -168,16 +169,15 @@ napi_value send_to_connection_js(napi_env env, napi_callback_info info)
 	ssize_t sent;
 
 	if (napi_get_cb_info(env, info, &count, arguments, NULL, NULL) != napi_ok ||
-		napi_get_value_int32(env, arguments[0], &fd) != napi_ok ||
-		napi_get_buffer_info(env, arguments[1], &bytes, &length) != napi_ok)
-	{
+	    napi_get_value_int32(env, arguments[0], &fd) != napi_ok ||
+	    napi_get_buffer_info(env, arguments[1], &bytes, &length) != napi_ok) {
 		napi_throw_type_error(env, NULL, "sendToConnection takes a descriptor and a buffer");
 		return NULL;
 	}
 	sent = send(fd, bytes, length, MSG_DONTWAIT | MSG_NOSIGNAL);
 	if (sent < 0)
 		sent = errno == EAGAIN || errno == EINTR ? 0 : -errno;
-	napi_create_int32(env, (int32_t) sent, &result);
+	napi_create_int32(env, (int32_t)sent, &result);
 	return result;
 }
 
@@ -188,7 +188,7 @@ static bool get_descriptor(napi_env env, napi_callback_info info, int32_t *fd, c
 	napi_value argument;
 
 	if (napi_get_cb_info(env, info, &count, &argument, NULL, NULL) == napi_ok &&
-		napi_get_value_int32(env, argument, fd) == napi_ok)
+	    napi_get_value_int32(env, argument, fd) == napi_ok)
 		return true;
 	napi_throw_type_error(env, NULL, error);
 	return false;

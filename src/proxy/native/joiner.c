@@ -58,7 +58,7 @@ static size_t send_to(struct side *side, const char *bytes, size_t length)
 {
 	ssize_t sent = send(side->fd, bytes, length, MSG_DONTWAIT | MSG_NOSIGNAL);
 	if (sent >= 0 || errno == EAGAIN || errno == EINTR)
-		return sent < 0 ? 0 : (size_t) sent;
+		return sent < 0 ? 0 : (size_t)sent;
 	other_of(side)->has_ended = true;
 	return length;
 }
@@ -84,11 +84,11 @@ static bool copy_from(struct side *side, char *bytes)
 		shutdown(other->fd, SHUT_WR);
 		return true;
 	}
-	size_t sent = send_to(other, bytes, (size_t) length);
-	if (sent == (size_t) length)
+	size_t sent = send_to(other, bytes, (size_t)length);
+	if (sent == (size_t)length)
 		return true;
 	other->unsent_start = 0;
-	other->unsent_end = (size_t) length - sent;
+	other->unsent_end = (size_t)length - sent;
 	other->unsent = malloc(other->unsent_end);
 	if (other->unsent != NULL)
 		memcpy(other->unsent, bytes + sent, other->unsent_end);
@@ -191,7 +191,7 @@ static int start_joiner(void)
 	int control[2] = {-1, -1}, epoll = epoll_create1(EPOLL_CLOEXEC), error;
 	pthread_t thread;
 	if (joiner == NULL || epoll < 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, control) != 0 ||
-		epoll_ctl(epoll, EPOLL_CTL_ADD, control[0], &event) != 0) {
+	    epoll_ctl(epoll, EPOLL_CTL_ADD, control[0], &event) != 0) {
 		error = errno;
 	} else {
 		joiner->control = control[0];
@@ -212,7 +212,7 @@ static int start_joiner(void)
 napi_value start_joiner_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;
-	(void) info;
+	(void)info;
 	napi_create_int32(env, start_joiner(), &result);
 	return result;
 }

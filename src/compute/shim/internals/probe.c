@@ -35,8 +35,14 @@ static void require_symbols(int major)
 #define FUNCTION(result, name, parameters) require_symbol((void *)&name, #name);
 #define VARIABLE(type, name) require_symbol(&name, #name);
 #define ARRAY VARIABLE
-#define SINCE(first, ...) if (major >= first) { __VA_ARGS__ }
-#define BEFORE(end, ...) if (major != 0 && major < end) { __VA_ARGS__ }
+#define SINCE(first, ...) \
+	if (major >= first) { \
+		__VA_ARGS__       \
+	}
+#define BEFORE(end, ...)             \
+	if (major != 0 && major < end) { \
+		__VA_ARGS__                  \
+	}
 #define UNCHECKED(...)
 #define ASSUME(condition)
 #include "symbols.h"

@@ -229,7 +229,8 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 		if (run == 0)
 			continue;
 		const uint8_t *bytes = pages + (size_t)done * PAGE_SIZE_BYTES;
-		stored = write_fully(pages_fd, bytes, (size_t)offset_of(run), offset_of(first + done)) == (size_t)offset_of(run);
+		stored =
+		    write_fully(pages_fd, bytes, (size_t)offset_of(run), offset_of(first + done)) == (size_t)offset_of(run);
 		if (stored) {
 			for (uint32_t page = first + done; page < first + done + run; page++, bytes += PAGE_SIZE_BYTES)
 				atomic_store_explicit(&checksums[page], checksum_at(page, bytes), memory_order_relaxed);
@@ -263,7 +264,8 @@ static uint32_t punch(uint32_t first, uint32_t count)
 	set_states(first, count, BASE_EMPTY);
 	atomic_fetch_add(&base->evictions, 1);
 	atomic_fetch_sub(&base->pages, count);
-	if (real.fallocate(pages_fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, offset_of(first), offset_of(count)) != 0 && errno == EOPNOTSUPP) {
+	if (real.fallocate(pages_fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, offset_of(first), offset_of(count)) != 0 &&
+	    errno == EOPNOTSUPP) {
 		complain("evict pages from");
 		atomic_store(&base->is_closed, 1);
 	}
@@ -284,7 +286,8 @@ void base_evict(uint32_t most)
 	/* A lock on the position after the last page ensures that only one process evicts. */
 	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
-		for (uint32_t seen = 0, freed = 0, step; seen < fixed.blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
+		for (uint32_t seen = 0, freed = 0, step;
+		     seen < fixed.blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
 			if (page >= fixed.blocks)
 				page = 0;
 			uint32_t left = fixed.blocks - page < MAX_HOLE ? fixed.blocks - page : MAX_HOLE;
@@ -308,7 +311,8 @@ void base_evict(uint32_t most)
 bool base_covers(int fd, off_t offset)
 {
 	const struct open_file *file = tracked(fd);
-	return base != NULL && file != NULL && offset >= 0 && offset < offset_of(file->entry->base_blocks) && (file->flags & O_ACCMODE) != O_WRONLY;
+	return base != NULL && file != NULL && offset >= 0 && offset < offset_of(file->entry->base_blocks) &&
+	       (file->flags & O_ACCMODE) != O_WRONLY;
 }
 
 /*
@@ -345,14 +349,16 @@ static bool are_intact(uint32_t page, const struct iovec *parts, int count)
 }
 
 /* Reads `length` bytes that are either all in the base or all in the compute's file. */
-static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset, size_t length)
+static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset,
+                        size_t length)
 {
 	if (place == IN_FILE)
 		return checksums_read(fd, parts, count, offset);
 	if (place != IN_BASE)
 		return READ_AGAIN;
 	const struct map_entry *entry = open_files[fd].entry;
-	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES), end = (uint32_t)((offset + (off_t)length + PAGE_SIZE_BYTES - 1) / PAGE_SIZE_BYTES);
+	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES),
+	         end = (uint32_t)((offset + (off_t)length + PAGE_SIZE_BYTES - 1) / PAGE_SIZE_BYTES);
 	__builtin_prefetch((const void *)&checksums[entry->base_first + first]);
 	mark_used(entry->base_first + first, end - first);
 	ssize_t got = read_parts(own_fd(), parts, count, offset_of(entry->base_first) + offset);
@@ -365,7 +371,7 @@ static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts
 		complain("read");
 	else if (log_is_due(&logged_ms))
 		shim_log("the shared page cache has a corrupt page of relation %u/%u/%u, and is being replaced: check the disk",
-			 entry->spc, entry->db, entry->rel);
+		         entry->spc, entry->db, entry->rel);
 	atomic_store(&base->is_closed, 1);
 	pages_unshare(entry, first, end);
 	return READ_AGAIN;

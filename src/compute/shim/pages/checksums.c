@@ -78,7 +78,7 @@ struct checksum_path {
 static const char *path_of(const struct file_key *key, struct checksum_path *path)
 {
 	snprintf(path->text, sizeof path->text, "%s.checksums/%u-%u-%u-%u-%u", config.page_map, key->spc, key->db, key->rel,
-		 key->fork, key->segment);
+	         key->fork, key->segment);
 	return path->text;
 }
 
@@ -340,7 +340,7 @@ static uint32_t block_of_fork(const struct file_key *key, uint32_t block)
 static void log_corrupt(const struct file_key *key, uint32_t block, const char *outcome)
 {
 	shim_log("block %u of relation %u/%u/%u fork %u is corrupt in the compute's cache%s", block_of_fork(key, block),
-		 key->spc, key->db, key->rel, key->fork, outcome);
+	         key->spc, key->db, key->rel, key->fork, outcome);
 }
 
 static int fail_read(const struct file_key *key, uint32_t block, const char *outcome)
@@ -353,13 +353,13 @@ static int fail_read(const struct file_key *key, uint32_t block, const char *out
 static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn, uint8_t *page)
 {
 	struct page_request request = {
-		.lsn = lsn,
-		.spc = key->spc,
-		.db = key->db,
-		.rel = key->rel,
-		.fork = key->fork,
-		.block = block_of_fork(key, block),
-		.count = 1,
+	    .lsn = lsn,
+	    .spc = key->spc,
+	    .db = key->db,
+	    .rel = key->rel,
+	    .fork = key->fork,
+	    .block = block_of_fork(key, block),
+	    .count = 1,
 	};
 	pages_await_prefetched();
 	for (int64_t deadline_ms = now_ms() + config.fetch_timeout_ms;; pause_ms(RETRY_MS)) {

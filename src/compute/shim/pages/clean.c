@@ -36,7 +36,10 @@ uint64_t clean_lsn(void)
 	return lsn == 0 ? map->start_lsn : lsn;
 }
 
-bool clean_is_command(const char *path) { return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0; }
+bool clean_is_command(const char *path)
+{
+	return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0;
+}
 
 /* Returns a stream that contains the number, or NULL if the number is -1. */
 static FILE *answer_with(int64_t pages)

@@ -77,7 +77,10 @@ bool evict_has_room(uint32_t count)
 	return map_use == NULL || map_use->limit == 0 || atomic_load(&map_use->pages) + count <= map_use->limit;
 }
 
-bool evict_has_spare_room(uint32_t count) { return evict_has_room(count) && (map_use == NULL || atomic_load(&map_use->evictions) == 0); }
+bool evict_has_spare_room(uint32_t count)
+{
+	return evict_has_room(count) && (map_use == NULL || atomic_load(&map_use->evictions) == 0);
+}
 
 void evict_count_reads(uint32_t pages, uint32_t missed)
 {
@@ -93,7 +96,8 @@ void evict_count_reads(uint32_t pages, uint32_t missed)
 static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uint32_t count)
 {
 	atomic_fetch_add(&map_use->evictions, count);
-	bool made = real.fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)first * PAGE_SIZE_BYTES, (off_t)count * PAGE_SIZE_BYTES) == 0;
+	bool made = real.fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)first * PAGE_SIZE_BYTES,
+	                           (off_t)count * PAGE_SIZE_BYTES) == 0;
 	pages_set_states(entry, first, first + count, made ? map_absent_state(entry) : PAGE_CLEAN);
 	if (made)
 		evict_count(-(int64_t)count);
@@ -169,7 +173,8 @@ static void complain(void)
 void evict_surplus(void)
 {
 	base_evict(MAX_BASE_EVICTIONS);
-	if (map_use == NULL || map_use->limit == 0 || atomic_load_explicit(&map_use->pages, memory_order_relaxed) <= atomic_load(&map_use->evict_at))
+	if (map_use == NULL || map_use->limit == 0 ||
+	    atomic_load_explicit(&map_use->pages, memory_order_relaxed) <= atomic_load(&map_use->evict_at))
 		return;
 	uint32_t nobody = 0;
 	if (!atomic_compare_exchange_strong(&map_use->evicting, &nobody, 1))

@@ -82,7 +82,8 @@ bool files_path(const struct map_entry *entry, const char *directory, char *path
 int files_make_all(const char *directory)
 {
 	uint32_t spc, db;
-	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster || !map_find_directory(directory, &spc, &db))
+	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0 || getpid() == config.postmaster ||
+	    !map_find_directory(directory, &spc, &db))
 		return 0;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
@@ -106,6 +107,7 @@ bool files_forgo(const struct map_entry *entry)
 	if ((map->flags & MAP_FILES_ON_FIRST_USE) == 0)
 		return false;
 	while (atomic_load(map_name(entry)) == NAME_BEING_MADE)
-		syscall(SYS_futex, map_name(entry), FUTEX_WAIT, NAME_BEING_MADE, &(struct timespec){.tv_nsec = 50 * 1000000L}, NULL, 0);
+		syscall(SYS_futex, map_name(entry), FUTEX_WAIT, NAME_BEING_MADE, &(struct timespec){.tv_nsec = 50 * 1000000L},
+		        NULL, 0);
 	return atomic_compare_exchange_strong(map_name(entry), &seen, NAME_GONE);
 }

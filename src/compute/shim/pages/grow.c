@@ -50,7 +50,8 @@ void grow_count_write(int fd, uint32_t first, uint32_t end)
 	const struct map_entry *entry = open_files[fd].entry;
 	uint32_t known = map_within(entry, end);
 	if (known < end && map_grows() && (open_files[fd].may_get_entry || map_has_room(map, entry)))
-		atomic_fetch_add_explicit(&map_use->written_beyond, end - (first > known ? first : known), memory_order_relaxed);
+		atomic_fetch_add_explicit(&map_use->written_beyond, end - (first > known ? first : known),
+		                          memory_order_relaxed);
 }
 
 void grow_find_entry(int fd)
@@ -76,7 +77,8 @@ static void complain(void)
 {
 	static int64_t logged_ms;
 	if (log_is_due(&logged_ms))
-		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the endpoint starts with an empty one");
+		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the "
+		         "endpoint starts with an empty one");
 }
 
 /* Extends or creates the file's entry. Returns the number of blocks added, or -1 with errno set. */

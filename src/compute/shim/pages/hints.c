@@ -92,7 +92,7 @@ bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork)
 		return false;
 	unsigned lower = read16(stored, PD_LOWER), upper = read16(stored, PD_UPPER), special = read16(stored, PD_SPECIAL);
 	bool is_known = fork == 0 && read16(stored, PD_VERSION) == PAGE_VERSION && lower <= upper && upper <= special &&
-			(special == PAGE_SIZE_BYTES || special == INDEX_SPECIAL);
+	                (special == PAGE_SIZE_BYTES || special == INDEX_SPECIAL);
 	if (!is_known)
 		return memcmp(stored, written, PAGE_SIZE_BYTES) == 0;
 

@@ -123,7 +123,8 @@ static struct map_entry *find(const struct file_key *key, uint32_t *slot)
 		if (number == 0)
 			return NULL;
 		struct map_entry *entry = &map_entries[number - 1];
-		if (entry->rel == key->rel && entry->db == key->db && entry->spc == key->spc && entry->fork == key->fork && entry->segment == key->segment)
+		if (entry->rel == key->rel && entry->db == key->db && entry->spc == key->spc && entry->fork == key->fork &&
+		    entry->segment == key->segment)
 			return entry;
 	}
 }
@@ -298,7 +299,10 @@ bool map_is_file(const char *path, const char *name)
 	return at != NULL && strcmp(at, name) == 0 && (!relative || is_in_data_dir());
 }
 
-const struct map_entry *map_entry_at(uint32_t number) { return number < map->entry_count ? &map_entries[number] : NULL; }
+const struct map_entry *map_entry_at(uint32_t number)
+{
+	return number < map->entry_count ? &map_entries[number] : NULL;
+}
 
 /* --- changing --- */
 
@@ -318,9 +322,15 @@ uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 	return ~crc;
 }
 
-static uint64_t entry_room_of(const struct map_header *header) { return (header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count; }
+static uint64_t entry_room_of(const struct map_header *header)
+{
+	return (header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count;
+}
 
-static uint64_t index_offset_of(const struct map_header *header) { return sizeof *header + entry_room_of(header) * sizeof(struct map_entry); }
+static uint64_t index_offset_of(const struct map_header *header)
+{
+	return sizeof *header + entry_room_of(header) * sizeof(struct map_entry);
+}
 
 static uint32_t table_crc(const struct map_header *header)
 {
@@ -340,7 +350,8 @@ int map_reserve(const struct map_entry *entry, uint32_t blocks)
 	if (fd < 0)
 		return -1;
 	/* The kernel writes whole memory pages, which may be larger than disk blocks. */
-	uint64_t page = (uint64_t)getpagesize(), first = entry->states_offset / page * page, end = (entry->states_offset + blocks + page - 1) / page * page;
+	uint64_t page = (uint64_t)getpagesize(), first = entry->states_offset / page * page,
+	         end = (entry->states_offset + blocks + page - 1) / page * page;
 	bool is_full = real.fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)first, (off_t)(end - first)) != 0 && errno == ENOSPC;
 	real.close(fd);
 	errno = ENOSPC;
@@ -354,8 +365,14 @@ int map_extend(const struct file_key *key, uint32_t blocks)
 	bool is_new = entry == NULL;
 	if (is_new) {
 		entry = &map_entries[number];
-		*entry = (struct map_entry){key->spc, key->db, key->rel, key->fork, key->segment, .source_rel = key->rel,
-		                            .states_offset = map->length - (uint64_t)(map->entry_room - number) * map->blocks_per_segment};
+		*entry = (struct map_entry){key->spc,
+		                            key->db,
+		                            key->rel,
+		                            key->fork,
+		                            key->segment,
+		                            .source_rel = key->rel,
+		                            .states_offset =
+		                                map->length - (uint64_t)(map->entry_room - number) * map->blocks_per_segment};
 	}
 	if (map_reserve(entry, blocks) != 0)
 		return -1;
@@ -377,7 +394,8 @@ static const char *check_map(uint64_t length)
 	const struct map_header *header = (const struct map_header *)map_bytes;
 	if (length < sizeof *header || memcmp(header->magic, MAP_MAGIC, 8) != 0)
 		return "it is not a page map";
-	if (header->version != MAP_VERSION || (header->flags & ~(uint32_t)(MAP_FILES_ON_FIRST_USE | MAP_GROWS | MAP_FIXED_CATALOGS)) != 0)
+	if (header->version != MAP_VERSION ||
+	    (header->flags & ~(uint32_t)(MAP_FILES_ON_FIRST_USE | MAP_GROWS | MAP_FIXED_CATALOGS)) != 0)
 		return "it has an unknown version";
 	if (header->length != length)
 		return "its length does not match its header";
@@ -404,7 +422,8 @@ static const char *check_map(uint64_t length)
 	for (uint32_t i = 0; i < header->entry_count; i++)
 		if (entries[i].states_offset % 64 != 0 || entries[i].states_offset < header->states_offset ||
 		    entries[i].states_offset > length ||
-		    (grows && map_has_room(header, &entries[i]) ? header->blocks_per_segment : entries[i].blocks) > length - entries[i].states_offset ||
+		    (grows && map_has_room(header, &entries[i]) ? header->blocks_per_segment : entries[i].blocks) >
+		        length - entries[i].states_offset ||
 		    entries[i].blocks > header->blocks_per_segment ||
 		    (uint64_t)entries[i].segment * header->blocks_per_segment + entries[i].blocks > UINT32_MAX)
 			return "one of its entries is out of bounds";
@@ -434,7 +453,8 @@ static const char *load_map(const char *path)
 	 */
 	struct map_header header;
 	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;
-	off_t reserved = grows && header.states_offset < (uint64_t)status.st_size ? (off_t)header.states_offset : status.st_size;
+	off_t reserved =
+	    grows && header.states_offset < (uint64_t)status.st_size ? (off_t)header.states_offset : status.st_size;
 	if (reserved <= MAX_RESERVED_BYTES && real.fallocate(fd, 0, 0, reserved) != 0 && errno == ENOSPC) {
 		real.close(fd);
 		return "no space is left on its disk";
@@ -501,13 +521,15 @@ static const char *load_config(const char *map_path)
 	while (length > 1 && config.data_dir[length - 1] == '/')
 		config.data_dir[--length] = '\0';
 	char *colon = strrchr(address, ':');
-	if (colon == NULL || colon == address || (size_t)(colon - address) >= sizeof config.host || strlen(colon + 1) >= sizeof config.port)
+	if (colon == NULL || colon == address || (size_t)(colon - address) >= sizeof config.host ||
+	    strlen(colon + 1) >= sizeof config.port)
 		return "STRATA_PAGESERVER is not host:port";
 	bool bracketed = address[0] == '[' && colon[-1] == ']'; /* an IPv6 address, such as [::1]:6400 */
 	memcpy(config.host, address + bracketed, (size_t)(colon - address) - 2 * bracketed);
 	strcpy(config.port, colon + 1);
 	struct stat status;
-	if (config.data_dir[0] != '/' || stat(config.data_dir, &status) != 0 || realpath(config.data_dir, config.data_dir_real) == NULL)
+	if (config.data_dir[0] != '/' || stat(config.data_dir, &status) != 0 ||
+	    realpath(config.data_dir, config.data_dir_real) == NULL)
 		return "STRATA_DATA_DIR is not an absolute path of a directory";
 	config.data_dir_dev = status.st_dev;
 	config.data_dir_ino = status.st_ino;
@@ -545,7 +567,8 @@ static void leave_preload(void)
 {
 	const char *preload = getenv("LD_PRELOAD");
 	Dl_info self;
-	if (preload == NULL || dladdr((void *)&leave_preload, &self) == 0 || self.dli_fname == NULL || strlen(preload) >= PATH_MAX)
+	if (preload == NULL || dladdr((void *)&leave_preload, &self) == 0 || self.dli_fname == NULL ||
+	    strlen(preload) >= PATH_MAX)
 		return;
 	char rest[PATH_MAX] = "";
 	for (const char *at = preload; *at != '\0';) {
@@ -642,7 +665,8 @@ __attribute__((constructor)) static void load(void)
 		return;
 	config.postmaster = getpid();
 	config.own_wal = getenv("STRATA_OWN_WAL") != NULL;
-	if (getenv("STRATA_WAL_SOCKET") != NULL && copy_variable("STRATA_WAL_SOCKET", config.wal_socket, sizeof config.wal_socket) != NULL)
+	if (getenv("STRATA_WAL_SOCKET") != NULL &&
+	    copy_variable("STRATA_WAL_SOCKET", config.wal_socket, sizeof config.wal_socket) != NULL)
 		shim_log("STRATA_WAL_SOCKET is too long: logical replication slots will not be persisted");
 	set_cpu_affinity();
 	leave_preload();

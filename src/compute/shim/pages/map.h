@@ -44,7 +44,10 @@ static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
  * Returns the state for a page that becomes absent again. The page may have been written meanwhile, so it must never be
  * read from the base.
  */
-static inline uint8_t map_absent_state(const struct map_entry *entry) { return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT; }
+static inline uint8_t map_absent_state(const struct map_entry *entry)
+{
+	return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT;
+}
 
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
 /* Returns true if the map may add an entry for this file when it grows. */

@@ -218,7 +218,10 @@ EXPORT int stat64(const char *path, struct stat64 *status) { return stat(path, (
 int __xstat(int version, const char *path, struct stat *status);
 EXPORT int __xstat(int version, const char *path, struct stat *status) { return (void)version, stat(path, status); }
 int __xstat64(int version, const char *path, struct stat64 *status);
-EXPORT int __xstat64(int version, const char *path, struct stat64 *status) { return (void)version, stat64(path, status); }
+EXPORT int __xstat64(int version, const char *path, struct stat64 *status)
+{
+	return (void)version, stat64(path, status);
+}
 
 EXPORT int lstat(const char *path, struct stat *status)
 {
@@ -231,7 +234,10 @@ EXPORT int lstat64(const char *path, struct stat64 *status) { return lstat(path,
 int __lxstat(int version, const char *path, struct stat *status);
 EXPORT int __lxstat(int version, const char *path, struct stat *status) { return (void)version, lstat(path, status); }
 int __lxstat64(int version, const char *path, struct stat64 *status);
-EXPORT int __lxstat64(int version, const char *path, struct stat64 *status) { return (void)version, lstat64(path, status); }
+EXPORT int __lxstat64(int version, const char *path, struct stat64 *status)
+{
+	return (void)version, lstat64(path, status);
+}
 
 EXPORT DIR *opendir(const char *path)
 {

@@ -27,7 +27,8 @@ static uint32_t key[WORDS] __attribute__((aligned(64)));
 #ifndef __clang__
 __attribute__((optimize("tree-vectorize")))
 #endif
-static uint64_t sum_portable(const uint8_t *page)
+static uint64_t
+sum_portable(const uint8_t *page)
 {
 	typedef uint32_t __attribute__((aligned(1), may_alias)) word;
 	const word *words = (const word *)page;

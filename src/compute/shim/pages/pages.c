@@ -85,7 +85,10 @@ void restore_signals(const sigset_t *before) { sigprocmask(SIG_SETMASK, before, 
 
 /* --- states --- */
 
-static _Atomic uint32_t *word_of(_Atomic uint8_t *state) { return (_Atomic uint32_t *)((uintptr_t)state & ~(uintptr_t)3); }
+static _Atomic uint32_t *word_of(_Atomic uint8_t *state)
+{
+	return (_Atomic uint32_t *)((uintptr_t)state & ~(uintptr_t)3);
+}
 
 /*
  * Sets a page's state, wakes any waiters, and returns the previous state. The caller must have claimed or pinned the
@@ -144,7 +147,8 @@ static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_
 	uint32_t count = 0;
 	for (; count < limit; count++) {
 		uint8_t seen = atomic_load(&states[first + count]);
-		if (place_of(entry, first + count, seen) != missing || !atomic_compare_exchange_strong(&states[first + count], &seen, PAGE_CLAIMED))
+		if (place_of(entry, first + count, seen) != missing ||
+		    !atomic_compare_exchange_strong(&states[first + count], &seen, PAGE_CLAIMED))
 			break;
 	}
 	return count;
@@ -301,26 +305,27 @@ void pages_forget_fd(int fd)
 			ring_at(i)->fd = -1;
 }
 
-static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, enum page_place missing, bool claimed,
-                            int64_t deadline_ms)
+static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t block, uint32_t count,
+                            enum page_place missing, bool claimed, int64_t deadline_ms)
 {
 	bool for_base = missing == MISSING_FROM_BASE;
 	struct page_request request = {
-		.op = OP_GET_PAGES,
-		.request_id = ++last_request_id,
-		.lsn = for_base ? base_lsn() : clean_lsn(),
-		.spc = entry->spc,
-		.db = entry->db,
-		.rel = entry->source_rel,
-		.fork = entry->source_fork,
-		.block = entry->segment * map->blocks_per_segment + block,
-		.count = count,
+	    .op = OP_GET_PAGES,
+	    .request_id = ++last_request_id,
+	    .lsn = for_base ? base_lsn() : clean_lsn(),
+	    .spc = entry->spc,
+	    .db = entry->db,
+	    .rel = entry->source_rel,
+	    .fork = entry->source_fork,
+	    .block = entry->segment * map->blocks_per_segment + block,
+	    .count = count,
 	};
 	request.op |= wire_hints(request.lsn);
 	enum wire_result result = wire_send(&request, sizeof request, deadline_ms);
 	if (result != WIRE_OK)
 		return result;
-	*ring_at(ring_length++) = (struct asked){request.request_id, entry, fd, block, count, request.lsn, for_base, claimed};
+	*ring_at(ring_length++) =
+	    (struct asked){request.request_id, entry, fd, block, count, request.lsn, for_base, claimed};
 	return WIRE_OK;
 }
 
@@ -350,12 +355,14 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 	    (pages ? response.length != asked->count * PAGE_SIZE_BYTES : response.length > MAX_MESSAGE_BYTES)) {
 		static int64_t logged_ms;
 		if (log_is_due(&logged_ms))
-			shim_log("the pageserver sent a malformed response (request %u, status %u, length %u) to request %u for %u pages",
-				 response.request_id, response.status, response.length, asked->id, asked->count);
+			shim_log("the pageserver sent a malformed response (request %u, status %u, length %u) to request %u for %u "
+			         "pages",
+			         response.request_id, response.status, response.length, asked->id, asked->count);
 		wire_drop();
 		return WIRE_LOST;
 	}
-	enum wire_result result = pages ? wire_receive(buffer, response.length, deadline_ms) : receive_refusal(response.length, deadline_ms);
+	enum wire_result result =
+	    pages ? wire_receive(buffer, response.length, deadline_ms) : receive_refusal(response.length, deadline_ms);
 	if (result == WIRE_LOST)
 		return WIRE_LOST;
 	ring_start = (ring_start + 1) % MAX_ASKED;
@@ -382,7 +389,8 @@ static enum wire_result receive_prefetched(int64_t deadline_ms)
  * Stores fetched pages in the base and releases their claims. Pages that the base cannot take are marked unshared, so
  * the next attempt fetches them into the local file.
  */
-static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count, enum wire_result result)
+static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count,
+                                      enum wire_result result)
 {
 	bool stays_shared = result == WIRE_LOST || (result == WIRE_OK && base_store(entry, block, count, buffer));
 	pages_set_states(entry, block, block + count, stays_shared ? PAGE_ABSENT : PAGE_UNSHARED);
@@ -393,8 +401,8 @@ static enum wire_result store_in_base(const struct map_entry *entry, uint32_t bl
  * Fetches blocks that this process has claimed, and marks them present. Releases the claims on failure. Sets `*error`
  * if the local write fails.
  */
-static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, enum page_place missing,
-                                      int64_t deadline_ms, int *error)
+static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count,
+                                      enum page_place missing, int64_t deadline_ms, int *error)
 {
 	struct asked asked;
 	enum wire_result result = WIRE_OK;
@@ -430,7 +438,8 @@ static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint3
 {
 	*missing = first < entry->blocks ? pages_place(entry, first) : IN_FILE;
 	uint32_t count = 0;
-	while (is_missing(*missing) && count < limit && first + count < entry->blocks && pages_place(entry, first + count) == *missing)
+	while (is_missing(*missing) && count < limit && first + count < entry->blocks &&
+	       pages_place(entry, first + count) == *missing)
 		count++;
 	return count;
 }
@@ -531,7 +540,8 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
  * One request for the whole chunk is cheaper than one per gap. The chunk is not claimed, so no other process waits for
  * it.
  */
-static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing, int64_t deadline_ms)
+static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing,
+                                    int64_t deadline_ms)
 {
 	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
 	if (missing == MISSING_FROM_BASE && end > entry->base_blocks)
@@ -547,7 +557,8 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 }
 
 /* Makes one attempt to fetch the absent block `block` and the blocks after it. */
-static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t block, uint32_t end, bool continues_read, int64_t deadline_ms, int *error)
+static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t block, uint32_t end, bool continues_read,
+                                   int64_t deadline_ms, int *error)
 {
 	const struct map_entry *entry = file->entry;
 	enum wire_result result = wire_connect(deadline_ms);
@@ -569,7 +580,8 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		 * Fetch a whole chunk only if the run of missing pages is short and the chunk is densely cached. That also happens
 		 * when a scan meets the scattered pages of earlier reads.
 		 */
-		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) && is_chunk_dense(entry, block, missing)) {
+		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
+		    is_chunk_dense(entry, block, missing)) {
 			/* If the block is still missing afterwards, it is fetched below, where errors are reported. */
 			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
 				return result;
@@ -589,8 +601,9 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 
 static int give_up(const struct map_entry *entry, uint32_t block, const char *reason)
 {
-	shim_log("cannot get block %u of relation %u/%u/%u fork %u at %X/%X: %s", entry->segment * map->blocks_per_segment + block, entry->spc,
-		 entry->db, entry->rel, entry->fork, (unsigned)(clean_lsn() >> 32), (unsigned)clean_lsn(), reason);
+	shim_log("cannot get block %u of relation %u/%u/%u fork %u at %X/%X: %s",
+	         entry->segment * map->blocks_per_segment + block, entry->spc, entry->db, entry->rel, entry->fork,
+	         (unsigned)(clean_lsn() >> 32), (unsigned)clean_lsn(), reason);
 	errno = EIO;
 	return -1;
 }
@@ -659,8 +672,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		int error = 0;
 		int64_t attempt_end_ms = now_ms() + config.fetch_timeout_ms / 3 + 1;
 		block_signals(&signals);
-		enum wire_result result =
-			fetch_from(fd, file, block, end, continues_read, attempt_end_ms < deadline_ms ? attempt_end_ms : deadline_ms, &error);
+		enum wire_result result = fetch_from(fd, file, block, end, continues_read,
+		                                     attempt_end_ms < deadline_ms ? attempt_end_ms : deadline_ms, &error);
 		evict_surplus();
 		restore_signals(&signals);
 		int64_t now = now_ms();
@@ -709,14 +722,16 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 			continue;
 		}
 		sync_ring();
-		while (result == WIRE_OK && ring_length > 0 && (ring_length == MAX_ASKED || asked_pages() + count > MAX_ASKED_PAGES))
+		while (result == WIRE_OK && ring_length > 0 &&
+		       (ring_length == MAX_ASKED || asked_pages() + count > MAX_ASKED_PAGES))
 			result = receive_prefetched(deadline_ms);
 		if (result == WIRE_OK)
 			result = ask(fd, entry, block, count, missing, false, deadline_ms);
 		block += count;
 	}
 	if (result != WIRE_OK)
-		no_prefetch_before_ms = now_ms() + 1000; /* after a failure, skip prefetching for a second rather than block on it */
+		no_prefetch_before_ms =
+		    now_ms() + 1000; /* after a failure, skip prefetching for a second rather than block on it */
 	evict_surplus();
 	restore_signals(&signals);
 	errno = saved;

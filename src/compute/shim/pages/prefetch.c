@@ -68,8 +68,8 @@ static void fetch(const char *text)
 	close_segment(fd);
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	if (context == PROCESS_UTILITY_TOPLEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 &&
 	    GetSessionUserId() == BOOTSTRAP_SUPERUSERID)
@@ -82,7 +82,4 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 }
 
 /* Installs the hook for the prefetch commands. Must be called after `owner_load`. */
-void prefetch_load(void)
-{
-	next = hook_utility(on_utility);
-}
+void prefetch_load(void) { next = hook_utility(on_utility); }

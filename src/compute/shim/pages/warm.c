@@ -128,7 +128,8 @@ void warm_load(void)
 		int fd = open(path, O_RDWR | O_CLOEXEC);
 		for (uint32_t done = 0; fd >= 0 && tracked(fd) != NULL && done < count; done += SLICE) {
 			yield_to_sessions();
-			if (!evict_has_room(SLICE) || pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
+			if (!evict_has_room(SLICE) ||
+			    pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
 				_exit(0);
 		}
 		if (fd >= 0)

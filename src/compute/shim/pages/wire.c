@@ -70,10 +70,7 @@ static void leave_parents_connection(void)
 		forget_connection();
 }
 
-int wire_fd(void)
-{
-	return connection.fd >= 0 && connection.pid == getpid() ? connection.fd : -1;
-}
+int wire_fd(void) { return connection.fd >= 0 && connection.pid == getpid() ? connection.fd : -1; }
 
 uint64_t wire_generation(void)
 {
@@ -223,7 +220,10 @@ static bool has_feature(const char *features, const char *name)
  * Chooses which hint bits the pageserver may set. After the start LSN, a transaction whose commit is in storage may
  * still count as running in this compute, as during COMMIT PREPARED.
  */
-uint32_t wire_hints(uint64_t lsn) { return !server_has_hints ? 0 : lsn <= map->start_lsn ? OP_HINTS_ALL : OP_HINTS_OLD; }
+uint32_t wire_hints(uint64_t lsn)
+{
+	return !server_has_hints ? 0 : lsn <= map->start_lsn ? OP_HINTS_ALL : OP_HINTS_OLD;
+}
 
 enum wire_result wire_connect(int64_t deadline_ms)
 {

@@ -260,7 +260,10 @@ int fcntl64(int fd, int command, ...) EXPORT_ALIAS("fcntl");
 
 /* --- reading --- */
 
-static uint32_t block_limit(uint64_t offset) { return offset / PAGE_SIZE_BYTES > UINT32_MAX ? UINT32_MAX : (uint32_t)(offset / PAGE_SIZE_BYTES); }
+static uint32_t block_limit(uint64_t offset)
+{
+	return offset / PAGE_SIZE_BYTES > UINT32_MAX ? UINT32_MAX : (uint32_t)(offset / PAGE_SIZE_BYTES);
+}
 
 static uint32_t first_block(off_t offset) { return block_limit((uint64_t)offset); }
 
@@ -483,8 +486,9 @@ static int cut(int fd, off_t length)
 	struct open_file *file = tracked(fd);
 	struct claim claim;
 	evict_hold();
-	bool claimed = (length % PAGE_SIZE_BYTES == 0 || pages_pin(fd, first_block(length), first_block(length) + 1) == 0) &&
-	               pages_claim(&claim, file->entry, first_cut_block(length), file->entry->blocks) == 0;
+	bool claimed =
+	    (length % PAGE_SIZE_BYTES == 0 || pages_pin(fd, first_block(length), first_block(length) + 1) == 0) &&
+	    pages_claim(&claim, file->entry, first_cut_block(length), file->entry->blocks) == 0;
 	evict_resume();
 	if (!claimed)
 		return -1;

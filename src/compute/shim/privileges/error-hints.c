@@ -9,7 +9,9 @@
 #include "../sessions/hooks.h"
 #include "privileges.h"
 
-#define SCHEMAS_HINT "A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate ALTER PUBLICATION ... ADD TABLE."
+#define SCHEMAS_HINT                                                                                                  \
+	"A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate " \
+	"ALTER PUBLICATION ... ADD TABLE."
 
 /*
  * The first matching entry applies. `beginning` matches the start of the message, translated or not, and `part` matches
@@ -18,27 +20,46 @@
 static const struct {
 	const char *beginning, *part, *hint;
 } hints[] = {
-    {"permission denied for function", "ask_platform", "Only project owners can compare branches. Connect as an owner. \"strata roles create\" creates such a role."},
-    {"permission denied for language", "", "Functions in this language could access the server's files and programs. Write them in plpgsql or SQL."},
-    {"permission denied for function", "lo_import", "This function reads files on the server. Use \\lo_import in psql, or lo_from_bytea."},
-    {"permission denied for function", "lo_export", "This function writes files on the server. Use \\lo_export in psql, or lo_get."},
+    {"permission denied for function", "ask_platform",
+     "Only project owners can compare branches. Connect as an owner. \"strata roles create\" creates such a role."},
+    {"permission denied for language", "",
+     "Functions in this language could access the server's files and programs. Write them in plpgsql or SQL."},
+    {"permission denied for function", "lo_import",
+     "This function reads files on the server. Use \\lo_import in psql, or lo_from_bytea."},
+    {"permission denied for function", "lo_export",
+     "This function writes files on the server. Use \\lo_export in psql, or lo_get."},
     {"permission denied for function", "pg_switch_wal", "This function is not needed: WAL is stored as it is written."},
-    {"permission denied for function", "pg_create_restore_point", "This function is not needed: you can restore a branch to any time in its retention period, and a snapshot keeps a point in time for longer."},
-    {"permission denied for function", "pg_hba_file_rules", "The project setting allowed_ips controls which clients can connect."},
-    {"permission denied to set parameter", "", "Change endpoint settings with \"strata endpoints set\", and session defaults with ALTER DATABASE ... SET or ALTER ROLE ... SET."},
+    {"permission denied for function", "pg_create_restore_point",
+     "This function is not needed: you can restore a branch to any time in its retention period, and a snapshot keeps "
+     "a point in time for longer."},
+    {"permission denied for function", "pg_hba_file_rules",
+     "The project setting allowed_ips controls which clients can connect."},
+    {"permission denied to set parameter", "",
+     "Change endpoint settings with \"strata endpoints set\", and session defaults with ALTER DATABASE ... SET or "
+     "ALTER ROLE ... SET."},
     {"permission denied to set session authorization", "", "Use SET ROLE."},
     {"permission denied to create tablespace", "", "Omit the tablespace: all tables of a branch share one store."},
-    {"must be superuser to create an operator", "", "An incorrect definition could crash the server. Use one from an extension, such as btree_gin or btree_gist."},
+    {"must be superuser to create an operator", "",
+     "An incorrect definition could crash the server. Use one from an extension, such as btree_gin or btree_gist."},
     {"must be superuser to create FOR TABLES IN SCHEMA", "", SCHEMAS_HINT},
     {"must be superuser to add or set schemas", "", SCHEMAS_HINT},
-    {"must be superuser to create replication users", "", "In Postgres 15, create the role with \"strata roles create NAME\". Such a role can replicate if the project has logical replication enabled."},
-    {"access to library", "", "A library runs with all privileges of the server. A project owner can load auto_explain."},
-    {"library ", "may not be used as an output plugin", "The platform's operator can allow the plugin: strata start --allow-extensions"},
-    {"unrecognized configuration parameter", "\"cron.database_name\"", "Preload the library in the project first: \"strata projects update PROJECT --preload pg_cron\"."},
-    {"can only create extension in database", "", "Set the database that holds the jobs of this endpoint: \"strata endpoints set BRANCH cron.database_name=DATABASE\"."},
+    {"must be superuser to create replication users", "",
+     "In Postgres 15, create the role with \"strata roles create NAME\". Such a role can replicate if the project has "
+     "logical replication enabled."},
+    {"access to library", "",
+     "A library runs with all privileges of the server. A project owner can load auto_explain."},
+    {"library ", "may not be used as an output plugin",
+     "The platform's operator can allow the plugin: strata start --allow-extensions"},
+    {"unrecognized configuration parameter", "\"cron.database_name\"",
+     "Preload the library in the project first: \"strata projects update PROJECT --preload pg_cron\"."},
+    {"can only create extension in database", "",
+     "Set the database that holds the jobs of this endpoint: \"strata endpoints set BRANCH "
+     "cron.database_name=DATABASE\"."},
 };
 
-#define READ_ONLY_HINT "This endpoint is read-only. \"strata connection-string BRANCH\" prints the connection string of the read-write endpoint."
+#define READ_ONLY_HINT                                                                                                \
+	"This endpoint is read-only. \"strata connection-string BRANCH\" prints the connection string of the read-write " \
+	"endpoint."
 
 static void on_error(ErrorData *error)
 {
@@ -64,7 +85,8 @@ static void on_error(ErrorData *error)
 	}
 	for (size_t i = 0; i < sizeof hints / sizeof *hints; i++) {
 		size_t length = strlen(hints[i].beginning);
-		bool begins = strncmp(error->message_id, hints[i].beginning, length) == 0 || strncmp(error->message, hints[i].beginning, length) == 0;
+		bool begins = strncmp(error->message_id, hints[i].beginning, length) == 0 ||
+		              strncmp(error->message, hints[i].beginning, length) == 0;
 		if (begins && strstr(error->message, hints[i].part) != NULL) {
 			error->hint = MemoryContextStrdup(ErrorContext, hints[i].hint);
 			return;

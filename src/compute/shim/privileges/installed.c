@@ -77,7 +77,8 @@ static bool is_in_build(const char *name, const char *suffix)
 /* Returns whether the package has the file, and stores the file's path in `path`, which has PATH_MAX bytes. */
 static bool find_in_package(const char *package, const char *directory, const char *name, char *path)
 {
-	return snprintf(path, PATH_MAX, "%s/%s/%s/%s", root, package, directory, name) < PATH_MAX && exists(path) && !is_in_build(package, ".control");
+	return snprintf(path, PATH_MAX, "%s/%s/%s/%s", root, package, directory, name) < PATH_MAX && exists(path) &&
+	       !is_in_build(package, ".control");
 }
 
 static bool is_directly_in(const char *directory, const char *path)
@@ -131,7 +132,8 @@ static struct listing *listing_of(const DIR *own)
 DIR *installed_opendir(const char *path)
 {
 	DIR *own = real.opendir(path);
-	struct listing *slot = own != NULL && knows_directories() && strcmp(path, extension_directory) == 0 ? listing_of(NULL) : NULL;
+	struct listing *slot =
+	    own != NULL && knows_directories() && strcmp(path, extension_directory) == 0 ? listing_of(NULL) : NULL;
 	if (slot != NULL)
 		*slot = (struct listing){.own = own};
 	return own;
@@ -217,18 +219,21 @@ static const char *package_meant_in(const char *message)
 bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size)
 {
 	bool is_from_loader = source_file != NULL && strcmp(source_file, "dfmgr.c") == 0;
-	bool is_missing = strcmp(message_id, is_from_loader ? "could not access file \"%s\": %m" : "extension \"%s\" is not available") == 0;
+	bool is_missing = strcmp(message_id, is_from_loader ? "could not access file \"%s\": %m"
+	                                                    : "extension \"%s\" is not available") == 0;
 	if (!is_missing && strcmp(message_id, "could not load library \"%s\": %s") != 0)
 		return false;
 	char path[PATH_MAX];
 	int index = knows_directories() ? package_named_in(message) : -1;
-	const char *package = index < 0 ? NULL : packages[index], *meant = index < 0 && !is_from_loader ? package_meant_in(message) : NULL;
+	const char *package = index < 0 ? NULL : packages[index],
+	           *meant = index < 0 && !is_from_loader ? package_meant_in(message) : NULL;
 	bool is_installed = package != NULL && find_in_package(package, "lib", "", path);
 	if (!is_missing && !is_installed)
 		return false;
 	if (!is_missing)
 		snprintf(hint, size,
-		         "If %s was installed after this endpoint started, restart the endpoint with \"strata endpoints suspend BRANCH\". "
+		         "If %s was installed after this endpoint started, restart the endpoint with \"strata endpoints "
+		         "suspend BRANCH\". "
 		         "With a distribution's Postgres, install the distribution's package instead.",
 		         package);
 	else if (package != NULL && !is_installed && !is_in_build(package, ".control"))
@@ -236,7 +241,9 @@ bool installed_hint(const char *source_file, const char *message_id, const char 
 	else if (meant != NULL)
 		snprintf(hint, size, "Perhaps you meant the extension \"%s\".", meant);
 	else
-		snprintf(hint, size, "The extension is not installed on this host. \"strata extensions\" lists those that are available or can be installed. "
-		                     "Others need your own Postgres build (--pg-bin-dir).");
+		snprintf(hint, size,
+		         "The extension is not installed on this host. \"strata extensions\" lists those that are available or "
+		         "can be installed. "
+		         "Others need your own Postgres build (--pg-bin-dir).");
 	return true;
 }

@@ -59,7 +59,8 @@ static bool is_platforms_socket(const struct sockaddr_un *address)
 		return false;
 	*name = '\0';
 	size_t length = strlen(sockets_dir);
-	return realpath(directory, real_path) != NULL && strncmp(real_path, sockets_dir, length) == 0 && (real_path[length] == '/' || real_path[length] == '\0');
+	return realpath(directory, real_path) != NULL && strncmp(real_path, sockets_dir, length) == 0 &&
+	       (real_path[length] == '/' || real_path[length] == '\0');
 }
 
 /* The platform's services listen on 127.0.0.1. A connection to 0.0.0.0 reaches that address too. */
@@ -75,9 +76,10 @@ static bool is_platforms_port(const struct sockaddr *address)
 	const struct sockaddr_in6 *six = (const void *)address;
 	struct in_addr mapped;
 	memcpy(&mapped, &six->sin6_addr.s6_addr[12], sizeof mapped);
-	bool is_here = address->sa_family == AF_INET ? is_this_machine(&four->sin_addr)
-	                                             : IN6_IS_ADDR_LOOPBACK(&six->sin6_addr) || IN6_IS_ADDR_UNSPECIFIED(&six->sin6_addr) ||
-	                                                   (IN6_IS_ADDR_V4MAPPED(&six->sin6_addr) && is_this_machine(&mapped));
+	bool is_here = address->sa_family == AF_INET
+	                   ? is_this_machine(&four->sin_addr)
+	                   : IN6_IS_ADDR_LOOPBACK(&six->sin6_addr) || IN6_IS_ADDR_UNSPECIFIED(&six->sin6_addr) ||
+	                         (IN6_IS_ADDR_V4MAPPED(&six->sin6_addr) && is_this_machine(&mapped));
 	uint16_t port = ntohs(address->sa_family == AF_INET ? four->sin_port : six->sin6_port);
 	for (size_t i = 0; is_here && i < port_count; i++)
 		if (ports[i] == port)

@@ -28,7 +28,8 @@
 #define OWNER_GROUP "strata_owner" /* OWNER_GROUP must match compute/admin/admin.ts. */
 
 static struct {
-	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load, create_extension, alter_extension;
+	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load,
+	    create_extension, alter_extension;
 	int alter_wrapper;
 } tags;
 
@@ -88,10 +89,13 @@ static void execute(const char *query)
 static void give(Oid catalog, Oid object, Oid owner)
 {
 	char query[160];
-	snprintf(query, sizeof query,
-	         catalog == PublicationRelationId ? "UPDATE pg_catalog.pg_publication SET pubowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid"
-	                                          : "UPDATE pg_catalog.pg_event_trigger SET evtowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid",
-	         owner, object);
+	snprintf(
+	    query, sizeof query,
+	    catalog == PublicationRelationId
+	        ? "UPDATE pg_catalog.pg_publication SET pubowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid"
+	        : "UPDATE pg_catalog.pg_event_trigger SET evtowner = %u WHERE oid OPERATOR(pg_catalog.=) "
+	          "%u::pg_catalog.oid",
+	    owner, object);
 	execute(query);
 	changeDependencyOnOwner(catalog, object, owner);
 }
@@ -102,47 +106,58 @@ static void give(Oid catalog, Oid object, Oid owner)
  * grants are recorded in pg_init_privs, as if the extension's script had made them, so dumps omit them. Owners may also
  * write PostGIS' spatial_ref_sys, as every restore of a dump does.
  */
-static const char *const opened[] = {"amcheck", "pg_cron", "pg_stat_statements", "pg_walinspect", "postgis", "postgres_fdw"};
+static const char *const opened[] = {"amcheck",       "pg_cron", "pg_stat_statements",
+                                     "pg_walinspect", "postgis", "postgres_fdw"};
 
-#define OF_EXTENSION(catalog)                                                                                                                                  \
-	"(SELECT objid FROM pg_catalog.pg_depend WHERE classid OPERATOR(pg_catalog.=) " catalog                                                                     \
-	"::pg_catalog.oid AND refclassid OPERATOR(pg_catalog.=) 3079::pg_catalog.oid AND refobjid OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid)"
-#define ADDED(acl, kind, owner, right, may_grant)                                                                                                              \
-	"pg_catalog.array_append(coalesce(" acl ", pg_catalog.acldefault('" kind "', " owner ")), pg_catalog.makeaclitem(%1$u, " owner ", '" right "', " may_grant "))"
+// clang-format off
+#define OF_EXTENSION(catalog) \
+	"(SELECT objid FROM pg_catalog.pg_depend WHERE classid OPERATOR(pg_catalog.=) " catalog "::pg_catalog.oid" \
+	" AND refclassid OPERATOR(pg_catalog.=) 3079::pg_catalog.oid" \
+	" AND refobjid OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid)"
+#define ADDED(acl, kind, owner, right, may_grant) \
+	"pg_catalog.array_append(coalesce(" acl ", pg_catalog.acldefault('" kind "', " owner "))," \
+	" pg_catalog.makeaclitem(%1$u, " owner ", '" right "', " may_grant "))"
+
+/* A printf format. Its arguments are the OIDs of the owners' group and of the extension. */
+static const char grant_to_owners[] =
+	"WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false")
+	" WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE')"
+	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255") " RETURNING oid, proowner)"
+	" UPDATE pg_catalog.pg_init_privs SET initprivs = " ADDED("initprivs", "f", "proowner", "EXECUTE", "false")
+	" FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid AND classoid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid;"
+
+	"WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper"
+	" SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false")
+	" WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE')"
+	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2328") " RETURNING oid, fdwowner)"
+	" INSERT INTO pg_catalog.pg_init_privs"
+	" SELECT oid, 2328, 0, 'e', " ADDED("NULL", "F", "fdwowner", "USAGE", "false") " FROM opened;"
+
+	"WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
+	" pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
+	" WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys'"
+	" AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
+	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259")
+	" RETURNING oid, relacl[pg_catalog.cardinality(relacl)] AS added)"
+	" UPDATE pg_catalog.pg_init_privs SET initprivs = pg_catalog.array_append(initprivs, added)"
+	" FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
+
+	"WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true")
+	" WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615") " RETURNING oid, nspacl)"
+	" INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2615, 0, 'e', nspacl FROM opened";
+// clang-format on
 
 static void open_extension(const char *name)
 {
 	bool is_one = false; /* `name` is NULL for ALTER EXTENSION … SET SCHEMA */
 	for (size_t i = 0; name != NULL && i < sizeof opened / sizeof *opened; i++)
 		is_one |= strcmp(name, opened[i]) == 0;
-	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0, extension = group == 0 ? 0 : get_extension_oid(name, true);
+	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0,
+	    extension = group == 0 ? 0 : get_extension_oid(name, true);
 	if (extension == 0)
 		return;
 	char query[8192];
-	snprintf(query, sizeof query,
-	         "WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false")
-	         " WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE') AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255")
-	         " RETURNING oid, proowner) UPDATE pg_catalog.pg_init_privs SET initprivs = "
-	         ADDED("initprivs", "f", "proowner", "EXECUTE", "false")
-	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
-	         " AND classoid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid;"
-	         "WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false")
-	         " WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE') AND oid OPERATOR(pg_catalog.=) ANY "
-	         OF_EXTENSION("2328") " RETURNING oid, fdwowner)"
-	         " INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', "
-	         ADDED("NULL", "F", "fdwowner", "USAGE", "false") " FROM opened;"
-	         "WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
-	         " pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
-	         " WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys' AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
-	         " AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259")
-	         " RETURNING oid, relacl[pg_catalog.cardinality(relacl)] AS added)"
-	         " UPDATE pg_catalog.pg_init_privs SET initprivs = pg_catalog.array_append(initprivs, added)"
-	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
-	         " AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
-	         "WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true")
-	         " WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615")
-	         " RETURNING oid, nspacl) INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2615, 0, 'e', nspacl FROM opened",
-	         group, extension);
+	snprintf(query, sizeof query, grant_to_owners, group, extension);
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
@@ -190,7 +205,8 @@ static bool may_alter_publication(const AlterPublicationStmt *statement, Oid use
 static int keep_search_path(void)
 {
 	int level = NewGUCNestLevel();
-	execute("SELECT pg_catalog.set_config('search_path', coalesce(pg_catalog.string_agg(pg_catalog.quote_ident(name), ', '), ''), true)"
+	execute("SELECT pg_catalog.set_config('search_path', coalesce(pg_catalog.string_agg(pg_catalog.quote_ident(name), "
+	        "', '), ''), true)"
 	        " FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) AS name");
 	return level;
 }
@@ -231,7 +247,8 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 		errmsg("the owner of an event trigger must be an owner of the project");
 		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
 	}
-	if (object == 0 || owner == 0 || !is_owner(owner) || !owns(user, catalog, object) || !has_privs_of_role(user, owner))
+	if (object == 0 || owner == 0 || !is_owner(owner) || !owns(user, catalog, object) ||
+	    !has_privs_of_role(user, owner))
 		return false;
 	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
 	give(catalog, object, owner);
@@ -271,14 +288,19 @@ static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 		if (role == 0 || superuser_arg(role) || !has_privs_of_role(user, role))
 			continue;
 		char query[1024];
-		snprintf(query, sizeof query,
-		         "UPDATE pg_catalog.pg_event_trigger SET evtowner = %1$u WHERE evtowner OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid;"
-		         "UPDATE pg_catalog.pg_publication SET pubowner = %1$u WHERE pubowner OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid;"
-		         "UPDATE pg_catalog.pg_shdepend SET refobjid = %1$u WHERE refobjid OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid"
-		         " AND refclassid OPERATOR(pg_catalog.=) 1260::pg_catalog.oid AND deptype OPERATOR(pg_catalog.=) 'o'"
-		         " AND classid OPERATOR(pg_catalog.=) ANY ('{%3$u,%4$u}'::pg_catalog.oid[]) AND dbid OPERATOR(pg_catalog.=)"
-		         " (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())",
-		         owner, role, EventTriggerRelationId, PublicationRelationId);
+		snprintf(
+		    query, sizeof query,
+		    "UPDATE pg_catalog.pg_event_trigger SET evtowner = %1$u WHERE evtowner OPERATOR(pg_catalog.=) "
+		    "%2$u::pg_catalog.oid;"
+		    "UPDATE pg_catalog.pg_publication SET pubowner = %1$u WHERE pubowner OPERATOR(pg_catalog.=) "
+		    "%2$u::pg_catalog.oid;"
+		    "UPDATE pg_catalog.pg_shdepend SET refobjid = %1$u WHERE refobjid OPERATOR(pg_catalog.=) "
+		    "%2$u::pg_catalog.oid"
+		    " AND refclassid OPERATOR(pg_catalog.=) 1260::pg_catalog.oid AND deptype OPERATOR(pg_catalog.=) 'o'"
+		    " AND classid OPERATOR(pg_catalog.=) ANY ('{%3$u,%4$u}'::pg_catalog.oid[]) AND dbid OPERATOR(pg_catalog.=)"
+		    " (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) "
+		    "pg_catalog.current_database())",
+		    owner, role, EventTriggerRelationId, PublicationRelationId);
 		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
 		execute(query);
 		reassign_wrappers(role, owner);
@@ -307,8 +329,8 @@ static Oid restored_wrapper_owner(const void *statement)
 	return owner != 0 && is_owner(owner) ? owner : 0;
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	if (tags.load == 0) {
 		tags.create_event_trigger = GetCommandTagEnum("CREATE EVENT TRIGGER");
@@ -334,8 +356,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		set_superuser(wrapper_owner, false);
 		return;
 	}
-	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication && tag != tags.alter_publication &&
-	    tag != tags.load && tag != tags.reassign_owned) {
+	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication &&
+	    tag != tags.alter_publication && tag != tags.load && tag != tags.reassign_owned) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 		return;
 	}

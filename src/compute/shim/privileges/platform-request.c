@@ -41,7 +41,8 @@ void question_load(void)
 
 bool question_is(const char *path)
 {
-	return address.sun_path[0] != '\0' && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0 && &ProcessInterrupts != NULL;
+	return address.sun_path[0] != '\0' && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0 &&
+	       &ProcessInterrupts != NULL;
 }
 
 static void leave(void)
@@ -59,10 +60,12 @@ static bool ask(const char *question)
 {
 	waiting.answer = memfd_create("strata-answer", MFD_CLOEXEC);
 	waiting.platform = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-	if (waiting.answer < 0 || waiting.platform < 0 || outgoing_connect(waiting.platform, (struct sockaddr *)&address, sizeof address) != 0)
+	if (waiting.answer < 0 || waiting.platform < 0 ||
+	    outgoing_connect(waiting.platform, (struct sockaddr *)&address, sizeof address) != 0)
 		return false;
 	size_t length = strlen(question);
-	return real.send(waiting.platform, question, length, MSG_NOSIGNAL) == (ssize_t)length && real.send(waiting.platform, "\n", 1, MSG_NOSIGNAL) == 1;
+	return real.send(waiting.platform, question, length, MSG_NOSIGNAL) == (ssize_t)length &&
+	       real.send(waiting.platform, "\n", 1, MSG_NOSIGNAL) == 1;
 }
 
 static bool receive(void)

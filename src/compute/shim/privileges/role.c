@@ -44,7 +44,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	GetUserIdAndSecContext(&user, &security);
 	if (user == role_without_functions && (security & WORK_OF_SHIM) == 0 && errstart(ERROR, NULL)) {
 		errcode(ERRCODE_E_R_E_PROHIBITED_SQL_STATEMENT_ATTEMPTED);
-		errmsg("%s() would run with the privileges of all roles: apply this change to this branch manually first", get_func_name(object));
+		errmsg("%s() would run with the privileges of all roles: apply this change to this branch manually first",
+		       get_func_name(object));
 		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
 	}
 }
@@ -88,13 +89,14 @@ static void check(void *planned, const char *query, int context)
 	                   (context == PROCESS_UTILITY_QUERY || context == PROCESS_UTILITY_QUERY_NONATOMIC);
 	if (is_of_users && GetCommandLogLevel(planned) == LOGSTMT_DDL && errstart(ERROR, NULL)) {
 		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
-		errmsg("functions can only read and write rows during a branch comparison or merge: %.*s", pg_mbcliplen(query, (int)strlen(query), SHOWN_BYTES), query);
+		errmsg("functions can only read and write rows during a branch comparison or merge: %.*s",
+		       pg_mbcliplen(query, (int)strlen(query), SHOWN_BYTES), query);
 		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
 	}
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	bool is_alone = strcmp(query, KEEP_ALONE) == 0;
 	bool keeps = is_alone || strcmp(query, KEEP) == 0;

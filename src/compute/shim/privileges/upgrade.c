@@ -44,7 +44,10 @@ static void on_call(int event, void *function, uintptr_t *argument)
 	}
 }
 
-static bool query_starts_with(const char *text) { return debug_query_string != NULL && strncmp(debug_query_string, text, strlen(text)) == 0; }
+static bool query_starts_with(const char *text)
+{
+	return debug_query_string != NULL && strncmp(debug_query_string, text, strlen(text)) == 0;
+}
 
 static bool may_execute(Oid function)
 {
@@ -86,24 +89,28 @@ static const char *column_versions_of(Oid relation)
 		fclose(file);
 	}
 	const char *start = psprintf("\n%u\t", relation);
-	const char *line = lines == NULL || strncmp(lines, start + 1, strlen(start + 1)) == 0 ? lines : strstr(lines, start);
+	const char *line =
+	    lines == NULL || strncmp(lines, start + 1, strlen(start + 1)) == 0 ? lines : strstr(lines, start);
 	return line == NULL ? NULL : strchr(line, '\t') + 1;
 }
 
 static void supply_column_versions(void)
 {
-	if (&binary_upgrade_next_attribute_versions == NULL || binary_upgrade_next_attribute_versions != NULL || binary_upgrade_next_heap_pg_class_oid == 0)
+	if (&binary_upgrade_next_attribute_versions == NULL || binary_upgrade_next_attribute_versions != NULL ||
+	    binary_upgrade_next_heap_pg_class_oid == 0)
 		return;
 	const char *versions = column_versions_of(binary_upgrade_next_heap_pg_class_oid);
 	if (versions == NULL)
 		return;
 	SPI_connect();
-	SPI_execute(psprintf("SELECT pg_catalog.binary_upgrade_set_next_attribute_versions('%.*s')", (int)strcspn(versions, "\n"), versions), false, 0);
+	SPI_execute(psprintf("SELECT pg_catalog.binary_upgrade_set_next_attribute_versions('%.*s')",
+	                     (int)strcspn(versions, "\n"), versions),
+	            false, 0);
 	SPI_finish();
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	if (depth > 0)
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE,

@@ -102,8 +102,8 @@ static void on_release(int phase, bool is_commit, bool is_top_level, void *argum
 		atomic_fetch_add(&signals->version, 1);
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	if (signals == NULL) {
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);

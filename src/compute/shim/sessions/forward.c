@@ -95,7 +95,8 @@ static void end_transaction(void)
 
 static bool is_refusal(const ErrorData *error)
 {
-	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery", "in a hot standby"};
+	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery",
+	                                      "in a hot standby"};
 	/*
 	 * Search the formatted message of an error from a setting's check hook, because the hook passes its text as an
 	 * argument.
@@ -192,9 +193,12 @@ static void prepare_chain(void)
 	/* An error reverts some of the transaction's characteristics, so they are unknown in a failed transaction. */
 	bool is_failed = IsAbortedTransactionBlockState();
 	bool is_unknown = is_failed || transaction.is_mode_unknown, was_read_only = !is_failed && is_read_only();
-	chained = (struct transaction){.is_started = true, .is_immovable = is_unknown, .is_mode_unknown = is_unknown, .read_only_level = was_read_only};
-	snprintf(chained_begin, sizeof chained_begin, "BEGIN ISOLATION LEVEL %s, READ %s, %sDEFERRABLE", isolation_levels[XactIsoLevel],
-	         was_read_only ? "ONLY" : "WRITE", XactDeferrable ? "" : "NOT ");
+	chained = (struct transaction){.is_started = true,
+	                               .is_immovable = is_unknown,
+	                               .is_mode_unknown = is_unknown,
+	                               .read_only_level = was_read_only};
+	snprintf(chained_begin, sizeof chained_begin, "BEGIN ISOLATION LEVEL %s, READ %s, %sDEFERRABLE",
+	         isolation_levels[XactIsoLevel], was_read_only ? "ONLY" : "WRITE", XactDeferrable ? "" : "NOT ");
 	/* Postgres has already aborted a failed transaction, and calls no further callback for it. */
 	if (is_failed && GetCurrentTransactionNestLevel() == 1)
 		end_transaction();
@@ -228,14 +232,15 @@ static void note_statement(void *planned, const char *query, int tag)
 	start_transaction();
 	bool begins = tag == tags.begin || tag == tags.start;
 	is_setting = begins || tag == tags.set;
-	if (is_setting || tag == tags.reset || tag == tags.set_constraints || tag == tags.savepoint || tag == tags.release || tag == tags.rollback)
+	if (is_setting || tag == tags.reset || tag == tags.set_constraints || tag == tags.savepoint ||
+	    tag == tags.release || tag == tags.rollback)
 		add_statement(planned, query, begins);
 	else if (tag != tags.show)
 		transaction.is_immovable = true;
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	bool had_snapshot = FirstSnapshotSet;
 	if (context == PROCESS_UTILITY_TOPLEVEL)

@@ -112,8 +112,8 @@ static bool packet_has(const char *text)
  */
 static bool is_for_proxy(void)
 {
-	return from_client.end >= MIN_PACKET_BYTES &&
-	       (packet_word(LENGTH_BYTES) == CANCEL_REQUEST_CODE || packet_has("neon_lsn:") || packet_has("neon_timestamp:"));
+	return from_client.end >= MIN_PACKET_BYTES && (packet_word(LENGTH_BYTES) == CANCEL_REQUEST_CODE ||
+	                                               packet_has("neon_lsn:") || packet_has("neon_timestamp:"));
 }
 
 static bool send_whole(int proxy, const void *bytes, size_t length)

@@ -127,7 +127,8 @@ static int take_client(int proxy)
 {
 	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
 	struct iovec parts[] = {{&handed.answered, sizeof handed.answered}, {handed.bytes, sizeof handed.bytes}};
-	struct msghdr message = {.msg_iov = parts, .msg_iovlen = 2, .msg_control = control, .msg_controllen = sizeof control};
+	struct msghdr message = {
+	    .msg_iov = parts, .msg_iovlen = 2, .msg_control = control, .msg_controllen = sizeof control};
 	struct timeval timeout = {.tv_sec = MESSAGE_TIMEOUT_MS / 1000};
 	setsockopt(proxy, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
 	ssize_t length = recvmsg(proxy, &message, MSG_CMSG_CLOEXEC);
@@ -252,7 +253,8 @@ static bool is_own_endpoint(const char *name)
 static const char *known_name(const char *argument, const char *before)
 {
 	static char known[3 * MOST_NAME];
-	if (handed.client < 0 || endpoint[0] == '\0' || (strncmp(argument, "endpoint=", 9) != 0 && strncmp(argument, "project=", 8) != 0))
+	if (handed.client < 0 || endpoint[0] == '\0' ||
+	    (strncmp(argument, "endpoint=", 9) != 0 && strncmp(argument, "project=", 8) != 0))
 		return NULL;
 	const char *value = strchr(argument, '=') + 1;
 	if (!is_own_endpoint(value))

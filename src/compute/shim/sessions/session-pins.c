@@ -34,8 +34,8 @@ static const char *const reasons[PIN_COUNT] = {
     [PIN_BACKUP] = "a backup in progress",
 };
 /* Prefixes of libraries that keep variables or connections for the session. "pl" stands for procedural languages. */
-static const char *const stateful_libraries[] = {"pl", "dblink", "hypopg", "orafce", "pg_variables", "pg_session_jwt",
-                                                 "pgtt", "session_variable", "set_user"};
+static const char *const stateful_libraries[] = {
+    "pl", "dblink", "hypopg", "orafce", "pg_variables", "pg_session_jwt", "pgtt", "session_variable", "set_user"};
 
 static unsigned pins, reported_pins;
 /* The reasons for pinning that must be checked again. */
@@ -115,7 +115,8 @@ static void check_libraries(void)
 		for (size_t i = 0; i < sizeof stateful_libraries / sizeof *stateful_libraries; i++) {
 			if (!starts_with(name, stateful_libraries[i]) || starts_with(name, "plpgsql"))
 				continue;
-			snprintf(library_reason, sizeof library_reason, "%.*s, whose session state cannot be reset", (int)strcspn(name, "."), name);
+			snprintf(library_reason, sizeof library_reason, "%.*s, whose session state cannot be reset",
+			         (int)strcspn(name, "."), name);
 			pins_set(PIN_LIBRARY, true);
 		}
 	}
@@ -170,8 +171,9 @@ bool pins_report(void)
 
 bool pins_may_have_changed(void)
 {
-	return pins != reported_pins || stale != 0 || hash_get_num_entries(locks) > 0 || hash_get_num_entries(portals) > 0 ||
-	       get_backup_status() != 0 || EstimateLibraryStateSpace() != libraries_size || is_isn_weak();
+	return pins != reported_pins || stale != 0 || hash_get_num_entries(locks) > 0 ||
+	       hash_get_num_entries(portals) > 0 || get_backup_status() != 0 ||
+	       EstimateLibraryStateSpace() != libraries_size || is_isn_weak();
 }
 
 bool pins_clear(void)
@@ -195,8 +197,8 @@ bool pins_clear(void)
 	return was_pinned;
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	int tag = CreateCommandTag(planned);
 	if (tag == tags.deallocate && statements_deallocate_in_pool(planned))

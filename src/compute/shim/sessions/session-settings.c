@@ -28,19 +28,30 @@ enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define REMOVALS_MAX 1000
 
 /* Settings that are not saved, because they describe one transaction or are handled by pinning the client. */
-static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only", "transaction_deferrable"};
+static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only",
+                                                "transaction_deferrable"};
 /* Settings that affect how a statement is parsed. */
-static const char *const parsing_names[] = {"search_path", "TimeZone", "timezone_abbreviations", "DateStyle", "IntervalStyle", "lc_monetary",
-                                            "client_encoding", "standard_conforming_strings", "backslash_quote", "array_nulls",
-                                            "transform_null_equals", "xmloption"};
+static const char *const parsing_names[] = {
+    "search_path",     "TimeZone",    "timezone_abbreviations", "DateStyle",
+    "IntervalStyle",   "lc_monetary", "client_encoding",        "standard_conforming_strings",
+    "backslash_quote", "array_nulls", "transform_null_equals",  "xmloption"};
 /*
  * Settings that often differ between clients and that Postgres never builds into a plan. Any other setting may affect a
  * plan.
  */
-static const char *const unplanned_names[] = {
-    "application_name", "client_min_messages", "default_transaction_deferrable", "default_transaction_isolation",
-    "default_transaction_read_only", "idle_in_transaction_session_timeout", "idle_session_timeout", "lock_timeout",
-    "role", "session_authorization", "statement_timeout", "synchronous_commit", "transaction_timeout"};
+static const char *const unplanned_names[] = {"application_name",
+                                              "client_min_messages",
+                                              "default_transaction_deferrable",
+                                              "default_transaction_isolation",
+                                              "default_transaction_read_only",
+                                              "idle_in_transaction_session_timeout",
+                                              "idle_session_timeout",
+                                              "lock_timeout",
+                                              "role",
+                                              "session_authorization",
+                                              "statement_timeout",
+                                              "synchronous_commit",
+                                              "transaction_timeout"};
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 static config_generic *not_carried[COUNT(not_carried_names)], *parsing[COUNT(parsing_names)];
 static config_generic *unplanned[COUNT(unplanned_names)], *search_path;
@@ -181,7 +192,8 @@ bool settings_save(struct bytes *to)
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
 		value = value == NULL ? "" : value;
-		size_t name_size = strnlen(setting->name, CARRIED_BYTES_MAX) + 1, value_size = strnlen(value, CARRIED_BYTES_MAX) + 1;
+		size_t name_size = strnlen(setting->name, CARRIED_BYTES_MAX) + 1,
+		       value_size = strnlen(value, CARRIED_BYTES_MAX) + 1;
 		if (to->length + sizeof header + name_size + value_size > CARRIED_BYTES_MAX)
 			return false;
 		bytes_add(to, header, sizeof header);

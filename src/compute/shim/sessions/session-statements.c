@@ -145,7 +145,8 @@ static int find_protection(struct dl_phdr_info *object, size_t size, void *argum
 		if (protection->address < start || protection->address >= end)
 			continue;
 		if (segment->p_type == PT_LOAD)
-			protection->flags = PROT_READ | (segment->p_flags & PF_W ? PROT_WRITE : 0) | (segment->p_flags & PF_X ? PROT_EXEC : 0);
+			protection->flags =
+			    PROT_READ | (segment->p_flags & PF_W ? PROT_WRITE : 0) | (segment->p_flags & PF_X ? PROT_EXEC : 0);
 		is_sealed |= segment->p_type == PT_GNU_RELRO && protection->address < (end & page_mask);
 	}
 	if (is_sealed)

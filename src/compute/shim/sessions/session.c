@@ -164,7 +164,8 @@ static void restore(const char *payload, size_t length, bool is_whole)
 
 bool session_has_unreported_state(void)
 {
-	return !settings_save(&current) || !bytes_equal(&known_settings, current.data, current.length) || pins_may_have_changed();
+	return !settings_save(&current) || !bytes_equal(&known_settings, current.data, current.length) ||
+	       pins_may_have_changed();
 }
 
 void session_open(void)

@@ -82,7 +82,8 @@ static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
 	/* Without the table `revision_2`, the guard triggers have not been installed in the database yet. */
-	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 || get_rel_namespace(relation) == own_schema)
+	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 ||
+	    get_rel_namespace(relation) == own_schema)
 		return UNGUARDED;
 	char kind = get_rel_relkind(relation);
 	if (kind == RELKIND_PARTITIONED_TABLE) {

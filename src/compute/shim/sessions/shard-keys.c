@@ -57,8 +57,8 @@ static void *required_value(void *clause, int column)
 {
 	if (!is_node(clause, "{OPEXPR "))
 		return NULL;
-	Oid operator = *OpExpr_opno(clause), collation = *OpExpr_inputcollid(clause);
-	if (operator >= FirstNormalObjectId || strcmp(get_opname(operator), "=") != 0 ||
+	Oid operator= * OpExpr_opno(clause), collation = *OpExpr_inputcollid(clause);
+	if (operator>= FirstNormalObjectId || strcmp(get_opname(operator), "=") != 0 ||
 	    (collation != 0 && !get_collation_isdeterministic(collation)))
 		return NULL;
 	for (int side = 0; side < 2; side++) {

@@ -262,7 +262,8 @@ static void check_session(void)
 		return open_fence();
 	errstart(FATAL, NULL);
 	errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
-	errmsg("%s", is_home ? "this database is sharded, and this connection would reach only one shard" : "this endpoint is one shard of a branch");
+	errmsg("%s", is_home ? "this database is sharded, and this connection would reach only one shard"
+	                     : "this endpoint is one shard of a branch");
 	errhint("Use the pooled connection string of the branch, which \"strata connection-string\" prints.");
 	errfinish(__FILE__, __LINE__, __func__);
 }
@@ -310,8 +311,8 @@ static void become(const char *arguments)
 
 static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	if (context != PROCESS_UTILITY_TOPLEVEL && begins_with(query, BECOME))
 		return become(query + strlen(BECOME));
@@ -323,7 +324,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		return;
 	}
 	/* The transaction may have been prepared under SET LOCAL ROLE. An error restores the user too. */
-	bool ends_prepared = was_privileged && (begins_with(query, "COMMIT PREPARED ") || begins_with(query, "ROLLBACK PREPARED "));
+	bool ends_prepared =
+	    was_privileged && (begins_with(query, "COMMIT PREPARED ") || begins_with(query, "ROLLBACK PREPARED "));
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);

@@ -63,8 +63,10 @@ static uint32_t random_below(uint32_t limit)
 
 static _Noreturn void fail(const char *what, uint32_t block)
 {
-	fprintf(stderr, "stress: %s, block %u, version %u: %s\n", what, block, block < max_blocks ? shared->page[block].version : 0, strerror(errno));
-	kill(0, SIGKILL); /* Other processes may be waiting for this one's lock, so kill the program's whole process group. */
+	fprintf(stderr, "stress: %s, block %u, version %u: %s\n", what, block,
+	        block < max_blocks ? shared->page[block].version : 0, strerror(errno));
+	kill(0,
+	     SIGKILL); /* Other processes may be waiting for this one's lock, so kill the program's whole process group. */
 	exit(1);
 }
 
@@ -92,7 +94,8 @@ static void check(const uint8_t *page, uint32_t block, const char *what)
 	if (memcmp(page, expected, PAGE) != 0) {
 		uint32_t word;
 		memcpy(&word, page + 8, 4);
-		fprintf(stderr, "stress: first word %x, expected %x, words[1] %x\n", word, ((uint32_t *)expected)[2], ((uint32_t *)page)[1]);
+		fprintf(stderr, "stress: first word %x, expected %x, words[1] %x\n", word, ((uint32_t *)expected)[2],
+		        ((uint32_t *)page)[1]);
 		fail(what, block);
 	}
 }
@@ -170,7 +173,8 @@ static void write_some(uint32_t first, uint32_t count)
 		put_into_storage(first + i, pages[i]);
 		parts[i] = (struct iovec){pages[i], PAGE};
 	}
-	ssize_t put = count == 1 ? pwrite(fd, pages[0], PAGE, (off_t)first * PAGE) : pwritev(fd, parts, (int)count, (off_t)first * PAGE);
+	ssize_t put = count == 1 ? pwrite(fd, pages[0], PAGE, (off_t)first * PAGE)
+	                         : pwritev(fd, parts, (int)count, (off_t)first * PAGE);
 	if (put != (ssize_t)count * PAGE)
 		fail("short or failed write", first);
 	unlock_pages(first, count);
@@ -313,7 +317,8 @@ static void work(uint64_t seed, int64_t end_ms)
 	setitimer(ITIMER_REAL, &interval, NULL);
 	while (now_ms() < end_ms) {
 		operate(true);
-		if (random_below(300) == 0) { /* The child inherits a connection and descriptors, and must not use their state. */
+		if (random_below(300) ==
+		    0) { /* The child inherits a connection and descriptors, and must not use their state. */
 			pid_t child = fork();
 			if (child == 0) {
 				random_state ^= (uint64_t)getpid() << 20;
@@ -405,6 +410,7 @@ int main(int argc, char **argv)
 	check_size();
 	for (uint32_t block = 0; block < shared->size; block++)
 		read_some(block, 1);
-	printf("%llu operations, %u pages at the end, replaced %u times\n", (unsigned long long)shared->operations, shared->size, shared->replaced);
+	printf("%llu operations, %u pages at the end, replaced %u times\n", (unsigned long long)shared->operations,
+	       shared->size, shared->replaced);
 	return 0;
 }

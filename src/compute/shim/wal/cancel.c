@@ -44,7 +44,10 @@ static pid_t timer_owner;
  * Returns whether a cancel must be deferred. The cancel that follows a standby-only error (forward.c) is never
  * deferred. It occurs only on a standby, where no commit waits.
  */
-static bool is_held_off(void) { return InterruptHoldoffCount > 0 && GetCurrentTransactionNestLevel() > 0 && !forward_is_refusing(); }
+static bool is_held_off(void)
+{
+	return InterruptHoldoffCount > 0 && GetCurrentTransactionNestLevel() > 0 && !forward_is_refusing();
+}
 
 static void set_timer(long ms)
 {
@@ -97,7 +100,8 @@ EXPORT int sigaction(int signal, const struct sigaction *action, struct sigactio
 	if (real_sigaction == NULL)
 		*(void **)&real_sigaction = dlsym(RTLD_NEXT, "sigaction");
 	bool is_servers = config.postmaster != 0 && getpid() != config.postmaster;
-	if (signal != SIGINT || !is_servers || action == NULL || action->sa_handler == SIG_IGN || action->sa_handler == SIG_DFL)
+	if (signal != SIGINT || !is_servers || action == NULL || action->sa_handler == SIG_IGN ||
+	    action->sa_handler == SIG_DFL)
 		return real_sigaction(signal, action, before);
 	struct sigaction ours = *action;
 	postgres_action = *action;

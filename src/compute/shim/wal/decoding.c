@@ -57,7 +57,8 @@ static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabas
  */
 static bool may_log(void)
 {
-	return config.wal_socket[0] != '\0' && &XLogInsert != NULL && IsUnderPostmaster && !ExitOnAnyError && !RecoveryInProgress();
+	return config.wal_socket[0] != '\0' && &XLogInsert != NULL && IsUnderPostmaster && !ExitOnAnyError &&
+	       !RecoveryInProgress();
 }
 
 static bool begins_with(const char *text, const char *start) { return strncmp(text, start, strlen(start)) == 0; }
@@ -131,7 +132,8 @@ int decoding_before_rename(const char *from, const char *to)
 	if (fd < 0)
 		return -1;
 	struct stat status;
-	void *bytes = fstat(fd, &status) == 0 ? mmap(NULL, (size_t)status.st_size, PROT_READ, MAP_PRIVATE, fd, 0) : MAP_FAILED;
+	void *bytes =
+	    fstat(fd, &status) == 0 ? mmap(NULL, (size_t)status.st_size, PROT_READ, MAP_PRIVATE, fd, 0) : MAP_FAILED;
 	int error = errno;
 	real.close(fd);
 	errno = error;
@@ -178,7 +180,8 @@ static bool fetch_segment(const char *name)
 	if (fd < 0)
 		return false;
 	char answer = 0;
-	if (outgoing_connect(fd, (struct sockaddr *)&address, sizeof address) == 0 && real.send(fd, name, strlen(name), MSG_NOSIGNAL) > 0) {
+	if (outgoing_connect(fd, (struct sockaddr *)&address, sizeof address) == 0 &&
+	    real.send(fd, name, strlen(name), MSG_NOSIGNAL) > 0) {
 		struct pollfd agent = {.fd = fd, .events = POLLIN};
 		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && getppid() == config.postmaster)
 			;

@@ -53,8 +53,9 @@ static enum level level_of(const char *path)
 	struct statvfs disk;
 	if (statvfs(path, &disk) != 0)
 		return OK;
-	return worse(level_for((uint64_t)disk.f_bavail * disk.f_frsize, (uint64_t)disk.f_blocks * disk.f_frsize, MAX_REQUIRED_BYTES),
-	             level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
+	return worse(
+	    level_for((uint64_t)disk.f_bavail * disk.f_frsize, (uint64_t)disk.f_blocks * disk.f_frsize, MAX_REQUIRED_BYTES),
+	    level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
 }
 
 /* Returns the current disk space level. Only an OK result is cached, so writes resume as soon as there is space. */
@@ -82,7 +83,8 @@ static void reject_unless_allowed(bool frees_space)
 	if (errstart(ERROR, NULL)) {
 		errcode(ERRCODE_DISK_FULL);
 		errmsg("cannot write because the disk is full");
-		errhint("Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume automatically.");
+		errhint("Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume "
+		        "automatically.");
 		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
 	}
 }
@@ -114,13 +116,14 @@ static void on_executor_start(void *query, int flags)
 	next_start(query, flags);
 }
 
-static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                       void *completion)
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
 {
 	note_statement();
 	const char *command = GetCommandTagName(CreateCommandTag(planned));
 	bool drops_database = strcmp(command, "DROP DATABASE") == 0;
-	bool is_irreversible = drops_database || strcmp(command, "CREATE DATABASE") == 0 || strstr(command, " SUBSCRIPTION") != NULL;
+	bool is_irreversible =
+	    drops_database || strcmp(command, "CREATE DATABASE") == 0 || strstr(command, " SUBSCRIPTION") != NULL;
 	if (is_irreversible)
 		reject_unless_allowed(drops_database);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
@@ -134,7 +137,8 @@ static bool is_in_base(int fd)
 	snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
 	ssize_t length = readlink(link, path, sizeof path - 1);
 	size_t prefix = strlen(config.data_dir_real);
-	return length > (ssize_t)prefix + 6 && memcmp(path, config.data_dir_real, prefix) == 0 && memcmp(path + prefix, "/base/", 6) == 0;
+	return length > (ssize_t)prefix + 6 && memcmp(path, config.data_dir_real, prefix) == 0 &&
+	       memcmp(path + prefix, "/base/", 6) == 0;
 }
 
 bool disk_may_write(int fd, off_t offset)

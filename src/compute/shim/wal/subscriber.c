@@ -61,4 +61,7 @@ int quorum_await(uint64_t end)
 	return 0;
 }
 
-int subscriber_await_quorum(void) { return &IsLogicalWorker != NULL && IsLogicalWorker() ? quorum_await(wal_end()) : 0; }
+int subscriber_await_quorum(void)
+{
+	return &IsLogicalWorker != NULL && IsLogicalWorker() ? quorum_await(wal_end()) : 0;
+}

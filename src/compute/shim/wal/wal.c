@@ -51,7 +51,8 @@ static uint64_t read_room(void)
 void wal_await_room(const char *path, int flags)
 {
 	uint64_t start;
-	if ((flags & O_ACCMODE) == O_RDONLY || !wal_is_segment(path, &start) || &GetXLogInsertRecPtr == NULL || start > GetXLogInsertRecPtr())
+	if ((flags & O_ACCMODE) == O_RDONLY || !wal_is_segment(path, &start) || &GetXLogInsertRecPtr == NULL ||
+	    start > GetXLogInsertRecPtr())
 		return;
 	int64_t logged_ms = now_ms();
 	while (start >= read_room() && getppid() == config.postmaster) {

@@ -32,6 +32,7 @@
 #include "../pages/pages.h"
 #include "../sessions/channel.h"
 #include "../sessions/hooks.h"
+#include "../sessions/hooks.h"
 #include "wal.h"
 
 /*
@@ -94,7 +95,8 @@ static bool wait_for_client(void)
 static void read_answer(const unsigned char *rest, size_t length)
 {
 	size_t last = length + 1 - STATUS_BYTES; /* Offset of the last message, where offset 0 is the byte before `rest`. */
-	bool is_status = length + 1 >= STATUS_BYTES && (length + 1) % STATUS_BYTES == 0 && rest[last + KIND_OFFSET - 1] == 'r';
+	bool is_status =
+	    length + 1 >= STATUS_BYTES && (length + 1) % STATUS_BYTES == 0 && rest[last + KIND_OFFSET - 1] == 'r';
 	answered_lsn = is_status ? big_endian(rest + last + FLUSHED_OFFSET - 1) : sent_lsn;
 }
 
@@ -147,7 +149,7 @@ EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeout)
 {
 	ready();
-	handover_sleep();
+	handoff_sleep();
 	memory_limit_sleep();
 	if (client_fd >= 0 && config.own_wal && !is_full) {
 		int64_t left_ms = sent_ms + BATCH_MS - now_ms();

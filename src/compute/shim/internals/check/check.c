@@ -147,10 +147,10 @@ typedef struct {
 #define CHECK(condition, name) _Static_assert(condition, "differs from Postgres: " name);
 
 /* The conditional expression is an error if the two are pointers to different types, unless one is `void *`. */
-#define SAME_TYPE(copy, real, name) \
-	CHECK(sizeof(copy) == sizeof(real), "size of " name) \
+#define SAME_TYPE(copy, real, name)                                                        \
+	CHECK(sizeof(copy) == sizeof(real), "size of " name)                                   \
 	CHECK(__builtin_classify_type(copy) == __builtin_classify_type(real), "type of " name) \
-	CHECK(IS(copy, bool) == IS(real, bool), "type of " name) \
+	CHECK(IS(copy, bool) == IS(real, bool), "type of " name)                               \
 	(void)(true ? copy : real);
 #define IS(value, type) __builtin_types_compatible_p(__typeof__(value), type)
 #define VALUE_OF(type) (*(__typeof__(type) *)NULL)
@@ -160,7 +160,7 @@ typedef struct {
  * both pointers or integers of the same width. The compiler exempts void (*)(void) from this rule.
  */
 #pragma GCC diagnostic error "-Wcast-function-type"
-#define SAME_SIGNATURE(type, real, name) \
+#define SAME_SIGNATURE(type, real, name)                                                    \
 	CHECK(IS((type)NULL, void (*)(void)) == IS(real, void (*)(void)), "signature of " name) \
 	(void)(type)real;
 
@@ -169,7 +169,10 @@ typedef struct {
 #define SINCE(major, ...) SINCE_##major(__VA_ARGS__)
 #define BEFORE(major, ...) BEFORE_##major(__VA_ARGS__)
 #define UNCHECKED(...)
-#define STRUCT(name, ...) struct copy_##name { __VA_ARGS__ };
+#define STRUCT(name, ...) \
+	struct copy_##name {  \
+		__VA_ARGS__       \
+	};
 #define WHOLE_STRUCT STRUCT
 #define FIELD(type, name) __typeof__(type) name;
 #define METHOD(result, name, parameters) result(*name) parameters;
@@ -190,14 +193,19 @@ typedef struct {
 #define SINCE(major, ...) SINCE_##major(__VA_ARGS__)
 #define BEFORE(major, ...) BEFORE_##major(__VA_ARGS__)
 #define UNCHECKED(...)
-#define STRUCT(name, ...) { typedef struct copy_##name copy; typedef name real; __VA_ARGS__ }
-#define WHOLE_STRUCT(name, ...) \
+#define STRUCT(name, ...)                \
+	{                                    \
+		typedef struct copy_##name copy; \
+		typedef name real;               \
+		__VA_ARGS__                      \
+	}
+#define WHOLE_STRUCT(name, ...)                                         \
 	CHECK(sizeof(struct copy_##name) == sizeof(name), "size of " #name) \
 	STRUCT(name, __VA_ARGS__)
-#define FIELD(type, name) \
+#define FIELD(type, name)                                                   \
 	CHECK(offsetof(copy, name) == offsetof(real, name), "offset of " #name) \
 	SAME_TYPE(VALUE_OF(copy).name, VALUE_OF(real).name, #name)
-#define METHOD(result, name, parameters) \
+#define METHOD(result, name, parameters)                                    \
 	CHECK(offsetof(copy, name) == offsetof(real, name), "offset of " #name) \
 	SAME_SIGNATURE(result(*) parameters, VALUE_OF(real).name, #name)
 #define TYPE(name, type) SAME_TYPE(VALUE_OF(type), VALUE_OF(name), #name)
@@ -206,14 +214,14 @@ typedef struct {
 #define DERIVED(name, value, expression) CHECK((expression) == (value), #name)
 #define VARYING CONSTANT
 #define STORAGE(name, size) CHECK(sizeof(name) <= size && _Alignof(name) <= 8, "size of " #name)
-#define OFFSET(structure, type, field, offset) \
+#define OFFSET(structure, type, field, offset)                                        \
 	CHECK(offsetof(structure, field) == (offset), "offset of " #structure "." #field) \
 	SAME_TYPE(VALUE_OF(type), VALUE_OF(structure).field, #structure "." #field)
 #define ASSUME(condition) CHECK(condition, #condition)
 #define PRIVATE_NAME(name, text)
 #define FUNCTION(result, name, parameters) SAME_SIGNATURE(result(*) parameters, &name, #name)
 #define VARIABLE(type, name) SAME_TYPE(VALUE_OF(type), name, #name)
-#define ARRAY(type, name) \
+#define ARRAY(type, name)                                        \
 	CHECK(!IS(name, __typeof__(&name[0])), #name " is an array") \
 	SAME_TYPE(VALUE_OF(type), name[0], #name)
 
