@@ -36,14 +36,20 @@ interface RefusedCase extends Case {
 const ROWS = "CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t VALUES (1, 'a', 'b'), (2, 'a', 'b')";
 const SEES = 'SELECT * FROM t ORDER BY t::text';
 const PARTS =
-  "CREATE TABLE t (id int, region text, a text, PRIMARY KEY (id, region)) PARTITION BY LIST (region); CREATE TABLE eu PARTITION OF t FOR VALUES IN ('eu'); CREATE TABLE us PARTITION OF t FOR VALUES IN ('us'); INSERT INTO t VALUES (1, 'eu', 'a'), (2, 'us', 'a')";
+  'CREATE TABLE t (id int, region text, a text, PRIMARY KEY (id, region)) PARTITION BY LIST (region); ' +
+  "CREATE TABLE eu PARTITION OF t FOR VALUES IN ('eu'); CREATE TABLE us PARTITION OF t FOR VALUES IN ('us'); " +
+  "INSERT INTO t VALUES (1, 'eu', 'a'), (2, 'us', 'a')";
 const FAMILY =
-  'CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES t ON DELETE CASCADE); INSERT INTO t VALUES (1), (2)';
+  'CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES t ' +
+  'ON DELETE CASCADE); INSERT INTO t VALUES (1), (2)';
 
 const HEIR =
-  "CREATE TABLE t (id int PRIMARY KEY, a text); CREATE TABLE heir (b text, PRIMARY KEY (id)) INHERITS (t); INSERT INTO heir VALUES (2, 'a', 'b')";
+  'CREATE TABLE t (id int PRIMARY KEY, a text); CREATE TABLE heir (b text, PRIMARY KEY (id)) INHERITS (t); ' +
+  "INSERT INTO heir VALUES (2, 'a', 'b')";
 
-const VIEW = `CREATE VIEW v AS TABLE t; ALTER VIEW v ALTER a SET DEFAULT 'x'; COMMENT ON COLUMN v.a IS 'it is'; GRANT SELECT (a) ON v TO reader`;
+const VIEW =
+  `CREATE VIEW v AS TABLE t; ALTER VIEW v ALTER a SET DEFAULT 'x'; COMMENT ON COLUMN v.a IS 'it is'; ` +
+  'GRANT SELECT (a) ON v TO reader';
 
 const COMPOSITE =
   'CREATE TYPE c AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a c[]); INSERT INTO t VALUES (1, NULL)';
@@ -145,7 +151,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /t\.m: .* sum rule.*\n.*t\.i: .* sum rule.*\n.*t\.n: .* sum rule/,
   },
   'equal increments inside JSON or an array get a note, even with the json rule': {
-    base: `CREATE TABLE t (id int PRIMARY KEY, a jsonb, b jsonb, c int[], d json); INSERT INTO t VALUES (1, '{"n": [1]}', '{"n": 1}', '{1}', '{"n": 1}')`,
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a jsonb, b jsonb, c int[], d json); ' +
+      `INSERT INTO t VALUES (1, '{"n": [1]}', '{"n": 1}', '{1}', '{"n": 1}')`,
     theirs: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "x": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
     ours: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "y": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
     rules: { 't.b': 'json' },
@@ -154,7 +162,8 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
   },
   'equal increments inside an hstore or a composite value get a note': {
-    base: `CREATE EXTENSION hstore; CREATE TYPE c AS (a text, n int); CREATE TABLE t (id int PRIMARY KEY, h hstore, c c, cs c[], other c);
+    base: `CREATE EXTENSION hstore; CREATE TYPE c AS (a text, n int); CREATE TABLE t (id int PRIMARY KEY, h hstore, c c,
+      cs c[], other c);
       INSERT INTO t VALUES (1, 'n=>1', '(a,1)', '{"(a,1)"}', '(a1,1)')`,
     theirs: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
     ours: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
@@ -177,7 +186,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /^case_\d+\.t\.price: the source branch's new values are converted to bigint with a plain cast: .*$/,
   },
   "a backfill in the source does not reach the target's new rows, and gets a note": {
-    theirs: `ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; UPDATE t SET c = a`,
+    theirs:
+      'ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; ' +
+      'UPDATE t SET c = a',
     ours: 'INSERT INTO t VALUES (3)',
     sees: 'SELECT id, c FROM t ORDER BY id',
     then: '1|a\n3|',
@@ -260,7 +271,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|12\n2|\n3|2',
   },
   'the sum rule handles money, intervals and intermediate integer overflow': {
-    base: 'CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, NULL, 2000000000)',
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); ' +
+      'INSERT INTO t VALUES (1, 1, NULL, 2000000000)',
     theirs: "UPDATE t SET m = 2, i = '1 day', n = n + 1",
     ours: "UPDATE t SET m = 4, i = '2 hours', n = n + 2",
     rules: { 't.m': 'sum', 't.i': 'sum', 't.n': 'sum' },
@@ -268,7 +281,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '5.00|1 day 02:00:00|2000000003',
   },
   'the greatest rule compares text by the collation of its column': {
-    base: `CREATE TABLE t (id int PRIMARY KEY, a text COLLATE "und-x-icu", b text COLLATE "C"); INSERT INTO t VALUES (1)`,
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a text COLLATE "und-x-icu", b text COLLATE "C"); ' +
+      'INSERT INTO t VALUES (1)',
     theirs: "UPDATE t SET a = 'B', b = 'B'",
     ours: "UPDATE t SET a = 'a', b = 'a'",
     rules: { 't.a': 'greatest', 't.b': 'greatest' },
@@ -276,25 +291,30 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
   },
   'the columns of a table that was recreated in another order are matched by name': {
     theirs:
-      "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, b text, a text); INSERT INTO t VALUES (1, 'b', 'a'), (3, 'y', 'x')",
+      "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, b text, a text); INSERT INTO t VALUES (1, 'b', 'a'), " +
+      "(3, 'y', 'x')",
     then: '1|a|b\n3|x|y',
   },
   'a new index on a partitioned table is valid on every partition': {
     base: PARTS,
     theirs: 'CREATE UNIQUE INDEX "on only" ON t (a, region)',
-    sees: `SELECT count(*), bool_and(indisvalid) FROM pg_partition_tree('"on only"') JOIN pg_index ON indexrelid = relid`,
+    sees:
+      `SELECT count(*), bool_and(indisvalid) FROM pg_partition_tree('"on only"') JOIN pg_index ` +
+      'ON indexrelid = relid',
     then: '3|true',
   },
   'a new primary key, or the index of a new table, can become the replica identity': {
     base: 'CREATE TABLE t (a int NOT NULL); INSERT INTO t VALUES (1), (1)',
-    theirs: `TRUNCATE t; ALTER TABLE t ADD PRIMARY KEY (a), REPLICA IDENTITY FULL; ALTER TABLE t REPLICA IDENTITY USING INDEX t_pkey;
+    theirs: `TRUNCATE t; ALTER TABLE t ADD PRIMARY KEY (a), REPLICA IDENTITY FULL; ALTER TABLE t REPLICA IDENTITY
+      USING INDEX t_pkey;
       CREATE TABLE n (a int NOT NULL); CREATE UNIQUE INDEX u ON n (a); ALTER TABLE n REPLICA IDENTITY USING INDEX u`,
     sees: `SELECT count(*) FROM pg_index JOIN pg_class c ON c.oid = indrelid
       WHERE c.oid IN ('t'::regclass, 'n'::regclass) AND indisreplident AND relreplident = 'i'`,
     then: '2',
   },
   'a new index replaces the replica identity of a table with changed rows': {
-    base: `CREATE TABLE t (id int PRIMARY KEY, a int NOT NULL, b int NOT NULL); INSERT INTO t VALUES (1, 1, 1), (2, 2, 1);
+    base: `CREATE TABLE t (id int PRIMARY KEY, a int NOT NULL, b int NOT NULL); INSERT INTO t VALUES (1, 1, 1),
+      (2, 2, 1);
       CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u`,
     theirs:
       'UPDATE t SET b = id; CREATE UNIQUE INDEX v ON t (b); ALTER TABLE t REPLICA IDENTITY USING INDEX v; DROP INDEX u',
@@ -302,74 +322,99 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|true\n2|true',
   },
   'a recreated index remains the replica identity': {
-    base: 'CREATE TABLE t (a int NOT NULL, b int NOT NULL); CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
+    base:
+      'CREATE TABLE t (a int NOT NULL, b int NOT NULL); CREATE UNIQUE INDEX u ON t (a); ' +
+      'ALTER TABLE t REPLICA IDENTITY USING INDEX u',
     theirs: 'DROP INDEX u; CREATE UNIQUE INDEX u ON t (a, b); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
     sees: "SELECT indnatts, indisreplident FROM pg_index WHERE indexrelid = 'u'::regclass",
     then: '2|true',
   },
   'storage and statistics options of the source are combined with those of the target': {
     base: `${ROWS}; ALTER TABLE t ALTER b SET STORAGE MAIN`,
-    theirs: `ALTER TABLE t ALTER a SET STORAGE EXTERNAL, ALTER a SET STATISTICS 500, ALTER a SET COMPRESSION pglz, ALTER a SET (n_distinct = 5),
+    theirs: `ALTER TABLE t ALTER a SET STORAGE EXTERNAL, ALTER a SET STATISTICS 500, ALTER a SET COMPRESSION pglz,
+      ALTER a SET (n_distinct = 5),
       ALTER b SET STORAGE EXTENDED, CLUSTER ON t_pkey, SET (toast.autovacuum_enabled = off)`,
     ours: 'ALTER TABLE t ALTER b SET STATISTICS 7',
-    sees: `SELECT attstorage, attstattarget, attcompression, (SELECT string_agg(o, ',') FROM unnest(attoptions) o WHERE o !~ '^pg_attver='), indisclustered, toast.reloptions
-      FROM pg_attribute JOIN pg_index ON indrelid = attrelid JOIN pg_class c ON c.oid = attrelid JOIN pg_class toast ON toast.oid = c.reltoastrelid
+    sees: `SELECT attstorage, attstattarget, attcompression, (SELECT string_agg(o, ',') FROM unnest(attoptions) o
+      WHERE o !~ '^pg_attver='), indisclustered, toast.reloptions
+      FROM pg_attribute JOIN pg_index ON indrelid = attrelid JOIN pg_class c ON c.oid = attrelid JOIN pg_class toast
+        ON toast.oid = c.reltoastrelid
       WHERE attrelid = 't'::regclass AND attnum > 1 ORDER BY attnum`,
     then: 'e|500|p|n_distinct=5|true|autovacuum_enabled=off\nx|7|||true|autovacuum_enabled=off',
   },
   'a view recreated for a type change keeps its column defaults, comments and grants': {
     base: `${ROWS}; ${VIEW}`,
     theirs: `DROP VIEW v; ALTER TABLE t ALTER id TYPE bigint; ${VIEW}`,
-    sees: `SELECT col_description(adrelid, 2), pg_get_expr(adbin, adrelid), has_column_privilege('reader', adrelid, 'a', 'SELECT') FROM pg_attrdef WHERE adrelid = 'v'::regclass`,
+    sees:
+      `SELECT col_description(adrelid, 2), pg_get_expr(adbin, adrelid), has_column_privilege('reader', adrelid, ` +
+      `'a', 'SELECT') FROM pg_attrdef WHERE adrelid = 'v'::regclass`,
     then: "it is|'x'::text|true",
   },
   'the defaults, NOT NULL constraints and trigger states of single partitions are merged': {
-    base: `${PARTS}; ALTER TABLE us ALTER a SET DEFAULT 'own'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+    base: `${PARTS}; ALTER TABLE us ALTER a SET DEFAULT 'own'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW
+      EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE us DISABLE TRIGGER g`,
-    theirs: `ALTER TABLE ONLY t ALTER a SET DEFAULT 'top'; ALTER TABLE eu ALTER a SET NOT NULL, DISABLE TRIGGER g; ALTER TABLE us ENABLE TRIGGER g;
+    theirs: `ALTER TABLE ONLY t ALTER a SET DEFAULT 'top'; ALTER TABLE eu ALTER a SET NOT NULL, DISABLE TRIGGER g;
+      ALTER TABLE us ENABLE TRIGGER g;
       CREATE TABLE uk PARTITION OF t (a DEFAULT 'new') FOR VALUES IN ('uk')`,
-    sees: `SELECT relid::text, pg_get_expr(adbin, adrelid), attnotnull, tgenabled FROM pg_partition_tree('t') JOIN pg_attribute ON attrelid = relid AND attname = 'a'
+    sees: `SELECT relid::text, pg_get_expr(adbin, adrelid), attnotnull, tgenabled FROM pg_partition_tree('t')
+      JOIN pg_attribute ON attrelid = relid AND attname = 'a'
       JOIN pg_trigger ON tgrelid = relid LEFT JOIN pg_attrdef ON adrelid = relid ORDER BY 1`,
     then: "eu||true|D\nt|'top'::text|false|O\nuk|'new'::text|false|O\nus|'own'::text|false|O",
   },
   'grants on inherited columns, materialized views and identity sequences are merged': {
-    base: `${PARTS}; GRANT SELECT (id), UPDATE (a) ON eu TO PUBLIC; GRANT SELECT (a) ON us TO reader; GRANT SELECT (id) ON eu TO reader WITH GRANT OPTION;
+    base: `${PARTS}; GRANT SELECT (id), UPDATE (a) ON eu TO PUBLIC; GRANT SELECT (a) ON us TO reader;
+      GRANT SELECT (id) ON eu TO reader WITH GRANT OPTION;
       CREATE TABLE i (n int GENERATED ALWAYS AS IDENTITY)`,
-    theirs: `REVOKE UPDATE (a) ON eu FROM PUBLIC; REVOKE GRANT OPTION FOR SELECT (id) ON eu FROM reader; GRANT INSERT ON us TO reader; GRANT USAGE ON i_n_seq TO reader;
+    theirs: `REVOKE UPDATE (a) ON eu FROM PUBLIC; REVOKE GRANT OPTION FOR SELECT (id) ON eu FROM reader;
+      GRANT INSERT ON us TO reader; GRANT USAGE ON i_n_seq TO reader;
       CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; GRANT SELECT (n) ON m TO reader`,
     ours: 'ALTER SEQUENCE i_n_seq RENAME TO numbers',
-    sees: `SELECT relname, attname, attacl::text, has_sequence_privilege('reader', 'numbers', 'USAGE') FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    sees: `SELECT relname, attname, attacl::text, has_sequence_privilege('reader', 'numbers', 'USAGE') FROM pg_attribute
+      JOIN pg_class c ON c.oid = attrelid
       WHERE relnamespace = current_schema::regnamespace AND attacl IS NOT NULL ORDER BY 1, 2`,
     then: 'eu|id|{=r/postgres,reader=r/postgres}|true\nm|n|{reader=r/postgres}|true\nus|a|{reader=r/postgres}|true',
   },
   'comments on columns, indexes and sequences are merged, and an attached table keeps its own': {
     base: `${PARTS}; CREATE TYPE c AS (x int); COMMENT ON COLUMN us.a IS 'gone';
       CREATE TABLE uk (LIKE t); ALTER TABLE uk ALTER a SET DEFAULT 'own'; COMMENT ON COLUMN uk.a IS 'attached'`,
-    theirs: `COMMENT ON COLUMN eu.a IS 'partition'; COMMENT ON COLUMN us.a IS NULL; COMMENT ON COLUMN c.x IS 'attribute'; COMMENT ON INDEX t_pkey IS 'index';
-      CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; COMMENT ON COLUMN m.n IS 'view'; ALTER TABLE t ATTACH PARTITION uk FOR VALUES IN ('uk');
+    theirs: `COMMENT ON COLUMN eu.a IS 'partition'; COMMENT ON COLUMN us.a IS NULL;
+      COMMENT ON COLUMN c.x IS 'attribute'; COMMENT ON INDEX t_pkey IS 'index';
+      CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; COMMENT ON COLUMN m.n IS 'view'; ALTER TABLE t ATTACH
+        PARTITION uk FOR VALUES IN ('uk');
       CREATE TABLE i (n int GENERATED ALWAYS AS IDENTITY); COMMENT ON SEQUENCE i_n_seq IS 'sequence'`,
-    sees: `SELECT string_agg(description, ' ' ORDER BY description), (SELECT count(*) FROM pg_attrdef WHERE adrelid = 'uk'::regclass)
+    sees: `SELECT string_agg(description, ' ' ORDER BY description), (SELECT count(*) FROM pg_attrdef
+      WHERE adrelid = 'uk'::regclass)
       FROM pg_description JOIN pg_class c ON c.oid = objoid WHERE relnamespace = current_schema::regnamespace`,
     then: 'attached attribute index partition sequence view|1',
   },
   'unlogged sequences, virtual columns and extension dependencies keep those properties': {
     base: `${ROWS}; CREATE SEQUENCE old; CREATE FUNCTION f() RETURNS int RETURN 1`,
-    theirs: `ALTER SEQUENCE old SET UNLOGGED; CREATE UNLOGGED SEQUENCE new; ALTER FUNCTION f DEPENDS ON EXTENSION plpgsql;
+    theirs: `ALTER SEQUENCE old SET UNLOGGED; CREATE UNLOGGED SEQUENCE new;
+      ALTER FUNCTION f DEPENDS ON EXTENSION plpgsql;
       ALTER TABLE t ADD v int GENERATED ALWAYS AS (id + 1) VIRTUAL, ADD s int GENERATED ALWAYS AS (id + 1) STORED`,
-    sees: `SELECT relpersistence FROM pg_class WHERE oid IN ('old'::regclass, 'new'::regclass) UNION ALL SELECT deptype FROM pg_depend WHERE objid = 'f'::regproc AND deptype <> 'n'
+    sees: `SELECT relpersistence FROM pg_class WHERE oid IN ('old'::regclass, 'new'::regclass) UNION ALL SELECT deptype
+      FROM pg_depend WHERE objid = 'f'::regproc AND deptype <> 'n'
       UNION ALL SELECT attgenerated FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 3 ORDER BY 1`,
     then: 's\nu\nu\nv\nx',
     note: /new: the value of an unlogged sequence is not merged/,
   },
   'typed tables follow ALTER TABLE OF, NOT OF and changes to their composite type': {
-    base: 'CREATE TYPE c AS (x int); CREATE TYPE gone AS (x int); CREATE TABLE t OF c; CREATE TABLE plain (x int); CREATE TABLE free OF gone; CREATE TYPE d AS (x int); CREATE TABLE renamed OF d',
-    theirs: `ALTER TABLE plain OF c; ALTER TYPE c ADD ATTRIBUTE y int CASCADE; CREATE TABLE fresh OF c; ALTER TABLE free NOT OF; DROP TYPE gone;
+    base:
+      'CREATE TYPE c AS (x int); CREATE TYPE gone AS (x int); CREATE TABLE t OF c; CREATE TABLE plain (x int); ' +
+      'CREATE TABLE free OF gone; CREATE TYPE d AS (x int); CREATE TABLE renamed OF d',
+    theirs: `ALTER TABLE plain OF c; ALTER TYPE c ADD ATTRIBUTE y int CASCADE; CREATE TABLE fresh OF c;
+      ALTER TABLE free NOT OF; DROP TYPE gone;
       ALTER TYPE d RENAME ATTRIBUTE x TO z CASCADE`,
-    sees: `SELECT relname, reloftype::regtype, relnatts FROM pg_class WHERE relnamespace = current_schema::regnamespace AND relkind = 'r' ORDER BY 1`,
+    sees:
+      'SELECT relname, reloftype::regtype, relnatts FROM pg_class ' +
+      `WHERE relnamespace = current_schema::regnamespace AND relkind = 'r' ORDER BY 1`,
     then: 'free|-|1\nfresh|c|2\nplain|c|2\nrenamed|d|1\nt|c|2',
   },
   'objects that use a new multirange type are created after its range type': {
-    theirs: `CREATE TYPE r AS RANGE (subtype = float8); CREATE TABLE n (m r_multirange); CREATE DOMAIN d AS r_multirange[]; INSERT INTO n VALUES ('{[1,2)}')`,
+    theirs:
+      'CREATE TYPE r AS RANGE (subtype = float8); CREATE TABLE n (m r_multirange); ' +
+      `CREATE DOMAIN d AS r_multirange[]; INSERT INTO n VALUES ('{[1,2)}')`,
     sees: 'SELECT m::text FROM n',
     then: '{[1,2)}',
   },
@@ -393,16 +438,23 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: 'gone\nx\nx\ny',
   },
   "the renumber rule gives the source's rows new IDs and updates their foreign keys": {
-    base: `CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a text UNIQUE, up int REFERENCES t); INSERT INTO t (a) VALUES ('old');
-      CREATE TABLE more (id bigint PRIMARY KEY REFERENCES t); CREATE TABLE loose (of int REFERENCES more, a text); CREATE TABLE child (id serial PRIMARY KEY, of int REFERENCES t, a text);
+    base: `CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a text UNIQUE, up int REFERENCES t);
+      INSERT INTO t (a) VALUES ('old');
+      CREATE TABLE more (id bigint PRIMARY KEY REFERENCES t); CREATE TABLE loose (of int REFERENCES more, a text);
+        CREATE TABLE child (id serial PRIMARY KEY, of int REFERENCES t, a text);
       INSERT INTO child (of, a) VALUES (1, 'old child')`,
-    theirs: `INSERT INTO t (a, up) VALUES ('theirs', 1), ('below', 2); INSERT INTO more VALUES (2); INSERT INTO loose VALUES (2, 'loose');
-      UPDATE child SET of = 2; INSERT INTO child (of, a) VALUES (2, 'child'); CREATE TABLE fresh (of int REFERENCES t, a text); INSERT INTO fresh VALUES (2, 'fresh')`,
-    ours: "INSERT INTO t (a) VALUES ('ours'); INSERT INTO more VALUES (2); INSERT INTO child (of, a) VALUES (2, 'child')",
+    theirs: `INSERT INTO t (a, up) VALUES ('theirs', 1), ('below', 2); INSERT INTO more VALUES (2); INSERT INTO loose
+      VALUES (2, 'loose');
+      UPDATE child SET of = 2; INSERT INTO child (of, a) VALUES (2, 'child'); CREATE TABLE fresh (of int REFERENCES t,
+        a text); INSERT INTO fresh VALUES (2, 'fresh')`,
+    ours:
+      "INSERT INTO t (a) VALUES ('ours'); INSERT INTO more VALUES (2); INSERT INTO child (of, a) " +
+      "VALUES (2, 'child')",
     rules: { 't.id': 'renumber', 'child.id': 'renumber' },
     sees: `INSERT INTO t (a) VALUES ('next');
       SELECT a, t.id, string_agg(referring, ', ' ORDER BY referring) FROM t LEFT JOIN (
-        SELECT up, a FROM t UNION ALL SELECT * FROM loose UNION ALL SELECT of, a FROM child UNION ALL SELECT * FROM fresh) AS others (of, referring) ON of = id
+        SELECT up, a FROM t UNION ALL SELECT * FROM loose UNION ALL SELECT of, a FROM child UNION ALL SELECT *
+          FROM fresh) AS others (of, referring) ON of = id
       GROUP BY 1, 2 ORDER BY 2`,
     then: 'old|1|theirs\nours|2|child\nbelow|3|\ntheirs|4|below, child, fresh, loose, old child\nnext|6|',
     note: /t: source row 2 has id 4 in the target branch: IDs that are stored without a foreign key are not updated/,
@@ -429,7 +481,8 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
   },
   'bulk deletes from a keyless partitioned table spare nearly identical rows': {
     base: `CREATE TABLE t (a int, b text, c json) PARTITION BY HASH (a);
-      CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+      CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE t1 PARTITION OF t FOR
+        VALUES WITH (MODULUS 2, REMAINDER 1);
       INSERT INTO t SELECT a, b, '{}' FROM generate_series(1, 6000) AS a, unnest(ARRAY['', NULL, 'x', 'x']) AS b`,
     theirs: `DELETE FROM t WHERE a % 3 = 0 AND b IS NULL OR a % 3 = 1 AND b = '';
       DELETE FROM t WHERE (tableoid, ctid) IN (SELECT tableoid, min(ctid) FROM t WHERE b = 'x' GROUP BY tableoid, a)`,
@@ -460,7 +513,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /t\.id: the branches share no key .* gets a new default value/,
   },
   'rows with a temporal key are matched by the whole key, including its period': {
-    base: "CREATE TABLE t (id int4range, valid daterange, a text, PRIMARY KEY (id, valid WITHOUT OVERLAPS)); INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'a'), ('[1,2)', '[2026-02-01,2026-03-01)', 'a')",
+    base:
+      'CREATE TABLE t (id int4range, valid daterange, a text, PRIMARY KEY (id, valid WITHOUT OVERLAPS)); ' +
+      "INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'a'), ('[1,2)', '[2026-02-01,2026-03-01)', 'a')",
     theirs: "UPDATE t SET a = 'x' WHERE valid @> '2026-01-05'::date",
     ours: "UPDATE t SET a = 'y' WHERE valid @> '2026-02-05'::date",
     sees: 'SELECT a FROM t ORDER BY valid',
@@ -508,34 +563,48 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /^(?:.* with a plain cast: .*\n?){1}$/,
   },
   'values of types with a length or precision are not truncated': {
-    base: "CREATE TABLE t (id char(3) PRIMARY KEY, a char(5), b varchar(5), c numeric(6, 2), d bit(3), e timestamp(0), f varchar(3)[]); INSERT INTO t VALUES ('1', 'a', 'b', 1, '001', '2026-01-01', '{a}'), ('2', 'a', 'b', 1, '001', '2026-01-01', '{a}')",
+    base:
+      'CREATE TABLE t (id char(3) PRIMARY KEY, a char(5), b varchar(5), c numeric(6, 2), d bit(3), e timestamp(0), ' +
+      "f varchar(3)[]); INSERT INTO t VALUES ('1', 'a', 'b', 1, '001', '2026-01-01', '{a}'), ('2', 'a', 'b', 1, " +
+      "'001', '2026-01-01', '{a}')",
     theirs: "UPDATE t SET a = 'aaaaa', b = 'bbbbb', c = 1234.56, d = '111', e = '2026-01-01 10:11:12', f = '{aaa,b}'",
     ours: "UPDATE t SET a = 'aaaaa' WHERE id = '2'",
     sees: 'SELECT t::text FROM t ORDER BY id',
-    then: '("1  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 10:11:12","{aaa,b}")\n("2  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 10:11:12","{aaa,b}")',
+    then:
+      '("1  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 10:11:12","{aaa,b}")\n("2  ",aaaaa,bbbbb,1234.56,111,"2026-01-01 ' +
+      '10:11:12","{aaa,b}")',
   },
   'narrowing a text column in the source retains target values that fit': {
-    base: "CREATE TABLE t (id int PRIMARY KEY, a text, b varchar(9), c char(9) DEFAULT 'c'); INSERT INTO t VALUES (1, 'abcdef', 'abcdef', 'abcdef'), (2, 'a', 'b', 'c')",
+    base:
+      "CREATE TABLE t (id int PRIMARY KEY, a text, b varchar(9), c char(9) DEFAULT 'c'); " +
+      "INSERT INTO t VALUES (1, 'abcdef', 'abcdef', 'abcdef'), (2, 'a', 'b', 'c')",
     theirs:
-      'ALTER TABLE t ALTER a TYPE varchar(3) USING left(a, 3), ALTER b TYPE varchar(3) USING b::varchar(3), ALTER c TYPE char(3) USING c::char(3)',
+      'ALTER TABLE t ALTER a TYPE varchar(3) USING left(a, 3), ALTER b TYPE varchar(3) USING b::varchar(3), ' +
+      'ALTER c TYPE char(3) USING c::char(3)',
     ours: "INSERT INTO t VALUES (3, 'abc', 'abc', 'abc'); UPDATE t SET a = 'new' WHERE id = 2",
     then: '1|abc|abc|abc\n2|new|b|c  \n3|abc|abc|abc',
     note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'narrowing a text column in the target accepts source values that fit': {
-    base: "CREATE DOMAIN short AS varchar(3); CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c varchar(9)); INSERT INTO t VALUES (1, 'a', 'b', 'c'), (2, 'a', 'b', 'c')",
+    base:
+      'CREATE DOMAIN short AS varchar(3); CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), ' +
+      "c varchar(9)); INSERT INTO t VALUES (1, 'a', 'b', 'c'), (2, 'a', 'b', 'c')",
     theirs: "UPDATE t SET a = 'abc', b = 'ab', c = 'abc  ' WHERE id = 1",
     ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE short',
     then: '1|abc|ab |abc\n2|a|b  |c',
     note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'updates of NULL, an empty string and a composite of NULLs are all merged': {
-    base: "CREATE TYPE two AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a text, b two); INSERT INTO t VALUES (1, NULL, NULL), (2, '', ROW(NULL, NULL))",
+    base:
+      'CREATE TYPE two AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a text, b two); ' +
+      "INSERT INTO t VALUES (1, NULL, NULL), (2, '', ROW(NULL, NULL))",
     theirs: "UPDATE t SET a = 'x', b = ROW(1, 2)",
     then: '1|x|(1,2)\n2|x|(1,2)',
   },
   'generated columns are recomputed from the merged values': {
-    base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int, stored int GENERATED ALWAYS AS (a + b) STORED, virtual int GENERATED ALWAYS AS (a * b) VIRTUAL); INSERT INTO t VALUES (1, 1, 1)',
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a int, b int, stored int GENERATED ALWAYS AS (a + b) STORED, ' +
+      'virtual int GENERATED ALWAYS AS (a * b) VIRTUAL); INSERT INTO t VALUES (1, 1, 1)',
     theirs: 'UPDATE t SET a = 5',
     ours: 'UPDATE t SET b = 7',
     then: '1|5|7|12|35',
@@ -547,7 +616,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '3',
   },
   'a reinserted row gets its new value in an identity column outside the key': {
-    base: "CREATE TABLE t (code text PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY, a text, b text); INSERT INTO t (code) VALUES ('x'), ('y')",
+    base:
+      'CREATE TABLE t (code text PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY, a text, b text); ' +
+      "INSERT INTO t (code) VALUES ('x'), ('y')",
     theirs: "DELETE FROM t WHERE code = 'x'; INSERT INTO t (code, a) VALUES ('x', 'theirs')",
     ours: "UPDATE t SET b = 'ours'",
     then: 'x|3|theirs|ours\ny|2||ours',
@@ -602,20 +673,27 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1\n2\n3',
   },
   'changes to an inheritance parent do not affect child rows with the same key': {
-    base: "CREATE TABLE t (id int PRIMARY KEY, a text, b text); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (t); INSERT INTO t SELECT g, 'a', 'b' FROM generate_series(1, 3) g; INSERT INTO heir SELECT * FROM t",
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a text, b text); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (t); ' +
+      "INSERT INTO t SELECT g, 'a', 'b' FROM generate_series(1, 3) g; INSERT INTO heir SELECT * FROM t",
     theirs: "DELETE FROM ONLY t WHERE id = 1; UPDATE ONLY t SET a = 'x' WHERE id > 1",
     ours: "UPDATE ONLY t SET b = 'y' WHERE id = 2; UPDATE heir SET a = 'heir' WHERE id = 3",
     sees: 'SELECT tableoid::regclass, * FROM t ORDER BY 1, 2',
     then: 't|2|x|y\nt|3|x|b\nheir|1|a|b\nheir|2|a|b\nheir|3|heir|b',
   },
   'an unchanged large value survives an update of its row': {
-    base: "CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t SELECT 1, string_agg(md5(i::text), ''), 'b' FROM generate_series(1, 3000) AS i",
+    base:
+      "CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t SELECT 1, string_agg(md5(i::text), ''), " +
+      "'b' FROM generate_series(1, 3000) AS i",
     theirs: "UPDATE t SET b = 'theirs'",
     sees: 'SELECT length(a), b FROM t',
     then: '96000|theirs',
   },
   'triggers do not fire during a merge, so their effects are not duplicated': {
-    base: `${ROWS}; CREATE TABLE log (a text); CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS 'BEGIN INSERT INTO log VALUES (NEW.a); RETURN NEW; END'; CREATE TRIGGER noted AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION noted()`,
+    base:
+      `${ROWS}; CREATE TABLE log (a text); CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql ` +
+      `SET search_path FROM CURRENT AS 'BEGIN INSERT INTO log VALUES (NEW.a); RETURN NEW; END'; ` +
+      'CREATE TRIGGER noted AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION noted()',
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     sees: 'SELECT * FROM log',
     then: 'x',
@@ -694,7 +772,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     note: /unlogged/,
   },
   'renaming an enum label does not count as a change to rows': {
-    base: "CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE TABLE t (id int PRIMARY KEY, a mood); INSERT INTO t VALUES (1, 'good'), (2, 'bad')",
+    base:
+      "CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE TABLE t (id int PRIMARY KEY, a mood); " +
+      "INSERT INTO t VALUES (1, 'good'), (2, 'bad')",
     theirs: "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
     ours: "UPDATE t SET a = 'bad' WHERE id = 1",
     then: '1|bad\n2|bad',
@@ -772,7 +852,9 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     message: /resolve with ours to skip the deletion/,
   },
   'deletes of the same keyless row conflict even if a child table has an equal row': {
-    base: "CREATE TABLE t (a text); CREATE TABLE heir () INHERITS (t); INSERT INTO t VALUES ('x'); INSERT INTO heir VALUES ('x')",
+    base:
+      "CREATE TABLE t (a text); CREATE TABLE heir () INHERITS (t); INSERT INTO t VALUES ('x'); " +
+      "INSERT INTO heir VALUES ('x')",
     theirs: 'DELETE FROM ONLY t',
     ours: 'DELETE FROM ONLY t',
     conflicts: ['count'],
@@ -791,7 +873,9 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     message: /Conflicts with: \(id\)=\(2\) in t_a_key$/,
   },
   'a row that collides with different rows in several unique indexes is one conflict': {
-    base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE, b text); CREATE UNIQUE INDEX lowered ON t (lower(b)) WHERE id > 0; INSERT INTO t VALUES (4)',
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE, b text); CREATE UNIQUE INDEX lowered ON t (lower(b)) ' +
+      'WHERE id > 0; INSERT INTO t VALUES (4)',
     theirs: "INSERT INTO t VALUES (1, 'x', 'Y'); UPDATE t SET a = 'v', b = 'w' WHERE id = 4",
     ours: "INSERT INTO t VALUES (2, 'x', 'w'), (3, 'v', 'y')",
     conflicts: ['multiple_unique', 'multiple_unique'],
@@ -804,10 +888,18 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     conflicts: ['unique', 'unique', 'unique', 'foreign_key', 'foreign_key'],
   },
   'source values that are too long for a type that the target narrowed are conflicts': {
-    base: "CREATE DOMAIN code AS varchar(3); CREATE DOMAIN short AS code; CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c bit varying(9), d text, e varchar(9)[]); INSERT INTO t SELECT g, 'a', 'a', '1', 'a', '{a}' FROM generate_series(1, 7) g",
+    base:
+      'CREATE DOMAIN code AS varchar(3); CREATE DOMAIN short AS code; ' +
+      'CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c bit varying(9), d text, e varchar(9)[]); ' +
+      "INSERT INTO t SELECT g, 'a', 'a', '1', 'a', '{a}' FROM generate_series(1, 7) g",
     theirs:
-      "UPDATE t SET a = 'abcd' WHERE id = 1; UPDATE t SET b = 'abcd' WHERE id = 2; UPDATE t SET c = '1010' WHERE id = 3; UPDATE t SET d = 'abcd' WHERE id = 4; UPDATE t SET e = '{abcd}' WHERE id = 5; UPDATE t SET a = 'abc', b = 'abc', c = '101', d = 'abc', e = '{abc}' WHERE id = 6; INSERT INTO t VALUES (8, 'abcd')",
-    ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE bit varying(3), ALTER d TYPE short, ALTER e TYPE varchar(3)[]',
+      "UPDATE t SET a = 'abcd' WHERE id = 1; UPDATE t SET b = 'abcd' WHERE id = 2; UPDATE t SET c = '1010' " +
+      "WHERE id = 3; UPDATE t SET d = 'abcd' WHERE id = 4; UPDATE t SET e = '{abcd}' WHERE id = 5; " +
+      "UPDATE t SET a = 'abc', b = 'abc', c = '101', d = 'abc', e = '{abc}' WHERE id = 6; " +
+      "INSERT INTO t VALUES (8, 'abcd')",
+    ours:
+      'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE bit varying(3), ' +
+      'ALTER d TYPE short, ALTER e TYPE varchar(3)[]',
     conflicts: ['check', 'check', 'check', 'check', 'check', 'check'],
   },
   "an update of a bit string conflicts with the target's change of its length": {
@@ -817,8 +909,11 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     conflicts: ['update_update a'],
   },
   'writes that a trigger in the target suppresses are conflicts': {
-    base: `${ROWS}; CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF current_setting('session_replication_role') = 'replica' THEN RETURN NULL; END IF; RETURN COALESCE(NEW, OLD); END $$;
-      CREATE TRIGGER keep BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION keep(); ALTER TABLE t ENABLE ALWAYS TRIGGER keep`,
+    base: `${ROWS}; CREATE FUNCTION keep() RETURNS trigger
+      LANGUAGE plpgsql
+      AS $$ BEGIN IF current_setting('session_replication_role') = 'replica' THEN RETURN NULL; END IF; RETURN COALESCE(NEW, OLD); END $$;
+      CREATE TRIGGER keep BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION keep();
+        ALTER TABLE t ENABLE ALWAYS TRIGGER keep`,
     theirs: "INSERT INTO t VALUES (3, 'x'); UPDATE t SET a = 'x' WHERE id = 1; DELETE FROM t WHERE id = 2",
     conflicts: ['check', 'check', 'check'],
   },
@@ -840,7 +935,8 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     message: /first insert or cherry-pick that row in the target branch/,
   },
   'a deleted parent row is detected through a two-column key with an extension type': {
-    base: `CREATE EXTENSION ltree; CREATE TABLE t (a ltree, b int, PRIMARY KEY (a, b)); INSERT INTO t VALUES ('x.y', 1), ('x.y', 2);
+    base: `CREATE EXTENSION ltree; CREATE TABLE t (a ltree, b int, PRIMARY KEY (a, b)); INSERT INTO t VALUES ('x.y', 1),
+      ('x.y', 2);
       CREATE TABLE child (a ltree, b bigint, n int, PRIMARY KEY (a, n), FOREIGN KEY (a, b) REFERENCES t)`,
     theirs: "INSERT INTO child VALUES ('x.y', 1, 1), ('x.y', 2, 2)",
     ours: 'DELETE FROM t WHERE b = 2',
@@ -1082,7 +1178,8 @@ describe('changes that merge without a conflict', () => {
 
 test("a merge's notes list the relations whose contents are not merged", async () => {
   const base =
-    'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT VALUES; CREATE TABLE empty ()';
+    'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT ' +
+    'VALUES; CREATE TABLE empty ()';
   const { notes } = await merge('named', [{ base }]);
   assert.deepEqual(notes, [
     'case_0.s: the value of an unlogged sequence is not merged',
@@ -1150,7 +1247,8 @@ test('verification finds rows that a trigger altered, which block the merge unti
   const meddling = (table: string, when: string, does: string): string =>
     `CREATE FUNCTION ${table}_meddle() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
        IF current_setting('session_replication_role') = 'replica' THEN ${does}; END IF; RETURN NEW; END $$;
-     CREATE TRIGGER meddle ${when} ON ${table} FOR EACH ROW EXECUTE FUNCTION ${table}_meddle(); ALTER TABLE ${table} ENABLE ALWAYS TRIGGER meddle`;
+     CREATE TRIGGER meddle ${when} ON ${table} FOR EACH ROW EXECUTE FUNCTION ${table}_meddle();
+       ALTER TABLE ${table} ENABLE ALWAYS TRIGGER meddle`;
   const { conflicts } = await merge('verified', [
     { base: `${ROWS}; ${meddling('t', 'BEFORE UPDATE', "NEW.a = 'other'")}`, theirs: "UPDATE t SET a = 'x'" },
     {
@@ -1162,7 +1260,9 @@ test('verification finds rows that a trigger altered, which block the merge unti
       theirs: "INSERT INTO t VALUES ('x'), ('y')",
     },
     {
-      base: `${ROWS}; CREATE TABLE u (id int PRIMARY KEY); ${meddling('u', 'AFTER INSERT', 'DELETE FROM t WHERE id = 3')}`,
+      base:
+        `${ROWS}; CREATE TABLE u (id int PRIMARY KEY); ` +
+        `${meddling('u', 'AFTER INSERT', 'DELETE FROM t WHERE id = 3')}`,
       theirs: 'INSERT INTO t VALUES (3); INSERT INTO u VALUES (1)',
     },
   ]);
@@ -1202,13 +1302,17 @@ describe('index lookups of rows and their parents, by key type', () => {
     const columns = types.map((type, at) => `k${at} ${type}`).join(', ');
     const key = types.map((_, at) => `k${at}`).join(', ');
     const insert = (table: string, from: number, to: number): string =>
-      `INSERT INTO ${table} SELECT ${of.map((sql, at) => `(${sql})::${types[at]}`).join(', ')}, i FROM generate_series(${from}, ${to}) AS i`;
+      `INSERT INTO ${table} SELECT ${of.map((sql, at) => `(${sql})::${types[at]}`).join(', ')}, i ` +
+      `FROM generate_series(${from}, ${to}) AS i`;
     // Postgres' foreign key triggers cannot compare a domain over an enum.
     const refers = setup.includes('ENUM') ? '' : `ALTER TABLE child ADD FOREIGN KEY (${key}) REFERENCES t`;
     return {
-      base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key})); ${insert('t', 1, 30_000)};
+      base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key}));
+        ${insert('t', 1, 30_000)};
         CREATE TABLE child (${columns}, n int, PRIMARY KEY (${key})); ${refers}; ANALYZE t`,
-      theirs: `UPDATE t SET a = 'x' WHERE n <= 20; DELETE FROM t WHERE n > 29990; ${insert('t', 40_000, 40_000)}; ${insert('child', 1, 3)}`,
+      theirs:
+        `UPDATE t SET a = 'x' WHERE n <= 20; DELETE FROM t WHERE n > 29990; ${insert('t', 40_000, 40_000)}; ` +
+        `${insert('child', 1, 3)}`,
       ours: `UPDATE t SET a = 'x', b = 'y' WHERE n = 1`,
     };
   });
@@ -1217,7 +1321,8 @@ describe('index lookups of rows and their parents, by key type', () => {
   for (const [at, { name }] of keys.entries()) {
     test(name, async () => {
       assert.deepEqual([outcome.conflicts, outcome.remaining], [[], 0]);
-      const counted = `SELECT n_tup_del, seq_tup_read FROM pg_stat_user_tables WHERE relid = '${schemaOf(at)}.t'::regclass`;
+      const counted =
+        'SELECT n_tup_del, seq_tup_read FROM pg_stat_user_tables ' + `WHERE relid = '${schemaOf(at)}.t'::regclass`;
       await waitUntil(
         async () => (await run('keys_ours', counted)).startsWith('10|'),
         'the merge is in the statistics',
@@ -1282,7 +1387,9 @@ test('a merge rule decides the value of a cell that both sides changed', async (
 
 test('the json rule merges changes to different keys and preserves the text of numbers', async () => {
   const change = (type: string, theirs: string, ours: string): Case => ({
-    base: `CREATE TABLE t (id int PRIMARY KEY, a ${type}); INSERT INTO t VALUES (1, '{"a": 1.10, "b": {"c": 12345678901234567890, "d": [1]}, "gone": 1}')`,
+    base:
+      `CREATE TABLE t (id int PRIMARY KEY, a ${type}); ` +
+      `INSERT INTO t VALUES (1, '{"a": 1.10, "b": {"c": 12345678901234567890, "d": [1]}, "gone": 1}')`,
     theirs: `UPDATE t SET a = '${theirs}'`,
     ours: `UPDATE t SET a = '${ours}'`,
   });
@@ -1328,7 +1435,8 @@ test('the json rule merges changes to different keys and preserves the text of n
 });
 
 describe('a row-inserting migration that ran on both sides', () => {
-  const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE, created timestamptz DEFAULT clock_timestamp());
+  const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE,
+    created timestamptz DEFAULT clock_timestamp());
     CREATE TABLE perm (id serial PRIMARY KEY, kind int NOT NULL REFERENCES kind, code text, UNIQUE (kind, code));
     CREATE TABLE given (perm int REFERENCES perm, who text)`;
   const add = (name: string): string =>
@@ -1436,7 +1544,9 @@ test('a merge adds a note for a table without a key whose rows were cherry-picke
 test('a merge notes the columns that reference a large object that either side unlinked', async () => {
   const { notes } = await merge('unlinked', [
     {
-      base: 'CREATE DOMAIN lo AS oid; CREATE TABLE t (id int PRIMARY KEY, a lo, b oid); SELECT lo_create(1), lo_create(2), lo_create(3)',
+      base:
+        'CREATE DOMAIN lo AS oid; CREATE TABLE t (id int PRIMARY KEY, a lo, b oid); ' +
+        'SELECT lo_create(1), lo_create(2), lo_create(3)',
       theirs: 'SELECT lo_unlink(1); INSERT INTO t VALUES (1, 3, 2)',
       ours: 'SELECT lo_unlink(2); INSERT INTO t VALUES (2, 1, 3)',
     },
@@ -1468,9 +1578,12 @@ test("a database's settings, privileges and comment are merged, and the rest is 
   await alter('ours', `ALTER DATABASE SET lock_timeout = '1s'; ALTER DATABASE SET jit = off`);
   await alter(
     'theirs',
-    `ALTER DATABASE SET search_path = "A b", public; ALTER DATABASE RESET work_mem; ALTER DATABASE SET lock_timeout = '2s';
-     ALTER DATABASE SET "DateStyle" = 'ISO, DMY'; ALTER DATABASE SET app.secret = 'hidden'; ALTER DATABASE CONNECTION LIMIT 5;
-     REVOKE CONNECT ON DATABASE FROM PUBLIC; REVOKE GRANT OPTION FOR CREATE ON DATABASE FROM reader; COMMENT ON DATABASE IS 'it''s'`,
+    `ALTER DATABASE SET search_path = "A b", public; ALTER DATABASE RESET work_mem;
+      ALTER DATABASE SET lock_timeout = '2s';
+     ALTER DATABASE SET "DateStyle" = 'ISO, DMY'; ALTER DATABASE SET app.secret = 'hidden';
+       ALTER DATABASE CONNECTION LIMIT 5;
+     REVOKE CONNECT ON DATABASE FROM PUBLIC; REVOKE GRANT OPTION FOR CREATE ON DATABASE FROM reader;
+       COMMENT ON DATABASE IS 'it''s'`,
   );
   const { conflicts } = await mergeAgain('own', {});
   assert.deepEqual(
@@ -1483,10 +1596,12 @@ test("a database's settings, privileges and comment are merged, and the rest is 
     ['the connection limit', 'the setting app.secret'],
   );
   assert.doesNotMatch(JSON.stringify(outcome), /hidden/);
-  const sees = `SELECT array_to_string(ARRAY(SELECT unnest(setconfig) COLLATE "C" ORDER BY 1), '; '), datacl::text, shobj_description(oid, 'pg_database')
+  const sees = `SELECT array_to_string(ARRAY(SELECT unnest(setconfig) COLLATE "C" ORDER BY 1), '; '), datacl::text,
+    shobj_description(oid, 'pg_database')
     FROM pg_database JOIN pg_db_role_setting ON setdatabase = oid WHERE datname = 'own_ours'`;
   assert.equal(
     await run('template1', sees),
-    `DateStyle=ISO, DMY; jit=off; lock_timeout=2s; search_path="A b", public|{=T/postgres,postgres=CTc/postgres,reader=C/postgres}|it's`,
+    'DateStyle=ISO, DMY; jit=off; lock_timeout=2s; ' +
+      `search_path="A b", public|{=T/postgres,postgres=CTc/postgres,reader=C/postgres}|it's`,
   );
 });

@@ -5,14 +5,17 @@ import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import type { MergeWarning } from '../api/row-comparison.ts';
 import { mergeDatabases } from './merge-databases.ts';
 
-const TABLE = `CREATE TABLE t (id serial PRIMARY KEY, a varchar(10), n int); INSERT INTO t (n) SELECT generate_series(1, 3)`;
+const TABLE =
+  'CREATE TABLE t (id serial PRIMARY KEY, a varchar(10), n int); INSERT INTO t (n) ' + 'SELECT generate_series(1, 3)';
 const LOCKED = 'lock: locks table s.t: reads and writes wait until the merge commits';
 
 type Case = { base?: string; theirs: string; warnings: string[] };
 
 const CASES: Record<string, Case> = {
   'changed rows and new objects need none': {
-    theirs: `UPDATE t SET n = 0; DELETE FROM t WHERE id = 1; CREATE TABLE u (id serial PRIMARY KEY); CREATE VIEW v AS TABLE t`,
+    theirs:
+      'UPDATE t SET n = 0; DELETE FROM t WHERE id = 1; CREATE TABLE u (id serial PRIMARY KEY); ' +
+      'CREATE VIEW v AS TABLE t',
     warnings: [],
   },
   'a dropped table is listed without its indexes': {
@@ -36,7 +39,9 @@ const CASES: Record<string, Case> = {
     warnings: [...['constraint k', 'index i', 'policy p'].map((part) => `drop: drops ${part} of table s.t`), LOCKED],
   },
   'a dropped view, sequence, function and type': {
-    base: `CREATE VIEW v AS SELECT 1; CREATE SEQUENCE q; CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION f(int) RETURNS int RETURN 1`,
+    base:
+      `CREATE VIEW v AS SELECT 1; CREATE SEQUENCE q; CREATE TYPE e AS ENUM ('a'); ` +
+      'CREATE FUNCTION f(int) RETURNS int RETURN 1',
     theirs: 'DROP VIEW v; DROP SEQUENCE q; DROP TYPE e; DROP FUNCTION f',
     warnings: ['sequence s.q', 'view s.v', 'type s.e', 'function s.f(integer)'].map((name) => `drop: drops ${name}`),
   },

@@ -113,20 +113,16 @@ describe('file system store', () => {
     assert.equal(readFileSync(join(directory, 'tenants/t/index-00000001'), 'latin1'), 'plain');
   });
 
-  test(
-    'file system errors map to error kinds',
-    { skip: process.getuid?.() === 0 && 'root may do all' },
-    async () => {
-      const store = await FileSystemStore.open(directory);
-      await store.put('closed/object', Buffer.from('x'));
-      chmodSync(join(directory, 'closed'), 0);
-      try {
-        await assert.rejects(store.get('closed/object'), (error) => isObjectError(error, 'denied'));
-      } finally {
-        chmodSync(join(directory, 'closed'), 0o700);
-      }
-    },
-  );
+  test('file system errors map to error kinds', { skip: process.getuid?.() === 0 && 'root may do all' }, async () => {
+    const store = await FileSystemStore.open(directory);
+    await store.put('closed/object', Buffer.from('x'));
+    chmodSync(join(directory, 'closed'), 0);
+    try {
+      await assert.rejects(store.get('closed/object'), (error) => isObjectError(error, 'denied'));
+    } finally {
+      chmodSync(join(directory, 'closed'), 0o700);
+    }
+  });
 
   test('an unmounted directory fails with no-store instead of appearing empty', async () => {
     const place = join(directory, 'place');

@@ -28,34 +28,30 @@ describe('opening an object store by its URL', () => {
     assert.deepEqual(await namesOf(byUrl, ''), ['a/b']);
   });
 
-  test(
-    'an S3 URL accepts credentials from the environment or a profile',
-    { skip: noMinio },
-    async (context) => {
-      const server = await startMinio();
-      context.after(() => server.stop());
-      const url = `s3://${server.bucket}/some/prefix?endpoint=${server.endpoint}&conditional-puts=false`;
-      const { accessKeyId, secretAccessKey } = server.credentials;
-      process.env['AWS_ACCESS_KEY_ID'] = accessKeyId;
-      process.env['AWS_SECRET_ACCESS_KEY'] = secretAccessKey;
-      const byEnvironment = await openObjectStore(url);
-      assert.equal(byEnvironment.description, `s3://${server.bucket}/some/prefix`);
-      assert.equal(byEnvironment.supportsIfAbsent, false);
-      await byEnvironment.put('a/b', Buffer.from('x'));
+  test('an S3 URL accepts credentials from the environment or a profile', { skip: noMinio }, async (context) => {
+    const server = await startMinio();
+    context.after(() => server.stop());
+    const url = `s3://${server.bucket}/some/prefix?endpoint=${server.endpoint}&conditional-puts=false`;
+    const { accessKeyId, secretAccessKey } = server.credentials;
+    process.env['AWS_ACCESS_KEY_ID'] = accessKeyId;
+    process.env['AWS_SECRET_ACCESS_KEY'] = secretAccessKey;
+    const byEnvironment = await openObjectStore(url);
+    assert.equal(byEnvironment.description, `s3://${server.bucket}/some/prefix`);
+    assert.equal(byEnvironment.supportsIfAbsent, false);
+    await byEnvironment.put('a/b', Buffer.from('x'));
 
-      delete process.env['AWS_ACCESS_KEY_ID'];
-      delete process.env['AWS_SECRET_ACCESS_KEY'];
-      const file = join(directory, 'credentials');
-      writeFileSync(file, `[keeper]\naws_access_key_id = ${accessKeyId}\naws_secret_access_key = ${secretAccessKey}\n`);
-      process.env['AWS_SHARED_CREDENTIALS_FILE'] = file;
-      process.env['AWS_CONFIG_FILE'] = join(directory, 'no-config');
-      const byProfile = await openObjectStore(`${url}&profile=keeper`);
-      assert.equal(String(await byProfile.get('a/b')), 'x');
-      process.env['AWS_EC2_METADATA_DISABLED'] = 'true';
-      const byNobody = await openObjectStore(`${url}&profile=nobody`);
-      await rejectsWith(byNobody.get('a/b'), 'denied');
-    },
-  );
+    delete process.env['AWS_ACCESS_KEY_ID'];
+    delete process.env['AWS_SECRET_ACCESS_KEY'];
+    const file = join(directory, 'credentials');
+    writeFileSync(file, `[keeper]\naws_access_key_id = ${accessKeyId}\naws_secret_access_key = ${secretAccessKey}\n`);
+    process.env['AWS_SHARED_CREDENTIALS_FILE'] = file;
+    process.env['AWS_CONFIG_FILE'] = join(directory, 'no-config');
+    const byProfile = await openObjectStore(`${url}&profile=keeper`);
+    assert.equal(String(await byProfile.get('a/b')), 'x');
+    process.env['AWS_EC2_METADATA_DISABLED'] = 'true';
+    const byNobody = await openObjectStore(`${url}&profile=nobody`);
+    await rejectsWith(byNobody.get('a/b'), 'denied');
+  });
 
   test('an invalid URL is rejected without revealing secrets in the error', async () => {
     const base = 's3://bucket';

@@ -40,7 +40,9 @@ function accept(accessKeyId: string): void {
 }
 
 function writeSources(accessKeyId: string): void {
-  const file = `[file]\naws_access_key_id = ${accessKeyId}\naws_secret_access_key = s\naws_session_token = of-${accessKeyId}\n`;
+  const file =
+    `[file]\naws_access_key_id = ${accessKeyId}\naws_secret_access_key = s\naws_session_token = ` +
+    `of-${accessKeyId}\n`;
   const answer = { Version: 1, AccessKeyId: accessKeyId, SecretAccessKey: 's', SessionToken: `of-${accessKeyId}` };
   writeFileSync(join(directory, 'credentials'), file);
   writeFileSync(join(directory, 'answer'), JSON.stringify(answer));

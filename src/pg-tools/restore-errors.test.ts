@@ -64,6 +64,7 @@ test('a data error for a table that could not be created names the original erro
   ]);
   assert.equal(
     message,
-    'could not restore TABLE DATA t: relation "public.t" does not exist; earlier error in COLLATION german: could not create locale "de_DE.utf8"; earlier error in TABLE t: collation "german" does not exist',
+    'could not restore TABLE DATA t: relation "public.t" does not exist; earlier error in COLLATION german: could ' +
+      'not create locale "de_DE.utf8"; earlier error in TABLE t: collation "german" does not exist',
   );
 });

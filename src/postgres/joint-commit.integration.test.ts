@@ -105,8 +105,10 @@ const count = async (name: string): Promise<number> => {
 test('if a deferred trigger rejects the deciding commit, no prepared transaction remains', async () => {
   const clients = await Promise.all(DATABASES.map((name) => open(name)));
   await clients[0]!.query(
-    `CREATE TABLE refused (id int); CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION 'not this one'; END $$;
-     CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON refused DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse()`,
+    `CREATE TABLE refused (id int); CREATE FUNCTION refuse() RETURNS trigger
+      LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION 'not this one'; END $$;
+     CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON refused DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
+       EXECUTE FUNCTION refuse()`,
   );
   for (const client of clients) await client.query("BEGIN; INSERT INTO steps VALUES ('refused')");
   await clients[0]!.query('INSERT INTO refused VALUES (1)');

@@ -210,7 +210,10 @@ function describe(record: WalRecord): string {
   for (const block of record.blocks) images += block.imageLength;
   const blocks = record.blocks.map(describeBlock).join('');
   const lengths = `${record.totalLength - images}/${record.totalLength}`;
-  return `${rmgrName(record.rmid)} ${lengths} ${record.xid} ${paddedLsn(record.startLsn)} ${paddedLsn(record.prevLsn)}${blocks}`;
+  return (
+    `${rmgrName(record.rmid)} ${lengths} ${record.xid} ${paddedLsn(record.startLsn)} ` +
+    `${paddedLsn(record.prevLsn)}${blocks}`
+  );
 }
 
 function describeBlock(block: WalBlock): string {

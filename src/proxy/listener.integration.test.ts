@@ -86,7 +86,9 @@ test(
     await another.start();
     context.after(() => another.close());
     const ours = another.gateway;
-    const connectFromThere = `require('node:net').connect(process.argv[1], '${ours}').on('connect', () => process.exit(0)).on('error', (e) => { console.log(e.code); process.exit(1); })`;
+    const connectFromThere =
+      `require('node:net').connect(process.argv[1], '${ours}').on('connect', () => process.exit(0)).on('error', ` +
+      '(e) => { console.log(e.code); process.exit(1); })';
     const answer = (servers: readonly Server[]): Promise<string> => {
       const [command, ...args] = [...another.prefix, process.execPath, '-e', connectFromThere];
       return promisify(execFile)(command!, [...args, String(portOf(servers))]).then(

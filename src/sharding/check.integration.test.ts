@@ -20,7 +20,8 @@ const SCHEMA = `
   CREATE TABLE forgotten (id int);
   CREATE TABLE orders (
     tenant_id bigint NOT NULL REFERENCES tenants, id bigserial, total numeric, PRIMARY KEY (tenant_id, id));
-  CREATE TABLE users (id serial PRIMARY KEY, tenant_id bigint, email text, job int REFERENCES jobs, UNIQUE (tenant_id, email));
+  CREATE TABLE users (id serial PRIMARY KEY, tenant_id bigint, email text, job int REFERENCES jobs, UNIQUE (tenant_id,
+    email));
   CREATE TABLE lines (
     tenant_id int NOT NULL, order_id bigint, buyer int REFERENCES users,
     FOREIGN KEY (tenant_id, order_id) REFERENCES orders ON DELETE CASCADE);

@@ -39,7 +39,8 @@ export async function fillTables(connect: Connect, scale: number): Promise<void>
     CREATE TABLE pgbench_accounts (aid int NOT NULL, bid int, abalance int, filler char(84)) WITH (fillfactor = 100);
     CREATE TABLE pgbench_branches (bid int NOT NULL, bbalance int, filler char(88)) WITH (fillfactor = 100);
     INSERT INTO pgbench_branches SELECT bid, 0 FROM generate_series(1, ${scale}) AS bid;
-    INSERT INTO pgbench_tellers SELECT tid, (tid - 1) / ${TELLERS} + 1, 0 FROM generate_series(1, ${scale * TELLERS}) AS tid;
+    INSERT INTO pgbench_tellers SELECT tid, (tid - 1) / ${TELLERS} + 1, 0 FROM generate_series(1, ${scale * TELLERS})
+      AS tid;
     INSERT INTO pgbench_accounts
       SELECT aid, (aid - 1) / ${ACCOUNTS} + 1, 0, '' FROM generate_series(1, ${scale * ACCOUNTS}) AS aid`);
   await client.query('VACUUM ANALYZE pgbench_accounts, pgbench_branches, pgbench_history, pgbench_tellers');
@@ -96,7 +97,8 @@ function transaction(scale: number): string[] {
     `SELECT abalance FROM pgbench_accounts WHERE aid = ${aid}`,
     `UPDATE pgbench_tellers SET tbalance = tbalance + ${delta} WHERE tid = ${tid}`,
     `UPDATE pgbench_branches SET bbalance = bbalance + ${delta} WHERE bid = ${bid}`,
-    `INSERT INTO pgbench_history (tid, bid, aid, delta, mtime) VALUES (${tid}, ${bid}, ${aid}, ${delta}, CURRENT_TIMESTAMP)`,
+    `INSERT INTO pgbench_history (tid, bid, aid, delta, mtime) VALUES (${tid}, ${bid}, ${aid}, ${delta}, ` +
+      'CURRENT_TIMESTAMP)',
     'END',
   ];
 }

@@ -179,8 +179,10 @@ export async function startPgbench(connect: Connect): Promise<{ stop(): Promise<
  */
 export async function checkPgbench(client: Client, when: string): Promise<number> {
   const { rows } = await client.query<Record<'accounts' | 'tellers' | 'branches' | 'history' | 'count', string>>(
-    `SELECT (SELECT sum(abalance) FROM pgbench_accounts) AS accounts, (SELECT sum(tbalance) FROM pgbench_tellers) AS tellers,
-       (SELECT sum(bbalance) FROM pgbench_branches) AS branches, coalesce(sum(delta), 0) AS history, count(*) AS count FROM pgbench_history`,
+    `SELECT (SELECT sum(abalance) FROM pgbench_accounts) AS accounts, (SELECT sum(tbalance) FROM pgbench_tellers)
+       AS tellers,
+       (SELECT sum(bbalance) FROM pgbench_branches) AS branches, coalesce(sum(delta), 0) AS history, count(*) AS count
+         FROM pgbench_history`,
   );
   const { accounts, tellers, branches, history, count } = rows[0]!;
   assert.deepEqual([accounts, tellers, branches], [history, history, history], `${when}: pgbench's sums are equal`);

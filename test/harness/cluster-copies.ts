@@ -60,8 +60,10 @@ export async function changedPagesOf(
   });
   const rows = await inBoth(async (query) => {
     const parts =
-      await query(`SELECT format('SELECT concat_ws('' '', %s, ctid, xmin, md5(t::text)) FROM ONLY %s AS t', file, c.oid::regclass)
-      FROM pg_class c, pg_relation_filenode(c.oid) AS file WHERE relkind = 'r' AND NOT relisshared AND file = ANY ('{${differing.join()}}')`);
+      await query(`SELECT format('SELECT concat_ws('' '', %s, ctid, xmin, md5(t::text)) FROM ONLY %s AS t', file,
+        c.oid::regclass)
+      FROM pg_class c, pg_relation_filenode(c.oid) AS file WHERE relkind = 'r' AND NOT relisshared
+        AND file = ANY ('{${differing.join()}}')`);
     return query(parts.join(' UNION ALL '));
   });
   const [before, after] = rows.map((all) => new Set(all));

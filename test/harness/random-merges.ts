@@ -130,7 +130,8 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Di
  * Generates a duplicate of each check constraint, and of each constraint that Postgres did not enforce while the merge
  * wrote rows. Adding the duplicate validates all rows.
  */
-const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid)) FROM pg_constraint
+const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid))
+  FROM pg_constraint
   WHERE conrelid >= 16384 AND conparentid = 0 AND conislocal AND (contype IN ('c', 'f') OR condeferrable)`;
 
 export async function assertSound(database: string): Promise<void> {

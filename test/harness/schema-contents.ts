@@ -7,29 +7,43 @@ import type { Client } from 'pg';
 const OF = `JOIN pg_namespace n ON nspname ~ '^s\\d' AND n.oid =`;
 const TABLES = `SELECT nspname, relname, c.oid::regclass::text FROM pg_class c ${OF} relnamespace WHERE relkind = 'r'`;
 const grants = (acl: string): string =>
-  `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) FROM aclexplode(${acl}))`;
+  `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) ` +
+  `FROM aclexplode(${acl}))`;
 /** According to the Postgres manual, a replica identity whose index was dropped behaves like NOTHING. */
-const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
+const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid
+  AND indisreplident)
   THEN 'n' ELSE relreplident END`;
 const DEFINITIONS = [
-  `concat_ws(' ', relname, relkind, reloptions, ${REPLICA_IDENTITY}, relrowsecurity, pg_get_expr(relpartbound, c.oid), obj_description(c.oid, 'pg_class'),
-      ${grants(`COALESCE(relacl, acldefault('r', relowner))`)}, (SELECT string_agg(inhparent::regclass::text, ' ') FROM pg_inherits WHERE inhrelid = c.oid))
+  `concat_ws(' ', relname, relkind, reloptions, ${REPLICA_IDENTITY}, relrowsecurity, pg_get_expr(relpartbound, c.oid),
+      obj_description(c.oid, 'pg_class'),
+      ${grants(`COALESCE(relacl, acldefault('r', relowner))`)}, (SELECT string_agg(inhparent::regclass::text, ' ')
+        FROM pg_inherits WHERE inhrelid = c.oid))
     FROM pg_class c ${OF} relnamespace WHERE relkind IN ('r', 'p', 'v', 'm')`,
-  `concat_ws(' ', relname || '.' || attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum),
+  `concat_ws(' ', relname || '.' || attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid),
+      col_description(c.oid, attnum),
       attidentity, attgenerated, attcollation::regcollation, attstattarget, ${grants('attacl')})
-    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid ${OF} relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid ${OF} relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid
+      AND adnum = attnum
     WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'v')`,
-  `concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(k.oid), obj_description(k.oid, 'pg_constraint')) FROM pg_constraint k ${OF} connamespace WHERE conparentid = 0 AND conislocal`,
-  `concat_ws(' ', pg_get_indexdef(c.oid), indisvalid, indisclustered, indisreplident, obj_description(c.oid, 'pg_class')) FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace WHERE NOT relispartition`,
+  `concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(k.oid), obj_description(k.oid, ` +
+    `'pg_constraint')) FROM pg_constraint k ${OF} connamespace WHERE conparentid = 0 AND conislocal`,
+  `concat_ws(' ', pg_get_indexdef(c.oid), indisvalid, indisclustered, indisreplident, obj_description(c.oid, ` +
+    `'pg_class')) FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace WHERE NOT relispartition`,
   `relname || pg_get_viewdef(c.oid) FROM pg_class c ${OF} relnamespace WHERE relkind IN ('v', 'm')`,
-  `pg_get_triggerdef(g.oid) || tgenabled::text FROM pg_trigger g JOIN pg_class c ON c.oid = tgrelid ${OF} relnamespace WHERE NOT tgisinternal`,
-  `concat_ws(' ', relname, polname, pg_get_expr(polqual, polrelid)) FROM pg_policy JOIN pg_class c ON c.oid = polrelid ${OF} relnamespace`,
-  `concat(pg_get_functiondef(p.oid), obj_description(p.oid, 'pg_proc'), ${grants(`COALESCE(proacl, acldefault('f', proowner))`)}) FROM pg_proc p ${OF} pronamespace`,
-  `concat_ws(' ', typname, format_type(NULLIF(typbasetype, 0), typtypmod), typnotnull, pg_get_expr(typdefaultbin, 0), typowner::regrole,
-      obj_description(t.oid, 'pg_type'), ${grants(`COALESCE(typacl, acldefault('T', typowner))`)}, (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
+  'pg_get_triggerdef(g.oid) || tgenabled::text FROM pg_trigger g JOIN pg_class c ' +
+    `ON c.oid = tgrelid ${OF} relnamespace WHERE NOT tgisinternal`,
+  `concat_ws(' ', relname, polname, pg_get_expr(polqual, polrelid)) FROM pg_policy JOIN pg_class c ` +
+    `ON c.oid = polrelid ${OF} relnamespace`,
+  `concat(pg_get_functiondef(p.oid), obj_description(p.oid, 'pg_proc'), ` +
+    `${grants(`COALESCE(proacl, acldefault('f', proowner))`)}) FROM pg_proc p ${OF} pronamespace`,
+  `concat_ws(' ', typname, format_type(NULLIF(typbasetype, 0), typtypmod), typnotnull, pg_get_expr(typdefaultbin, 0),
+      typowner::regrole,
+      obj_description(t.oid, 'pg_type'), ${grants(`COALESCE(typacl, acldefault('T', typowner))`)},
+        (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
     FROM pg_type t ${OF} typnamespace WHERE typtype IN ('e', 'd')`,
   `concat_ws(' ', relname, seqmax, seqstart, seqincrement, 'at', pg_sequence_last_value(c.oid),
-      (SELECT pg_describe_object(refclassid, refobjid, refobjsubid) FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refobjsubid > 0))
+      (SELECT pg_describe_object(refclassid, refobjid, refobjsubid) FROM pg_depend WHERE classid = 'pg_class'::regclass
+        AND objid = c.oid AND refobjsubid > 0))
     FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid ${OF} relnamespace`,
 ].map((each) => `SELECT nspname::text, ${each}`);
 
@@ -39,7 +53,8 @@ export async function contentsOf(client: Client): Promise<Map<string, string[]>>
   // Use json, which keeps each value's text form. jsonb would make some distinct values equal.
   const rows = (await read(TABLES)).map(
     ([schema, name, sql]) =>
-      `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) FROM json_each(to_json(all_cells)))::text FROM ONLY ${sql} AS all_cells`,
+      `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) ` +
+      `FROM json_each(to_json(all_cells)))::text FROM ONLY ${sql} AS all_cells`,
   );
   const bySchema = Map.groupBy(await read([...DEFINITIONS, ...rows].join(' UNION ALL ')), ([schema]) => schema!);
   return new Map(Array.from(bySchema, ([schema, lines]) => [schema, lines.map(([, line]) => line!).sort()]));

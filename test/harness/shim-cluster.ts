@@ -78,8 +78,10 @@ export function initCluster(root: string): Cluster {
   initdb(installation, dataDir, ['--no-locale', '-E', 'UTF8']);
   appendFileSync(
     join(dataDir, 'postgresql.conf'),
-    `listen_addresses = ''\nunix_socket_directories = '.'\nunix_socket_permissions = 0777\nfsync = off\nfull_page_writes = off\n` +
-      `autovacuum = off\nshared_buffers = '4MB'\nmax_wal_size = '4GB'\nlog_min_messages = log\nrestart_after_crash = off\n`,
+    `listen_addresses = ''\nunix_socket_directories = '.'\nunix_socket_permissions = 0777\nfsync = ` +
+      `off\nfull_page_writes = off\n` +
+      `autovacuum = off\nshared_buffers = '4MB'\nmax_wal_size = '4GB'\nlog_min_messages = ` +
+      `log\nrestart_after_crash = off\n`,
   );
   return { installation, user, dataDir };
 }

@@ -136,7 +136,8 @@ export async function contentsOf(client: Client): Promise<Record<string, string>
   const relations = await client.query<{ name: string; kind: string }>(
     `SELECT format('%I.%I', nspname, relname) AS name, relkind::text AS kind
        FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-      WHERE relkind IN ('r', 'm', 'S') AND nspname NOT IN ('pg_catalog', 'information_schema') AND nspname !~ '^pg_toast'
+      WHERE relkind IN ('r', 'm', 'S') AND nspname NOT IN ('pg_catalog', 'information_schema')
+        AND nspname !~ '^pg_toast'
         AND relpersistence <> 't'
       ORDER BY 1`,
   );
@@ -144,7 +145,8 @@ export async function contentsOf(client: Client): Promise<Record<string, string>
     const sql =
       kind === 'S'
         ? `SELECT last_value || ' ' || is_called AS value FROM ${name}`
-        : `SELECT count(*) || ' ' || coalesce(sum(hashtextextended(t::text, 0)::numeric), 0) AS value FROM ${name} AS t`;
+        : `SELECT count(*) || ' ' || coalesce(sum(hashtextextended(t::text, 0)::numeric), 0) AS value ` +
+          `FROM ${name} AS t`;
     contents[name] = (await client.query<{ value: string }>(sql)).rows[0]!.value;
   }
   const objects = await client.query<{ oid: string }>('SELECT oid::text FROM pg_largeobject_metadata ORDER BY oid');

@@ -94,7 +94,8 @@ async function truncation(client: Client): Promise<void> {
 async function rewrites(client: Client): Promise<void> {
   await client.query(`
     CREATE TABLE rewritten (id int PRIMARY KEY, v int, big text);
-    INSERT INTO rewritten SELECT i, i, CASE WHEN i % 100 = 0 THEN (SELECT string_agg(md5(j::text), '') FROM generate_series(1, 500) j) END
+    INSERT INTO rewritten SELECT i, i, CASE WHEN i % 100 = 0 THEN (SELECT string_agg(md5(j::text), '')
+      FROM generate_series(1, 500) j) END
       FROM generate_series(1, 3000) i;`);
   await client.query('ALTER TABLE rewritten ALTER COLUMN v TYPE bigint');
   await client.query('CLUSTER rewritten USING rewritten_pkey');

@@ -151,7 +151,8 @@ function isContinue(chunk: Buffer): boolean {
 }
 
 function answer(status: number, code: string): string {
-  const body = `<?xml version="1.0" encoding="UTF-8"?><Error><Code>${code}</Code><Message>by the proxy</Message></Error>`;
+  const body =
+    `<?xml version="1.0" encoding="UTF-8"?><Error><Code>${code}</Code><Message>by the ` + 'proxy</Message></Error>';
   const headers = `Content-Type: application/xml\r\nContent-Length: ${body.length}\r\nConnection: close`;
   return `HTTP/1.1 ${status} Fault\r\n${headers}\r\n\r\n${body}`;
 }

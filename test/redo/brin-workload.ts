@@ -7,10 +7,12 @@ export async function brinWorkload({ sql }: WorkloadSessions): Promise<void> {
   await sql(`CREATE INDEX brin_grow_i ON brin_grow USING brin (i) WITH (pages_per_range = 1, autosummarize = off)`);
   await sql(`CREATE INDEX brin_grow_t ON brin_grow USING brin (t, p inet_inclusion_ops) WITH (pages_per_range = 1)`);
   await sql(
-    `CREATE INDEX brin_grow_m ON brin_grow USING brin (i int4_minmax_multi_ops, t text_bloom_ops) WITH (pages_per_range = 4)`,
+    'CREATE INDEX brin_grow_m ON brin_grow USING brin (i int4_minmax_multi_ops, t text_bloom_ops) WITH ' +
+      '(pages_per_range = 4)',
   );
   const rows = (from: number, to: number, width: number): string =>
-    `INSERT INTO brin_grow SELECT i, repeat(md5(i::text), ${width}), ('10.0.' || i % 250 || '.1')::inet FROM generate_series(${from}, ${to}) i`;
+    `INSERT INTO brin_grow SELECT i, repeat(md5(i::text), ${width}), ('10.0.' || i % 250 || '.1')::inet ` +
+    `FROM generate_series(${from}, ${to}) i`;
   await sql(rows(1, 3000, 3));
   await sql(`SELECT brin_summarize_new_values(c) FROM unnest('{brin_grow_i,brin_grow_t,brin_grow_m}'::regclass[]) c`);
   // Insert into summarized ranges. Their summaries are updated in place, or move if they no longer fit their page.

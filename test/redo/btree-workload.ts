@@ -19,7 +19,8 @@ async function duplicates(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX bt_dup_k ON bt_dup (k)`);
   await sql(`INSERT INTO bt_dup SELECT i % 20, 'x' FROM generate_series(1, 6000) i`);
   await sql(
-    `DELETE FROM bt_dup WHERE ctid IN (SELECT ctid FROM bt_dup ORDER BY ctid OFFSET 500 LIMIT 3000) AND (k % 3 = 0 OR k = 7)`,
+    'DELETE FROM bt_dup WHERE ctid IN (SELECT ctid FROM bt_dup ORDER BY ctid OFFSET 500 LIMIT 3000) ' +
+      'AND (k % 3 = 0 OR k = 7)',
   );
   await sql(`VACUUM bt_dup`);
   // New rows reuse the freed heap slots, whose TIDs fall in the middle of existing posting lists.

@@ -154,7 +154,10 @@ function replayBlock(
   for (let i = 0; i < 8192; i++) if (expected[i] !== found[i]) differing.push(i);
   const at = differing[0] ?? 0;
   pages.set(key, { page: raw, rmid: record.rmid });
-  return `${differing.length} bytes differ from byte ${at} on: expected ${expected.subarray(at, at + 16).toString('hex')}, found ${found.subarray(at, at + 16).toString('hex')}`;
+  return (
+    `${differing.length} bytes differ from byte ${at} on: expected ` +
+    `${expected.subarray(at, at + 16).toString('hex')}, found ${found.subarray(at, at + 16).toString('hex')}`
+  );
 }
 
 /**

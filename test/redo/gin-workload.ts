@@ -52,7 +52,8 @@ async function entryTree(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_entry (id int, k text[])`);
   await sql(`CREATE INDEX gin_entry_k ON gin_entry USING gin (k) WITH (fastupdate = off)`);
   await sql(`INSERT INTO gin_entry
-    SELECT i, ARRAY[lpad((i * 7919 % 10000)::text, 6, '0') || repeat('k', 700), (i % 7)::text] FROM generate_series(1, 400) i`);
+    SELECT i, ARRAY[lpad((i * 7919 % 10000)::text, 6, '0') || repeat('k', 700), (i % 7)::text] FROM generate_series(1,
+      400) i`);
   await sql(`DELETE FROM gin_entry WHERE id % 3 = 0`);
   await sql(`VACUUM gin_entry`);
   await sql(`INSERT INTO gin_entry SELECT i, ARRAY[(i % 7)::text, NULL] FROM generate_series(1, 1000) i`);

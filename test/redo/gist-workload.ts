@@ -15,7 +15,8 @@ async function growAndShrink(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX gist_grow_p ON gist_grow USING gist (p)`);
   await sql(`CREATE INDEX gist_grow_b ON gist_grow USING gist (box(p, point(p[0] + 1, p[1] + 1)), r)`);
   const rows = (from: number, to: number): string =>
-    `INSERT INTO gist_grow SELECT i, point(i * 7919 % 1000, i * 31 % 977), tsrange(now()::timestamp, now()::timestamp + i * interval '1 s')
+    `INSERT INTO gist_grow SELECT i, point(i * 7919 % 1000, i * 31 % 977), tsrange(now()::timestamp,
+      now()::timestamp + i * interval '1 s')
      FROM generate_series(${from}, ${to}) i`;
   await sql(rows(1, 3000));
   await sql(`DELETE FROM gist_grow WHERE p[0] < 600`);

@@ -164,7 +164,8 @@ async function sequences(sql: Sql): Promise<void> {
 async function subtransactions(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE h_sub (id int PRIMARY KEY, v int)`);
   await sql(`DO $$ BEGIN FOR i IN 1..150 LOOP BEGIN INSERT INTO h_sub VALUES (i, 0); UPDATE h_sub SET v = i WHERE id = i - 1;
-    IF i % 7 = 0 THEN RAISE EXCEPTION 'undone'; END IF; EXCEPTION WHEN raise_exception THEN NULL; END; END LOOP; END $$`);
+    IF i % 7 = 0 THEN RAISE EXCEPTION 'undone'; END IF; EXCEPTION WHEN raise_exception THEN NULL; END; END LOOP;
+      END $$`);
   await sql(`BEGIN; UPDATE h_sub SET v = -1 WHERE id < 20; PREPARE TRANSACTION 'one'`);
   await sql(`BEGIN; SAVEPOINT s; DELETE FROM h_sub WHERE id > 140; PREPARE TRANSACTION 'two'`);
   await sql(`COMMIT PREPARED 'one'`);
@@ -190,7 +191,8 @@ async function locks({ sql, connect }: WorkloadSessions): Promise<void> {
   await sql(`BEGIN; SELECT * FROM h_lock WHERE id <= 40 FOR SHARE`);
   await second.query(`BEGIN; SELECT * FROM h_lock WHERE id <= 20 FOR SHARE`);
   await third.query(
-    `BEGIN; SELECT * FROM h_lock WHERE id <= 50 FOR KEY SHARE; SAVEPOINT a; SELECT * FROM h_lock WHERE id <= 5 FOR SHARE`,
+    'BEGIN; SELECT * FROM h_lock WHERE id <= 50 FOR KEY SHARE; SAVEPOINT a; SELECT * FROM h_lock ' +
+      'WHERE id <= 5 FOR SHARE',
   );
   await second.query(`UPDATE h_lock SET v = 1 WHERE id BETWEEN 45 AND 60`);
   await third.query(`SELECT * FROM h_lock WHERE id BETWEEN 45 AND 55 FOR KEY SHARE`);
@@ -203,7 +205,8 @@ async function locks({ sql, connect }: WorkloadSessions): Promise<void> {
   await sql(`DELETE FROM h_lock WHERE id < 10; VACUUM h_lock`);
   await second.query(`BEGIN; SELECT * FROM h_lock WHERE id > 290 FOR UPDATE`);
   await third.query(
-    `BEGIN; SELECT * FROM h_lock WHERE id BETWEEN 200 AND 220 FOR NO KEY UPDATE; UPDATE h_lock SET id = id + 1000 WHERE id BETWEEN 210 AND 215`,
+    'BEGIN; SELECT * FROM h_lock WHERE id BETWEEN 200 AND 220 FOR NO KEY UPDATE; UPDATE h_lock SET id = id + 1000 ' +
+      'WHERE id BETWEEN 210 AND 215',
   );
   await second.query(`ROLLBACK`);
   await third.query(`COMMIT`);

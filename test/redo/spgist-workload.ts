@@ -18,14 +18,17 @@ async function texts(sql: Sql): Promise<void> {
   await sql(`INSERT INTO spg_text SELECT i, 'root ' || i FROM generate_series(1, 40) i`);
   await sql(`DELETE FROM spg_text WHERE id % 2 = 0`);
   await sql(`VACUUM spg_text`);
-  await sql(`INSERT INTO spg_text SELECT i, CASE WHEN i % 50 = 0 THEN NULL ELSE repeat(chr(97 + i % 5), i % 90) || md5(i::text) END
+  await sql(`INSERT INTO spg_text SELECT i, CASE WHEN i % 50 = 0 THEN NULL ELSE repeat(chr(97 + i % 5),
+    i % 90) || md5(i::text) END
     FROM generate_series(1, 4000) i`);
   // Add one character at a time below a long common prefix. This adds nodes, and their inner tuple moves when its page
   // is full.
-  await sql(`INSERT INTO spg_text SELECT i, 'https://example.org/' || repeat('p', 150) || chr(33 + i % 90) || chr(33 + i / 90) || repeat('q', i % 40)
+  await sql(`INSERT INTO spg_text SELECT i, 'https://example.org/' || repeat('p', 150) || chr(33 + i % 90)
+    || chr(33 + i / 90) || repeat('q', i % 40)
     FROM generate_series(1, 3000) i`);
   await sql(
-    `INSERT INTO spg_text SELECT i, left('https://example.org/' || repeat('p', 150), i) || 'x' FROM generate_series(1, 170) i`,
+    `INSERT INTO spg_text SELECT i, left('https://example.org/' || repeat('p', 150), i) || 'x' ` +
+      'FROM generate_series(1, 170) i',
   );
   await sql(`DELETE FROM spg_text WHERE id % 3 = 0`);
   await sql(`VACUUM spg_text`);
@@ -48,7 +51,8 @@ async function points(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX spg_point_p ON spg_point USING spgist (p)`);
   await sql(`CREATE INDEX spg_point_kd ON spg_point USING spgist (p kd_point_ops)`);
   await sql(`CREATE INDEX spg_point_a ON spg_point USING spgist (a)`);
-  await sql(`INSERT INTO spg_point SELECT i, point(i * 7919 % 1000, i * 31 % 977), ('10.' || i % 200 || '.' || i % 250 || '.' || i % 7)::inet
+  await sql(`INSERT INTO spg_point SELECT i, point(i * 7919 % 1000, i * 31 % 977), ('10.' || i % 200 || '.' || i % 250
+    || '.' || i % 7)::inet
     FROM generate_series(1, 2500) i`);
   await sql(`INSERT INTO spg_point SELECT i, point(500, 500), '10.0.0.1' FROM generate_series(1, 1200) i`);
   await sql(`DELETE FROM spg_point WHERE id % 4 > 0`);

@@ -79,7 +79,8 @@ export function simulate(seed: number, options: RunOptions = {}): RunResult {
     if (error instanceof Violation) {
       const { removesWal } = options;
       const removal = removesWal === undefined ? '' : removesWal ? ' --removal' : ' --no-removal';
-      error.message += ` (seed ${seed} at ${cluster.now} ms; see it with npm run simulate -- --from ${seed}${removal} --trace)`;
+      error.message +=
+        ` (seed ${seed} at ${cluster.now} ms; ` + `see it with npm run simulate -- --from ${seed}${removal} --trace)`;
     }
     throw error;
   }

@@ -45,7 +45,9 @@ test('committed WAL is never lost or changed under faults, and commits resume af
   }
   assert(lateLogCount > 20 && unfinishedLogCount > 20, `${lateLogCount} and ${unfinishedLogCount}`);
   context.diagnostic(
-    `${SEED_COUNT} seeds: ${committedBytes} bytes, ${proposerCount} proposers, ${crashCount} crashes, ${wipeCount} disks lost, ${configurationCount} configurations, ${lateLogCount} logs given without their beginning, ${unfinishedLogCount} members replaced before they had everything`,
+    `${SEED_COUNT} seeds: ${committedBytes} bytes, ${proposerCount} proposers, ${crashCount} crashes, ` +
+      `${wipeCount} disks lost, ${configurationCount} configurations, ${lateLogCount} logs given without their ` +
+      `beginning, ${unfinishedLogCount} members replaced before they had everything`,
   );
 });
 

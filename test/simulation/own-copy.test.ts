@@ -17,7 +17,8 @@ test("WAL acknowledged only by the leader's local copy survives every crash", (c
   const [broughtCount, outdatedCount] = [sum((each) => each.broughtCount), sum((each) => each.outdatedCount)];
   assert(broughtCount > 100 && outdatedCount > 5, `${broughtCount} and ${outdatedCount}`);
   context.diagnostic(
-    `${SEED_COUNT} seeds: ${sum((each) => each.computeCount)} computes, ${sum((each) => each.crashCount)} crashes, ${broughtCount} copies that had more than the log, ${outdatedCount} of an older term`,
+    `${SEED_COUNT} seeds: ${sum((each) => each.computeCount)} computes, ${sum((each) => each.crashCount)} crashes, ` +
+      `${broughtCount} copies that had more than the log, ${outdatedCount} of an older term`,
   );
 });
 

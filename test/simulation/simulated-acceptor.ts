@@ -386,7 +386,10 @@ function describeLog(state: AcceptorState, endLsn: number): string {
 function describeState(state: AcceptorState): string {
   const { term, history, commitLsn, generation, configuration, votesFrom } = state;
   const voter = votesFrom === undefined ? '' : `, votes from ${votesFrom.flushLsn} of term ${votesFrom.lastLogTerm}`;
-  return `term ${term}, generation ${generation}, configuration ${configuration.version}, committed ${commitLsn}, history ${describeHistory(history)}${voter}`;
+  return (
+    `term ${term}, generation ${generation}, configuration ${configuration.version}, committed ${commitLsn}, ` +
+    `history ${describeHistory(history)}${voter}`
+  );
 }
 
 class EveryByteABoundary {

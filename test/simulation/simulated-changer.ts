@@ -183,5 +183,7 @@ function* settle(
 }
 
 export function describeConfiguration({ version, members, newMembers }: Configuration): string {
-  return `configuration ${version}: {${members.join()}}${newMembers === undefined ? '' : ` and {${newMembers.join()}}`}`;
+  return (
+    `configuration ${version}: ` + `{${members.join()}}${newMembers === undefined ? '' : ` and {${newMembers.join()}}`}`
+  );
 }

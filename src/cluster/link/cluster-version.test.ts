@@ -11,7 +11,8 @@ const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32, 3: 33, 4: 33, 
 function obstacles(older: readonly string[], newer: readonly string[]): string[] {
   const [before, after] = [older, newer].map((migrations) => {
     using database = emptyDatabase(migrations);
-    const sql = `SELECT t.name AS "table", t.name || '.' || c.name || ' ' || c.type AS "column", "notnull" AND dflt_value IS NULL AS required
+    const sql = `SELECT t.name AS "table", t.name || '.' || c.name || ' ' || c.type AS "column", "notnull"
+      AND dflt_value IS NULL AS required
       FROM sqlite_schema AS t, pragma_table_info(t.name) AS c WHERE t.type = 'table'`;
     return database.prepare(sql).all() as { table: string; column: string; required: number }[];
   });

@@ -3,10 +3,13 @@ import { test } from 'node:test';
 import { chooseStatements } from './patch-statements.ts';
 
 test("chooseStatements keeps a patch's settings and only the selected statement kinds", () => {
-  const insert = `INSERT INTO "public"."a" ("note") OVERRIDING SYSTEM VALUE VALUES\n  ('one; DELETE FROM b'),\n  (NULL);`;
+  const insert =
+    'INSERT INTO "public"."a" ("note") OVERRIDING SYSTEM VALUE ' + `VALUES\n  ('one; DELETE FROM b'),\n  (NULL);`;
   const update = `UPDATE "public"."a" SET "note" = 'x' WHERE "id" = '1';`;
   const remove = `DELETE FROM "public"."a" WHERE ("id") IN (\n  ('2'));`;
-  const patch = `BEGIN;\nSET LOCAL TimeZone = 'UTC';\n-- public.a: a note\n${insert}\n${update}\nSELECT pg_catalog.setval('"public"."s"', 7, true);\n${remove}\nCOMMIT;\n`;
+  const patch =
+    `BEGIN;\nSET LOCAL TimeZone = 'UTC';\n-- public.a: ` +
+    `a note\n${insert}\n${update}\nSELECT pg_catalog.setval('"public"."s"', 7, true);\n${remove}\nCOMMIT;\n`;
   const chosen = (INSERT: boolean, UPDATE: boolean, DELETE: boolean) =>
     chooseStatements(patch, { INSERT, UPDATE, DELETE })
       .slice(1)

@@ -7,7 +7,9 @@ const table = { schema: 'public', name: 'my "orders"' };
 test('selectRows quotes names, passes values as parameters, and breaks ties by the key', () => {
   const filter = { column: 'note', comparison: 'contains', value: "'; DROP TABLE x" } as const;
   assert.deepEqual(selectRows(table, ['id'], { filter, order: { column: 'at', isDescending: true }, limit: 100 }), {
-    query: `SELECT * FROM "public"."my ""orders""" WHERE position(lower($1) IN lower("note"::text)) > 0 ORDER BY "at" DESC, "id" LIMIT 100`,
+    query:
+      'SELECT * FROM "public"."my ""orders""" WHERE position(lower($1) IN lower("note"::text)) > 0 ' +
+      'ORDER BY "at" DESC, "id" LIMIT 100',
     params: ["'; DROP TABLE x"],
   });
   assert.deepEqual(selectRows(table, [], { filter: { column: 'a', comparison: 'is null', value: 'x' }, limit: 1 }), {
@@ -18,7 +20,9 @@ test('selectRows quotes names, passes values as parameters, and breaks ties by t
 
 test('updateRow matches the row by its key and by the old values of the changed columns', () => {
   assert.deepEqual(updateRow(table, { id: '1' }, { id: '1', note: null, other: 'o' }, { note: 'new' }), {
-    query: `UPDATE "public"."my ""orders""" SET "note" = $1 WHERE "id" = $2 AND "note"::text IS NOT DISTINCT FROM $3::text`,
+    query:
+      'UPDATE "public"."my ""orders""" SET "note" = $1 WHERE "id" = $2 ' +
+      'AND "note"::text IS NOT DISTINCT FROM $3::text',
     params: ['new', '1', null],
   });
 });

@@ -39,13 +39,15 @@ test('a patch changes a table and its partitions, but not tables that inherit fr
     'was',
     `CREATE TABLE own (id int PRIMARY KEY, a text); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (own);
      INSERT INTO own VALUES (1, 'a'), (2, 'a'); INSERT INTO heir SELECT * FROM own;
-     CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY RANGE (id); CREATE TABLE part PARTITION OF parts DEFAULT;
+     CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY RANGE (id); CREATE TABLE part
+       PARTITION OF parts DEFAULT;
      INSERT INTO parts VALUES (1, 'a'), (2, 'a')`,
   );
   await run('template1', 'CREATE DATABASE "is" TEMPLATE was');
   await run(
     'is',
-    `DELETE FROM ONLY own WHERE id = 1; UPDATE ONLY own SET a = 'x'; DELETE FROM parts WHERE id = 1; UPDATE parts SET a = 'x'`,
+    `DELETE FROM ONLY own WHERE id = 1; UPDATE ONLY own SET a = 'x'; DELETE FROM parts WHERE id = 1; ` +
+      `UPDATE parts SET a = 'x'`,
   );
   const patch = await patchOf('was', 'is');
   await run('was', patch);
@@ -59,16 +61,19 @@ test('a patch fires no triggers or cascades, and rolls back if it violates a con
   await run(
     'old',
     `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, place int CONSTRAINT place UNIQUE DEFERRABLE);
-     CREATE TABLE child (id int PRIMARY KEY, code text CONSTRAINT code REFERENCES parent (code) ON UPDATE CASCADE ON DELETE SET NULL);
+     CREATE TABLE child (id int PRIMARY KEY, code text CONSTRAINT code REFERENCES parent (code) ON UPDATE CASCADE
+       ON DELETE SET NULL);
      INSERT INTO parent VALUES (1, 'a'), (2, 'b'), (3, 'x'); INSERT INTO child VALUES (1, 'a'), (2, 'b'), (3, NULL);
      CREATE TABLE "$patch$" (id serial, code text);
-     CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO "$patch$" (code) VALUES (NEW.code); RETURN NEW; END';
+     CREATE FUNCTION note() RETURNS trigger
+       LANGUAGE plpgsql AS 'BEGIN INSERT INTO "$patch$" (code) VALUES (NEW.code); RETURN NEW; END';
      CREATE TRIGGER note AFTER UPDATE ON child FOR EACH ROW EXECUTE FUNCTION note()`,
   );
   await run('template1', 'CREATE DATABASE new TEMPLATE old');
   await run(
     'new',
-    `UPDATE parent SET code = 'c', place = 1 WHERE id = 2; UPDATE parent SET code = 'b' WHERE id = 1; UPDATE child SET code = 'b' WHERE id = 2; DELETE FROM parent WHERE id = 3`,
+    `UPDATE parent SET code = 'c', place = 1 WHERE id = 2; UPDATE parent SET code = 'b' WHERE id = 1; ` +
+      `UPDATE child SET code = 'b' WHERE id = 2; DELETE FROM parent WHERE id = 3`,
   );
   const patch = await patchOf('old', 'new');
   for (const [name, written] of Object.entries({

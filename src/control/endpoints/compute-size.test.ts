@@ -115,7 +115,8 @@ test("migration drops a project's default size limits, which earlier releases ig
   const defaults = { autoscaling_limit_min_cu: 0.25, suspend_timeout_seconds: 60, autoscaling_limit_max_cu: 1 };
   database.exec(`
     PRAGMA user_version = ${VERSION_WITHOUT_SIZES};
-    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
+    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords,
+      history_retention_seconds, created_at, updated_at)
       VALUES ('shop', 't', 'shop', 17, '{}', '${JSON.stringify(defaults)}', 1, 86400, 0, 0)`);
   database.close();
   const metadata = Metadata.open(path);

@@ -47,9 +47,11 @@ test('migration assigns addresses to existing endpoints, oldest first', (context
     PRAGMA foreign_keys = OFF;
     PRAGMA user_version = ${VERSION_WITHOUT_ADDRESSES};
     WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 300)
-    INSERT INTO endpoints (id, project_id, branch_id, type, state, settings, autoscaling_limit_min_cu, autoscaling_limit_max_cu, suspend_timeout_seconds,
+    INSERT INTO endpoints (id, project_id, branch_id, type, state, settings, autoscaling_limit_min_cu,
+      autoscaling_limit_max_cu, suspend_timeout_seconds,
                            pooler_enabled, disabled, passwordless_access, creation_source, created_at, updated_at)
-      SELECT 'ep-' || n, 'p', 'br-' || n, 'read_write', 'idle', '{}', 1, 1, 0, 0, 0, 0, 'console', 1000 - n, 0 FROM numbers`);
+      SELECT 'ep-' || n, 'p', 'br-' || n, 'read_write', 'idle', '{}', 1, 1, 0, 0, 0, 0, 'console', 1000 - n, 0
+        FROM numbers`);
   database.close();
   const metadata = Metadata.open(path);
   const addressOf = (id: string) =>

@@ -27,7 +27,8 @@ function upgraded(context: TestContext, column: string, merges: string) {
   for (const migration of MIGRATIONS.slice(0, version)) database.exec(migration);
   database.exec(`
     PRAGMA user_version = ${version};
-    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
+    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords,
+      history_retention_seconds, created_at, updated_at)
       VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
     ${merges}`);
   database.close();
@@ -45,7 +46,8 @@ test('a cherry-pick by an earlier release makes the merge base uncertain until a
   const { metadata, pair } = upgraded(
     context,
     'remembered',
-    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, is_partial)
+    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn,
+      is_partial)
       VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 1)`,
   );
   const isUnsure = (lsn: number): boolean =>
@@ -69,8 +71,10 @@ test('a reverse merge is a base only if it followed an undo by an earlier releas
   const { metadata, pair } = upgraded(
     context,
     'undone_lsn',
-    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at)
-      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500, 'dev', 4, 'db', 330, 340, NULL)`,
+    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn,
+      undone_at)
+      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500,
+        'dev', 4, 'db', 330, 340, NULL)`,
   );
   const graph = new MergeGraph(metadata, pair, 'db');
   assert.deepEqual(graph.merges.slice(1).map(graph.isWhole), [false, true]);

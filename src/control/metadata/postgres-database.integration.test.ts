@@ -44,9 +44,11 @@ function open(schema: string, onLost?: (reason: string) => void, socketDir = ser
 
 /** Returns the columns, constraints and indexes of a schema, as Postgres describes them. */
 async function definitionsOf(schema: string): Promise<unknown[]> {
-  const sql = `SELECT table_name, string_agg(concat_ws(' ', column_name, data_type, collation_name, is_nullable, column_default, is_identity), ', ' ORDER BY column_name)
+  const sql = `SELECT table_name, string_agg(concat_ws(' ', column_name, data_type, collation_name, is_nullable,
+      column_default, is_identity), ', ' ORDER BY column_name)
       FROM information_schema.columns WHERE table_schema = $1 GROUP BY 1
-    UNION ALL SELECT conrelid::regclass::text, conname || ' ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE connamespace = $1::regnamespace
+    UNION ALL SELECT conrelid::regclass::text, conname || ' ' || pg_get_constraintdef(oid) FROM pg_constraint
+      WHERE connamespace = $1::regnamespace
     UNION ALL SELECT tablename, indexdef FROM pg_indexes WHERE schemaname = $1 ORDER BY 1, 2`;
   const { rows } = await admin.query({ text: sql, values: [schema], rowMode: 'array' });
   return rows.map((row) => (row as string[]).map((text) => text.replaceAll(`${schema}.`, '')));
@@ -57,14 +59,18 @@ test('the metadata schema has the same tables, columns and constraints in Postgr
   open(schema).metadata.close();
   const sqlite = new DatabaseSync(':memory:');
   for (const migration of MIGRATIONS) sqlite.exec(migration);
-  const columnsOf = `SELECT t.name || '.' || c.name AS name, CASE c.type WHEN 'TEXT' THEN 'text' WHEN 'INTEGER' THEN 'bigint' WHEN 'REAL' THEN 'double precision' ELSE 'bytea' END AS type,
+  const columnsOf = `SELECT t.name || '.' || c.name AS name, CASE c.type WHEN 'TEXT' THEN 'text'
+      WHEN 'INTEGER' THEN 'bigint' WHEN 'REAL' THEN 'double precision' ELSE 'bytea' END AS type,
       c."notnull" OR c.pk > 0 AS required, c.pk AS key, iif(c.dflt_value IS NULL, 0, 1) AS has_default
-    FROM pragma_table_list AS t, pragma_table_info(t.name) AS c WHERE t.schema = 'main' AND t.name NOT LIKE 'sqlite_%' ORDER BY 1`;
+    FROM pragma_table_list AS t, pragma_table_info(t.name) AS c WHERE t.schema = 'main' AND t.name NOT LIKE 'sqlite_%'
+      ORDER BY 1`;
   const { rows } = await admin.query(
     `SELECT table_name || '.' || column_name AS name, data_type AS type, (is_nullable = 'NO')::int AS required,
-        coalesce((SELECT array_position(conkey, ordinal_position::int2) FROM pg_constraint WHERE contype = 'p' AND conrelid = (table_schema || '.' || table_name)::regclass), 0) AS key,
+        coalesce((SELECT array_position(conkey, ordinal_position::int2) FROM pg_constraint WHERE contype = 'p'
+          AND conrelid = (table_schema || '.' || table_name)::regclass), 0) AS key,
         (column_default IS NOT NULL)::int AS has_default
-      FROM information_schema.columns WHERE table_schema = $1 AND table_name <> 'state_holder' ORDER BY (table_name || '.' || column_name) COLLATE "C"`,
+      FROM information_schema.columns WHERE table_schema = $1 AND table_name <> 'state_holder'
+        ORDER BY (table_name || '.' || column_name) COLLATE "C"`,
     [schema],
   );
   assert.deepEqual(
@@ -75,14 +81,19 @@ test('the metadata schema has the same tables, columns and constraints in Postgr
       .map((row) => ({ ...row })),
   );
   const counted = `SELECT (SELECT count(*) FROM pragma_table_list AS t, pragma_foreign_key_list(t.name)) AS f,
-    (SELECT count(*) FROM pragma_table_list AS t, pragma_index_list(t.name) AS i WHERE t.schema = 'main' AND i."unique" AND i.origin <> 'pk') AS u,
-    (SELECT count(*) FROM pragma_table_list AS t, pragma_index_list(t.name) AS i WHERE t.schema = 'main' AND NOT i."unique") AS i,
+    (SELECT count(*) FROM pragma_table_list AS t, pragma_index_list(t.name) AS i WHERE t.schema = 'main' AND i."unique"
+      AND i.origin <> 'pk') AS u,
+    (SELECT count(*) FROM pragma_table_list AS t, pragma_index_list(t.name) AS i WHERE t.schema = 'main'
+      AND NOT i."unique") AS i,
     (SELECT sum((length(sql) - length(replace(sql, 'CHECK (', ''))) / length('CHECK (')) FROM sqlite_schema) AS c`;
   const { rows: counts } = await admin.query(
     `SELECT (SELECT count(*) FROM pg_constraint WHERE connamespace = n AND contype = 'f')::int AS f,
-      (SELECT count(*) FROM pg_index JOIN pg_class ON oid = indexrelid WHERE relnamespace = n AND indisunique AND NOT indisprimary)::int AS u,
-      (SELECT count(*) FROM pg_index JOIN pg_class ON oid = indexrelid WHERE relnamespace = n AND NOT indisunique)::int AS i,
-      (SELECT count(*) FROM pg_constraint WHERE connamespace = n AND contype = 'c')::int AS c FROM (SELECT $1::regnamespace AS n) AS it`,
+      (SELECT count(*) FROM pg_index JOIN pg_class ON oid = indexrelid WHERE relnamespace = n AND indisunique
+        AND NOT indisprimary)::int AS u,
+      (SELECT count(*) FROM pg_index JOIN pg_class ON oid = indexrelid WHERE relnamespace = n AND NOT indisunique)::int
+        AS i,
+      (SELECT count(*) FROM pg_constraint WHERE connamespace = n AND contype = 'c')::int AS c
+        FROM (SELECT $1::regnamespace AS n) AS it`,
     [schema],
   );
   assert.deepEqual(counts[0], { ...sqlite.prepare(counted).get() });
@@ -93,7 +104,8 @@ test('an old metadata schema is copied and then migrated to match a new one', as
   const [earlier, fresh] = [schemas.pop()!, schemas.pop()!];
   open(fresh).metadata.close();
   const more =
-    'ALTER TABLE settings ADD COLUMN size REAL; CREATE TABLE notes (id INTEGER PRIMARY KEY AUTOINCREMENT, text TEXT NOT NULL) STRICT;';
+    'ALTER TABLE settings ADD COLUMN size REAL; CREATE TABLE notes (id INTEGER PRIMARY KEY AUTOINCREMENT, ' +
+    'text TEXT NOT NULL) STRICT;';
   const first = openPostgres(urlOf(server.socketDir), earlier);
   first.migrate(MIGRATIONS.slice(0, FIRST_VERSION));
   first.run("INSERT INTO settings VALUES ('kept', 'yes')", []);
@@ -196,7 +208,8 @@ test('a platform that lost the metadata database to another is notified and stop
   // Simulate another platform that used the database while this one was disconnected.
   await admin.query(`UPDATE ${schema}.state_holder SET session = 'of another'`);
   await admin.query(
-    `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'`,
+    'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() ' +
+      `AND backend_type = 'client backend'`,
   );
   assert.match(await lost.promise, /another platform used the database/);
   assert.throws(() => metadata.run(rawSql('DELETE FROM settings')), { code: 'unavailable' });

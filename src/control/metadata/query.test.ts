@@ -18,7 +18,9 @@ test('a prepared query is built once and binds each parameter wherever it is use
       .where((eb) => eb('name', '=', name).or('id', '=', name));
   });
   const [first, second] = [query('main', 1), query('dev', 2)];
-  const sql = `select "id" from "branches" where "created_at" > ? and "state" = 'ready' and "project_id" = ? and ("name" = ? or "id" = ?)`;
+  const sql =
+    `select "id" from "branches" where "created_at" > ? and "state" = 'ready' and "project_id" = ? and ("name" = ? ` +
+    'or "id" = ?)';
   assert.deepEqual(compile(first), [sql, [1, 'shop', 'main', 'main']]);
   assert.deepEqual(compile(second), [sql, [2, 'shop', 'dev', 'dev']]);
   assert.equal(buildCount, 1);

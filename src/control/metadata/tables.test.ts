@@ -232,7 +232,8 @@ test('the table types match the migrated schema', () => {
   using database = emptyDatabase(MIGRATIONS);
   const columns = database
     .prepare(
-      `SELECT tables.name AS table_name, columns.* FROM sqlite_schema AS tables, pragma_table_info(tables.name) AS columns
+      `SELECT tables.name AS table_name, columns.* FROM sqlite_schema AS tables, pragma_table_info(tables.name)
+        AS columns
         WHERE tables.type = 'table' AND tables.name NOT LIKE 'sqlite_%'`,
     )
     .all() as unknown as Column[];

@@ -13,7 +13,8 @@ const SCHEMA = `
   CREATE TYPE place AS (street text, town text);
   CREATE DOMAIN share AS numeric CONSTRAINT positive CHECK (VALUE >= 0);
   CREATE TABLE customers (id int PRIMARY KEY, name text, mood mood);
-  CREATE TABLE orders (id serial PRIMARY KEY, customer int REFERENCES customers, cost int CHECK (cost > 0), "Old Note" text);
+  CREATE TABLE orders (id serial PRIMARY KEY, customer int REFERENCES customers, cost int CHECK (cost > 0),
+    "Old Note" text);
   CREATE INDEX by_cost ON orders (cost);
   CREATE VIEW totals AS SELECT customer, sum(cost) FROM orders GROUP BY customer;
   CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql AS 'SELECT n * 2';
@@ -80,7 +81,8 @@ test('each added, removed, changed or renamed object is reported', async () => {
      ALTER INDEX by_cost RENAME TO by_price;
      ALTER FUNCTION twice(int) RENAME TO doubled;
      CREATE OR REPLACE FUNCTION doubled(n int) RETURNS int LANGUAGE sql AS 'SELECT n + n';
-     GRANT SELECT ON orders TO reader; GRANT UPDATE (price) ON orders TO reader; REVOKE EXECUTE ON FUNCTION noted() FROM PUBLIC;
+     GRANT SELECT ON orders TO reader; GRANT UPDATE (price) ON orders TO reader; REVOKE EXECUTE ON FUNCTION noted()
+       FROM PUBLIC;
      CREATE SEQUENCE numbers; CREATE MATERIALIZED VIEW busy AS SELECT 1 AS one;
      CREATE TABLE notes (id int PRIMARY KEY, body text)`,
   );
@@ -135,13 +137,18 @@ test('an object that moved to another schema is reported as renamed, with its ot
 });
 
 test('properties that pg-delta does not cover are reported too', async () => {
-  const both = `CREATE TABLE parts (n int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
-    CREATE TRIGGER noted BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION noted(); GRANT SELECT (a) ON part TO reader; COMMENT ON COLUMN totals.customer IS 'the same'`;
+  const both = `CREATE TABLE parts (n int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (n); CREATE TABLE part
+    PARTITION OF parts DEFAULT;
+    CREATE TRIGGER noted BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION noted();
+      GRANT SELECT (a) ON part TO reader; COMMENT ON COLUMN totals.customer IS 'the same'`;
   const objects = await differences(
     'properties',
-    `${both}; REVOKE SELECT (a) ON part FROM reader; ALTER TABLE part ALTER a SET DEFAULT 'x', ALTER a SET NOT NULL, DISABLE TRIGGER noted;
-     GRANT USAGE ON parts_n_seq TO reader; COMMENT ON COLUMN totals.sum IS 'all'; COMMENT ON COLUMN place.town IS 'or village'; COMMENT ON INDEX orders_pkey IS 'key';
-     ALTER TABLE customers ALTER name SET STORAGE MAIN, CLUSTER ON customers_pkey; ALTER SEQUENCE orders_id_seq SET UNLOGGED; ALTER FUNCTION twice DEPENDS ON EXTENSION plpgsql`,
+    `${both}; REVOKE SELECT (a) ON part FROM reader; ALTER TABLE part ALTER a SET DEFAULT 'x', ALTER a SET NOT NULL,
+      DISABLE TRIGGER noted;
+     GRANT USAGE ON parts_n_seq TO reader; COMMENT ON COLUMN totals.sum IS 'all';
+       COMMENT ON COLUMN place.town IS 'or village'; COMMENT ON INDEX orders_pkey IS 'key';
+     ALTER TABLE customers ALTER name SET STORAGE MAIN, CLUSTER ON customers_pkey; ALTER SEQUENCE orders_id_seq
+       SET UNLOGGED; ALTER FUNCTION twice DEPENDS ON EXTENSION plpgsql`,
     { main: both },
   );
   assert.deepEqual(inShort(objects), [
@@ -167,7 +174,8 @@ test('an object that was recreated with the same definition is not reported', as
 test("swapped names and the reuse of a dropped object's name are reported as renames", async () => {
   const objects = await differences(
     'swapped',
-    `ALTER TABLE orders RENAME id TO other; ALTER TABLE orders RENAME customer TO id; ALTER TABLE orders RENAME other TO customer;
+    `ALTER TABLE orders RENAME id TO other; ALTER TABLE orders RENAME customer TO id;
+      ALTER TABLE orders RENAME other TO customer;
      DROP TABLE customers CASCADE; ALTER TABLE orders RENAME TO customers`,
   );
   assert.deepEqual(inShort(objects), [

@@ -21,11 +21,13 @@ interface Case {
 }
 
 const FAMILY =
-  'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent); INSERT INTO parent VALUES (1), (2)';
+  'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int ' +
+  'REFERENCES parent); INSERT INTO parent VALUES (1), (2)';
 
 /** A schema with a temporal foreign key. Each room is open during two adjacent ranges. */
 const STAYS = `CREATE TABLE rooms (id int4range, open int4range, PRIMARY KEY (id, open WITHOUT OVERLAPS));
-  CREATE TABLE stays (id int PRIMARY KEY, room int4range, during int4range, FOREIGN KEY (room, PERIOD during) REFERENCES rooms (id, PERIOD open));
+  CREATE TABLE stays (id int PRIMARY KEY, room int4range, during int4range, FOREIGN KEY (room, PERIOD during)
+    REFERENCES rooms (id, PERIOD open));
   INSERT INTO rooms VALUES ('[1,2)', '[10,20)'), ('[1,2)', '[20,30)'), ('[2,3)', '[10,20)'), ('[2,3)', '[20,30)')`;
 
 const CASES: Readonly<Record<string, Case>> = {
@@ -54,7 +56,9 @@ const CASES: Readonly<Record<string, Case>> = {
     breaks: ['foreign_key child_parent_fkey'],
   },
   'a concurrent client deletes the parent of a merged row with a two-column foreign key': {
-    base: 'CREATE TABLE parent (a int, b int, PRIMARY KEY (a, b)); CREATE TABLE child (id int PRIMARY KEY, a int, b int, CONSTRAINT two FOREIGN KEY (a, b) REFERENCES parent); INSERT INTO parent VALUES (1, 1), (1, 2)',
+    base:
+      'CREATE TABLE parent (a int, b int, PRIMARY KEY (a, b)); CREATE TABLE child (id int PRIMARY KEY, a int, ' +
+      'b int, CONSTRAINT two FOREIGN KEY (a, b) REFERENCES parent); INSERT INTO parent VALUES (1, 1), (1, 2)',
     theirs: 'INSERT INTO child VALUES (1, 1, 1), (2, 1, 2), (3, 3, NULL)',
     client: 'DELETE FROM parent WHERE b = 2',
     breaks: ['foreign_key two'],
@@ -66,9 +70,15 @@ const CASES: Readonly<Record<string, Case>> = {
     breaks: ['foreign_key child_parent_fkey'],
   },
   'rows violate a partial, multicolumn, deferrable exclusion constraint': {
-    base: `CREATE TABLE t (id int PRIMARY KEY, a int4range, b int4range, CONSTRAINT apart EXCLUDE USING gist (a WITH &&, (b * '[0,100)') WITH =) WHERE (id > 0) DEFERRABLE)`,
-    theirs: `INSERT INTO t VALUES (1, '[10,20)', '[1,2)'), (-1, '[30,40)', '[1,2)'), (2, '[50,60)', '[1,2)'), (3, '[70,80)', NULL)`,
-    ours: `INSERT INTO t VALUES (4, '[15,25)', '[1,2)'), (5, '[30,40)', '[1,2)'), (6, '[50,60)', '[1,3)'), (7, '[70,80)', NULL)`,
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a int4range, b int4range, CONSTRAINT apart EXCLUDE ' +
+      `USING gist (a WITH &&, (b * '[0,100)') WITH =) WHERE (id > 0) DEFERRABLE)`,
+    theirs:
+      `INSERT INTO t VALUES (1, '[10,20)', '[1,2)'), (-1, '[30,40)', '[1,2)'), (2, '[50,60)', '[1,2)'), ` +
+      `(3, '[70,80)', NULL)`,
+    ours:
+      `INSERT INTO t VALUES (4, '[15,25)', '[1,2)'), (5, '[30,40)', '[1,2)'), (6, '[50,60)', '[1,3)'), ` +
+      `(7, '[70,80)', NULL)`,
     breaks: ['exclusion apart'],
   },
   'a concurrent client inserts a row that violates a deferrable exclusion constraint': {
@@ -78,13 +88,17 @@ const CASES: Readonly<Record<string, Case>> = {
     breaks: ['exclusion apart'],
   },
   'rows overlap in a deferrable WITHOUT OVERLAPS key': {
-    base: 'CREATE TABLE t (id int4range, during int4range, CONSTRAINT t_key PRIMARY KEY (id, during WITHOUT OVERLAPS) DEFERRABLE)',
+    base:
+      'CREATE TABLE t (id int4range, during int4range, CONSTRAINT t_key PRIMARY KEY (id, ' +
+      'during WITHOUT OVERLAPS) DEFERRABLE)',
     theirs: "INSERT INTO t VALUES ('[1,2)', '[10,20)'), ('[2,3)', '[10,20)')",
     ours: "INSERT INTO t VALUES ('[1,2)', '[15,25)'), ('[2,3)', '[20,30)')",
     breaks: ['exclusion t_key'],
   },
   'both sides insert NULL into a deferrable NULLS NOT DISTINCT key': {
-    base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int, CONSTRAINT same UNIQUE NULLS NOT DISTINCT (a) DEFERRABLE, CONSTRAINT other UNIQUE (b) DEFERRABLE)',
+    base:
+      'CREATE TABLE t (id int PRIMARY KEY, a int, b int, CONSTRAINT same UNIQUE NULLS NOT DISTINCT (a) DEFERRABLE, ' +
+      'CONSTRAINT other UNIQUE (b) DEFERRABLE)',
     theirs: 'INSERT INTO t VALUES (1)',
     ours: 'INSERT INTO t VALUES (2)',
     breaks: ['unique same'],
@@ -92,7 +106,8 @@ const CASES: Readonly<Record<string, Case>> = {
   'rows violate unique and foreign keys, and follow-on violations are not reported': {
     base: `${FAMILY}; ALTER TABLE parent ADD code text UNIQUE; INSERT INTO parent VALUES (3), (4)`,
     theirs:
-      "INSERT INTO parent VALUES (11, 'a'), (12, 'b'), (13, 'c'); INSERT INTO child VALUES (1, 1), (2, 2), (3, 3), (4, 11)",
+      "INSERT INTO parent VALUES (11, 'a'), (12, 'b'), (13, 'c'); INSERT INTO child VALUES (1, 1), (2, 2), " +
+      '(3, 3), (4, 11)',
     ours: "DELETE FROM parent WHERE id < 3; INSERT INTO parent VALUES (21, 'a'), (22, 'b'), (23, 'c')",
     breaks: [
       ...['unique', 'unique', 'unique'].map(
@@ -102,22 +117,30 @@ const CASES: Readonly<Record<string, Case>> = {
     ],
   },
   'the target references a keyless row that the source deleted': {
-    base: 'CREATE TABLE parent (code int UNIQUE, a int); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent (code)); INSERT INTO parent VALUES (1), (2), (NULL)',
+    base:
+      'CREATE TABLE parent (code int UNIQUE, a int); CREATE TABLE child (id int PRIMARY KEY, parent int ' +
+      'REFERENCES parent (code)); INSERT INTO parent VALUES (1), (2), (NULL)',
     theirs: 'DELETE FROM parent',
     ours: 'INSERT INTO child VALUES (1, 1), (2, NULL)',
     breaks: ['foreign_key child_parent_fkey'],
   },
   'a row violates a NOT ENFORCED foreign key': {
-    base: 'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent NOT ENFORCED)',
+    base:
+      'CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int ' +
+      'REFERENCES parent NOT ENFORCED)',
     theirs: 'INSERT INTO child VALUES (1, 1)',
     breaks: [],
   },
   'only new or changed references count as violations of a NOT VALID foreign key': {
-    base: `CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int, a int, b int UNIQUE); CREATE TABLE keyless (parent int, a int);
+    base: `CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int, a int,
+      b int UNIQUE); CREATE TABLE keyless (parent int, a int);
       INSERT INTO child VALUES (1, 7), (2, 7), (3, 7); INSERT INTO keyless VALUES (7), (NULL)`,
-    theirs: `UPDATE child SET a = 1 WHERE id = 1; UPDATE child SET b = 1 WHERE id = 2; UPDATE child SET parent = 8 WHERE id = 3; INSERT INTO child VALUES (4, 7);
+    theirs: `UPDATE child SET a = 1 WHERE id = 1; UPDATE child SET b = 1 WHERE id = 2; UPDATE child SET parent = 8
+      WHERE id = 3; INSERT INTO child VALUES (4, 7);
       UPDATE keyless SET a = 1; INSERT INTO keyless VALUES (8)`,
-    ours: 'ALTER TABLE child ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID; ALTER TABLE keyless ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID',
+    ours:
+      'ALTER TABLE child ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID; ' +
+      'ALTER TABLE keyless ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID',
     breaks: ['foreign_key child_parent_fkey', 'foreign_key child_parent_fkey', 'foreign_key keyless_parent_fkey'],
   },
   'the parent of a merged row exists only in an inheritance child': {
@@ -128,7 +151,9 @@ const CASES: Readonly<Record<string, Case>> = {
   },
   'the periods of the parent rows do not cover a merged temporal foreign key': {
     base: `${STAYS}; INSERT INTO stays VALUES (1, '[1,2)', '[11,29)')`,
-    theirs: `INSERT INTO stays VALUES (2, '[1,2)', '[15,25)'), (3, '[2,3)', '[10,20)'), (4, '[2,3)', '[10,21)'), (5, NULL, '[10,21)')`,
+    theirs:
+      `INSERT INTO stays VALUES (2, '[1,2)', '[15,25)'), (3, '[2,3)', '[10,20)'), (4, '[2,3)', '[10,21)'), ` +
+      `(5, NULL, '[10,21)')`,
     ours: "DELETE FROM rooms WHERE id = '[2,3)' AND open = '[20,30)'",
     breaks: ['foreign_key stays_room_during_fkey'],
   },
@@ -140,7 +165,8 @@ const CASES: Readonly<Record<string, Case>> = {
   },
   'a foreign key matches its parent only under a case-insensitive collation': {
     base: `CREATE COLLATION anyhow (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
-      CREATE TABLE parent (name text COLLATE anyhow PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent text COLLATE anyhow REFERENCES parent); INSERT INTO parent VALUES ('a'), ('b')`,
+      CREATE TABLE parent (name text COLLATE anyhow PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY,
+        parent text COLLATE anyhow REFERENCES parent); INSERT INTO parent VALUES ('a'), ('b')`,
     theirs: "INSERT INTO child VALUES (1, 'A')",
     breaks: [],
   },
@@ -151,8 +177,10 @@ const CASES: Readonly<Record<string, Case>> = {
     breaks: [],
   },
   'rows violate constraints that only one partition has': {
-    base: `${FAMILY}; CREATE TABLE t (id int, parent int, a int) PARTITION BY LIST (id); CREATE TABLE one PARTITION OF t FOR VALUES IN (1); CREATE TABLE two PARTITION OF t FOR VALUES IN (2);
-      ALTER TABLE one ADD CONSTRAINT one_parent FOREIGN KEY (parent) REFERENCES parent, ADD CONSTRAINT one_a UNIQUE (a) DEFERRABLE`,
+    base: `${FAMILY}; CREATE TABLE t (id int, parent int, a int) PARTITION BY LIST (id);
+      CREATE TABLE one PARTITION OF t FOR VALUES IN (1); CREATE TABLE two PARTITION OF t FOR VALUES IN (2);
+      ALTER TABLE one ADD CONSTRAINT one_parent FOREIGN KEY (parent) REFERENCES parent, ADD CONSTRAINT one_a UNIQUE (a)
+        DEFERRABLE`,
     theirs: 'INSERT INTO t VALUES (1, 1, 5), (2, 1, 6)',
     ours: 'DELETE FROM parent WHERE id = 1; INSERT INTO t VALUES (1, 2, 5), (2, 2, 6)',
     breaks: ['foreign_key one_parent', 'unique one_a'],
@@ -227,12 +255,14 @@ for (const [at, [name, each]] of Object.entries(CASES).entries()) {
 for (const [at, [name, theirs]] of Object.entries({
   'updates the row': "UPDATE parent SET code = 'x' WHERE id = 1",
   "swaps the row's unique value":
-    "UPDATE parent SET code = 'x' WHERE id = 1; UPDATE parent SET code = 'a' WHERE id = 2; UPDATE parent SET code = 'b' WHERE id = 1",
+    "UPDATE parent SET code = 'x' WHERE id = 1; UPDATE parent SET code = 'a' WHERE id = 2; " +
+    "UPDATE parent SET code = 'b' WHERE id = 1",
   "changes the row's identity value": "DELETE FROM parent WHERE id = 1; INSERT INTO parent VALUES (1, 'a')",
 }).entries()) {
   test(`a client can reference a row while a merge ${name}, and both succeed`, async () => {
     const { other, outcome, isWaiting } = await merge(`referred_${at}`, {
-      base: `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, number int GENERATED ALWAYS AS IDENTITY); CREATE TABLE child (parent int REFERENCES parent); CREATE TABLE unrelated (id int PRIMARY KEY, a int);
+      base: `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, number int GENERATED ALWAYS AS IDENTITY);
+        CREATE TABLE child (parent int REFERENCES parent); CREATE TABLE unrelated (id int PRIMARY KEY, a int);
         INSERT INTO parent VALUES (1, 'a'), (2, 'b'); INSERT INTO unrelated VALUES (1, 1)`,
       theirs: `${theirs}; UPDATE unrelated SET a = 2`,
       client: 'SELECT FROM unrelated FOR UPDATE',

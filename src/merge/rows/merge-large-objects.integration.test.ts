@@ -41,7 +41,8 @@ async function merge(name: string, options: Partial<RowMerge> = {}): Promise<Mer
   return (await mergeDatabases(sideOf(name, 'ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-const OBJECTS = `SELECT oid::int, CASE WHEN length(lo_get(oid)) < 50 THEN encode(lo_get(oid), 'escape') ELSE md5(lo_get(oid)) END, pg_get_userbyid(lomowner),
+const OBJECTS = `SELECT oid::int, CASE WHEN length(lo_get(oid)) < 50 THEN encode(lo_get(oid), 'escape')
+    ELSE md5(lo_get(oid)) END, pg_get_userbyid(lomowner),
     ARRAY(SELECT each::text FROM unnest(lomacl) AS each ORDER BY 1), obj_description(oid, 'pg_largeobject')
   FROM pg_largeobject_metadata ORDER BY oid`;
 const objectsOf = (database: string) => run(database, OBJECTS);
@@ -62,11 +63,16 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
 
     test('large objects are merged with their owners, grants and comments', async () => {
       await sidesOf('all_of_it', {
-        base: `${make(1, 2, 3, 4, 5, 6)}; GRANT SELECT ON LARGE OBJECT 6 TO bob WITH GRANT OPTION; SET ROLE bob; GRANT SELECT ON LARGE OBJECT 6 TO ann; RESET ROLE`,
-        theirs: `${make(10)}; ALTER LARGE OBJECT 10 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 10 TO bob WITH GRANT OPTION; GRANT SELECT ON LARGE OBJECT 10 TO PUBLIC;
-      COMMENT ON LARGE OBJECT 10 IS 'it''s new'; SELECT lo_put(1, 3, 'xyz'); SELECT lo_unlink(2); ALTER LARGE OBJECT 3 OWNER TO bob; COMMENT ON LARGE OBJECT 5 IS 'theirs';
+        base:
+          `${make(1, 2, 3, 4, 5, 6)}; GRANT SELECT ON LARGE OBJECT 6 TO bob WITH GRANT OPTION; SET ROLE bob; ` +
+          'GRANT SELECT ON LARGE OBJECT 6 TO ann; RESET ROLE',
+        theirs: `${make(10)}; ALTER LARGE OBJECT 10 OWNER TO ann;
+          GRANT SELECT ON LARGE OBJECT 10 TO bob WITH GRANT OPTION; GRANT SELECT ON LARGE OBJECT 10 TO PUBLIC;
+      COMMENT ON LARGE OBJECT 10 IS 'it''s new'; SELECT lo_put(1, 3, 'xyz'); SELECT lo_unlink(2);
+        ALTER LARGE OBJECT 3 OWNER TO bob; COMMENT ON LARGE OBJECT 5 IS 'theirs';
       SELECT lo_from_bytea(11, convert_to(repeat('0123456789', 200000), 'UTF8')); SELECT lo_put(11, 5000000, 'end');
-      SELECT lo_truncate(lo_open(lo_create(12), ${INV_WRITE}), 4096); REVOKE ALL ON LARGE OBJECT 6 FROM bob CASCADE; GRANT UPDATE ON LARGE OBJECT 6 TO ann`,
+      SELECT lo_truncate(lo_open(lo_create(12), ${INV_WRITE}), 4096); REVOKE ALL ON LARGE OBJECT 6 FROM bob CASCADE;
+        GRANT UPDATE ON LARGE OBJECT 6 TO ann`,
         ours: `${make(20)}; SELECT lo_put(3, 0, 'OURS'); SELECT lo_unlink(4)`,
       });
       const { conflicts, tables, notes } = await merge('all_of_it');
@@ -86,8 +92,12 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
     test('different changes to one large object are a conflict that either side resolves', async () => {
       await sidesOf('both', {
         base: make(1, 2, 3, 4),
-        theirs: `SELECT lo_put(1, 0, 'theirs'); SELECT lo_unlink(2); SELECT lo_put(3, 0, 'theirs'); SELECT lo_put(4, 0, 'same'); SELECT lo_from_bytea(10, 'theirs'); ${make(11)}`,
-        ours: `SELECT lo_put(1, 0, 'ours'); SELECT lo_put(2, 0, 'ours'); SELECT lo_unlink(3); SELECT lo_put(4, 0, 'same'); SELECT lo_from_bytea(10, 'ours'); ${make(11)}`,
+        theirs:
+          `SELECT lo_put(1, 0, 'theirs'); SELECT lo_unlink(2); SELECT lo_put(3, 0, 'theirs'); ` +
+          `SELECT lo_put(4, 0, 'same'); SELECT lo_from_bytea(10, 'theirs'); ${make(11)}`,
+        ours:
+          `SELECT lo_put(1, 0, 'ours'); SELECT lo_put(2, 0, 'ours'); SELECT lo_unlink(3); ` +
+          `SELECT lo_put(4, 0, 'same'); SELECT lo_from_bytea(10, 'ours'); ${make(11)}`,
       });
       const { conflicts } = await merge('both');
       assert.deepEqual(
@@ -165,14 +175,17 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
     INSERT INTO pg_description SELECT oid, 2613, 0, 'of Bob' FROM pg_largeobject_metadata`;
       await sidesOf('many', {
         base: many(1) + '; ' + many(30_001),
-        theirs: `DELETE FROM pg_largeobject_metadata WHERE oid <= 30000; DELETE FROM pg_largeobject WHERE loid <= 30000; ${many(60_001)}; ${giveAway}`,
+        theirs:
+          'DELETE FROM pg_largeobject_metadata WHERE oid <= 30000; DELETE FROM pg_largeobject WHERE loid <= 30000; ' +
+          `${many(60_001)}; ${giveAway}`,
         ours: '',
       });
       const { tables } = await merge('many');
       assert.deepEqual(tables, [
         { schema: 'pg_catalog', name: 'pg_largeobject', inserted: 5_000, updated: 5_000, deleted: 5_000 },
       ]);
-      const sums = `SELECT count(*)::int, min(oid)::int, array_agg(DISTINCT concat_ws(' ', lomowner::regrole, lomacl, obj_description(oid, 'pg_largeobject')))
+      const sums = `SELECT count(*)::int, min(oid)::int, array_agg(DISTINCT concat_ws(' ', lomowner::regrole, lomacl,
+        obj_description(oid, 'pg_largeobject')))
     FROM pg_largeobject_metadata`;
       assert.deepEqual(await run('many_ours', sums), [[10_000, 30_001, ['bob {bob=rw/bob,ann=r/bob} of Bob']]]);
       await assert.rejects(run('many_ours', 'DROP ROLE ann'), /cannot be dropped because some objects depend on it/);
@@ -183,15 +196,20 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       const open = (oid: number) => `lo_open(${oid}, ${INV_WRITE})`;
       await sidesOf('long', {
         base: `${long(1)}; ${long(2)}`,
-        theirs: `SELECT lo_put(1, 5000000, 'changed'); SELECT lo_truncate(${open(2)}, 3000000); SELECT lo_put(2, 6000000, 'end')`,
+        theirs:
+          `SELECT lo_put(1, 5000000, 'changed'); SELECT lo_truncate(${open(2)}, 3000000); ` +
+          `SELECT lo_put(2, 6000000, 'end')`,
         ours: '',
       });
-      const whole = `SELECT loid::int, count(*)::int, md5(string_agg(data, '' ORDER BY pageno)) FROM pg_largeobject GROUP BY 1 ORDER BY 1`;
+      const whole =
+        `SELECT loid::int, count(*)::int, md5(string_agg(data, '' ORDER BY pageno)) FROM pg_largeobject ` +
+        'GROUP BY 1 ORDER BY 1';
       const written = async () =>
         (
           await run(
             'long_ours',
-            `SELECT count(*)::int FROM pg_largeobject WHERE xmin::text <> (SELECT min(xmin::text::int8)::text FROM pg_largeobject)`,
+            'SELECT count(*)::int FROM pg_largeobject WHERE xmin::text <> (SELECT min(xmin::text::int8)::text ' +
+              'FROM pg_largeobject)',
           )
         )[0]![0];
       assert.equal(await written(), 0);

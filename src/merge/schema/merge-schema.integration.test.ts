@@ -11,7 +11,8 @@ import { mergeDatabases } from '../merge-databases.ts';
 const SCHEMA = `
   CREATE TYPE mood AS ENUM ('good', 'bad');
   CREATE TYPE size AS ENUM ('small', 'big');
-  CREATE TABLE customers (id int PRIMARY KEY, name text, email text, visits int DEFAULT 0, old text, size size DEFAULT 'big');
+  CREATE TABLE customers (id int PRIMARY KEY, name text, email text, visits int DEFAULT 0, old text,
+    size size DEFAULT 'big');
   CREATE TABLE orders (id serial PRIMARY KEY, customer int NOT NULL REFERENCES customers, total int);
   CREATE TABLE unused (n int);
   INSERT INTO unused VALUES (1), (2);
@@ -65,10 +66,13 @@ const told = ({ conflicts }: MergeOutcome) =>
 /** Lists each object with its definition. Columns are sorted by name. */
 const OBJECTS = `
   SELECT format('%s.%s %s %s', attrelid::regclass, attname, format_type(atttypid, atttypmod), attnotnull) AS object
-    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE c.oid >= 16384 AND relkind IN ('r', 'v') AND attnum > 0 AND NOT attisdropped
-  UNION ALL SELECT format('%s %s', attrelid::regclass || '.' || attname, pg_get_expr(adbin, adrelid)) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE c.oid >= 16384 AND relkind IN ('r', 'v') AND attnum > 0
+      AND NOT attisdropped
+  UNION ALL SELECT format('%s %s', attrelid::regclass || '.' || attname, pg_get_expr(adbin, adrelid)) FROM pg_attrdef
+    JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
   UNION ALL SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE oid >= 16384
-  UNION ALL SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indexrelid >= 16384 AND indrelid::regclass::text !~ 'toast'
+  UNION ALL SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indexrelid >= 16384
+    AND indrelid::regclass::text !~ 'toast'
   UNION ALL SELECT pg_get_viewdef(oid) FROM pg_class WHERE oid >= 16384 AND relkind = 'v'
   UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE oid >= 16384
   UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal
@@ -79,7 +83,8 @@ test("the source's schema changes of many kinds are merged together with its row
   await sidesOf(
     'all_of_it',
     `ALTER TABLE customers RENAME name TO title;
-     ALTER TABLE customers ADD level int NOT NULL DEFAULT 1, ADD token uuid DEFAULT gen_random_uuid(), ADD since timestamptz DEFAULT now(), ADD code text;
+     ALTER TABLE customers ADD level int NOT NULL DEFAULT 1, ADD token uuid DEFAULT gen_random_uuid(),
+       ADD since timestamptz DEFAULT now(), ADD code text;
      UPDATE customers SET level = 2 WHERE id = 5;
      UPDATE customers SET code = 'c' || id;
      ALTER TABLE customers ALTER code SET NOT NULL, DROP old, ALTER visits TYPE numeric(8, 2), ADD CHECK (visits >= 0);
@@ -87,7 +92,8 @@ test("the source's schema changes of many kinds are merged together with its row
      ALTER TYPE size RENAME VALUE 'big' TO 'large';
      ALTER TYPE mood RENAME TO feeling;
      CREATE SCHEMA shop;
-     CREATE TABLE shop.items (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer int REFERENCES customers, mood feeling);
+     CREATE TABLE shop.items (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer int REFERENCES customers,
+       mood feeling);
      INSERT INTO shop.items (customer, mood) VALUES (5, 'good'), (6, 'bad');
      CREATE UNIQUE INDEX ON customers (email);
      CREATE VIEW busy AS SELECT title FROM customers WHERE level > 1;
@@ -115,7 +121,9 @@ test("the source's schema changes of many kinds are merged together with its row
     ],
   );
   // Values that came from a random or clock-based default must equal the source's.
-  const made = `SELECT id, token, since, (SELECT string_agg(i::text, ' ' ORDER BY id) FROM shop.items i) FROM customers ORDER BY id`;
+  const made =
+    `SELECT id, token, since, (SELECT string_agg(i::text, ' ' ORDER BY id) FROM shop.items i) ` +
+    'FROM customers ORDER BY id';
   assert.deepEqual(await run('all_of_it_ours', made), await run('all_of_it_theirs', made));
   await run('all_of_it_theirs', "DROP EVENT TRIGGER refuse; ALTER TABLE customers ADD note text DEFAULT 'ours'");
   assert.deepEqual(await run('all_of_it_ours', OBJECTS), await run('all_of_it_theirs', OBJECTS));
@@ -124,7 +132,8 @@ test("the source's schema changes of many kinds are merged together with its row
 test("writes follow a column that the target renamed, and a new table's sequence continues", async () => {
   await sidesOf(
     'renamed',
-    `UPDATE customers SET name = 'theirs' WHERE id = 20; CREATE TABLE tags (n serial PRIMARY KEY, tag text); INSERT INTO tags (tag) VALUES ('first')`,
+    `UPDATE customers SET name = 'theirs' WHERE id = 20; CREATE TABLE tags (n serial PRIMARY KEY, tag text); ` +
+      `INSERT INTO tags (tag) VALUES ('first')`,
     'ALTER TABLE customers RENAME name TO title',
   );
   assert.deepEqual(told(await merge('renamed')), []);
@@ -133,7 +142,8 @@ test("writes follow a column that the target renamed, and a new table's sequence
 });
 
 test("renaming a part of a type or table preserves the target's changes to that part", async () => {
-  const base = `CREATE TYPE place AS (street text, town text); CREATE TABLE places (place place); INSERT INTO places VALUES ('(Main Street,Rome)');
+  const base = `CREATE TYPE place AS (street text, town text); CREATE TABLE places (place place); INSERT INTO places
+    VALUES ('(Main Street,Rome)');
     CREATE DOMAIN share AS numeric CONSTRAINT positive CHECK (VALUE >= 0);
     CREATE TRIGGER noted BEFORE UPDATE ON customers FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
     CREATE POLICY own ON customers USING (true); CREATE RULE quiet AS ON DELETE TO unused DO INSTEAD NOTHING`;
@@ -143,12 +153,15 @@ test("renaming a part of a type or table preserves the target's changes to that 
   await run(
     'parts_theirs',
     `ALTER TYPE place RENAME ATTRIBUTE town TO city; ALTER DOMAIN share RENAME CONSTRAINT positive TO not_negative;
-     ALTER TRIGGER noted ON customers RENAME TO watched; ALTER POLICY own ON customers RENAME TO everybody; ALTER RULE quiet ON unused RENAME TO kept`,
+     ALTER TRIGGER noted ON customers RENAME TO watched; ALTER POLICY own ON customers RENAME TO everybody;
+       ALTER RULE quiet ON unused RENAME TO kept`,
   );
   await run('parts_ours', 'ALTER TABLE customers DISABLE TRIGGER noted');
   assert.deepEqual(told(await merge('parts')), []);
-  const parts = `SELECT (place).city, (SELECT concat(tgname, tgenabled) FROM pg_trigger WHERE NOT tgisinternal AND tgrelid = 'customers'::regclass) AS trigger,
-    (SELECT polname FROM pg_policy) AS policy, (SELECT conname FROM pg_constraint WHERE contypid = 'share'::regtype AND contype = 'c') AS constraint FROM places`;
+  const parts = `SELECT (place).city, (SELECT concat(tgname, tgenabled) FROM pg_trigger WHERE NOT tgisinternal
+    AND tgrelid = 'customers'::regclass) AS trigger,
+    (SELECT polname FROM pg_policy) AS policy, (SELECT conname FROM pg_constraint WHERE contypid = 'share'::regtype
+      AND contype = 'c') AS constraint FROM places`;
   assert.deepEqual(await run('parts_ours', parts), [
     { city: 'Rome', trigger: 'watchedD', policy: 'everybody', constraint: 'not_negative' },
   ]);
@@ -200,8 +213,10 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
 test('preferring the target retains its written objects and leaves its dropped ones dropped', async () => {
   await sidesOf(
     'kept',
-    `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; UPDATE orders SET total = 0 WHERE id = 1`,
-    `UPDATE customers SET old = 'mine' WHERE id = 1; ALTER TABLE customers DROP email; INSERT INTO unused VALUES (1); DROP TABLE orders`,
+    `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; ` +
+      'UPDATE orders SET total = 0 WHERE id = 1',
+    `UPDATE customers SET old = 'mine' WHERE id = 1; ALTER TABLE customers DROP email; INSERT INTO unused ` +
+      'VALUES (1); DROP TABLE orders',
   );
   assert.deepEqual(told(await merge('kept', { isPreview: true })), [
     ['schema', 'unused', '', 'table: dropped in the source branch, but its data changed in the target branch'],
@@ -221,7 +236,8 @@ test('preferring the target retains its written objects and leaves its dropped o
 test("every new source constraint that the target's rows violate is reported", async () => {
   await sidesOf(
     'rules',
-    `ALTER TABLE customers ADD phone text; UPDATE customers SET phone = id; ALTER TABLE customers ALTER phone SET NOT NULL;
+    `ALTER TABLE customers ADD phone text; UPDATE customers SET phone = id; ALTER TABLE customers ALTER phone
+      SET NOT NULL;
      CREATE UNIQUE INDEX ON customers (name); ALTER TABLE customers ADD CHECK (visits < 100)`,
     `INSERT INTO customers (id, name, visits) VALUES (1000, 'name 5', 1000)`,
   );
@@ -240,10 +256,12 @@ test("every new source constraint that the target's rows violate is reported", a
 test('a row update that violates a constraint is skipped if resolved for the target', async () => {
   await sidesOf(
     'stays',
-    `UPDATE customers SET email = CASE id WHEN 3 THEN 'new@example.com' WHEN 4 THEN '3@example.com' ELSE 'free@example.com' END WHERE id IN (3, 4, 5);
+    `UPDATE customers SET email = CASE id WHEN 3 THEN 'new@example.com' WHEN 4 THEN '3@example.com'
+      ELSE 'free@example.com' END WHERE id IN (3, 4, 5);
      UPDATE orders SET total = total + 1; UPDATE unused SET n = 100 WHERE n = 1`,
     `INSERT INTO customers VALUES (1000, 'new', 'new@example.com'); CREATE UNIQUE INDEX ON customers (email);
-     INSERT INTO orders (customer, total) VALUES (1, 51); CREATE UNIQUE INDEX ON orders (total); ALTER TABLE unused ADD CHECK (n < 100)`,
+     INSERT INTO orders (customer, total) VALUES (1, 51); CREATE UNIQUE INDEX ON orders (total);
+       ALTER TABLE unused ADD CHECK (n < 100)`,
   );
   // In a table without a key, the updated row cannot be identified, so its conflict remains.
   const { conflicts } = await merge('stays', { prefer: 'ours' });
@@ -273,7 +291,8 @@ test('a row update that violates a constraint is skipped if resolved for the tar
 });
 
 const FOREIGN = `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
-  CREATE FOREIGN TABLE remote (n int) SERVER far; CREATE USER MAPPING FOR PUBLIC SERVER far OPTIONS (user 'ann', password 'secret 1')`;
+  CREATE FOREIGN TABLE remote (n int) SERVER far; CREATE USER MAPPING FOR PUBLIC SERVER far OPTIONS (user 'ann',
+    password 'secret 1')`;
 const OPTIONS = `SELECT umoptions AS options FROM pg_user_mapping UNION ALL SELECT srvoptions FROM pg_foreign_server
   UNION ALL SELECT ftoptions FROM pg_foreign_table UNION ALL SELECT fdwoptions FROM pg_foreign_data_wrapper ORDER BY 1`;
 
@@ -323,8 +342,10 @@ const PRICES = ['written', 'added', 'rekeyed', 'keyless', 'nulled']
   )
   .join('; ');
 const IN_CENTS = `${['written', 'added', 'keyless'].map((table) => `ALTER TABLE ${table} ALTER price TYPE int USING price * 100`).join('; ')};
-  ALTER TABLE rekeyed ALTER id TYPE bigint USING id + 1; ALTER TABLE nulled ALTER price TYPE float8 USING NULLIF(price, 0)`;
-const IN_EUROS = `UPDATE written SET price = 7 WHERE id = 2; INSERT INTO added VALUES (3, 7); DELETE FROM rekeyed WHERE id = 2;
+  ALTER TABLE rekeyed ALTER id TYPE bigint USING id + 1; ALTER TABLE nulled ALTER price TYPE float8 USING NULLIF(price,
+    0)`;
+const IN_EUROS = `UPDATE written SET price = 7 WHERE id = 2; INSERT INTO added VALUES (3, 7); DELETE FROM rekeyed
+  WHERE id = 2;
   INSERT INTO keyless VALUES (3, 7); INSERT INTO nulled VALUES (3, 0)`;
 
 for (const [name, theirs, ours, side] of [
@@ -350,7 +371,8 @@ test('a USING type change merges if the column is unwritten, and a plain cast al
   await sidesOf(
     'cast',
     `ALTER TABLE written ALTER price TYPE int USING price * 100; ALTER TABLE added ALTER price TYPE int;
-     ALTER TABLE rekeyed ALTER id TYPE bigint; ALTER TABLE nulled ALTER name TYPE int USING ascii(name); INSERT INTO nulled VALUES (3, 1, 1)`,
+     ALTER TABLE rekeyed ALTER id TYPE bigint; ALTER TABLE nulled ALTER name TYPE int USING ascii(name);
+       INSERT INTO nulled VALUES (3, 1, 1)`,
     `UPDATE written SET name = 'x'; UPDATE added SET price = 6.9 WHERE id = 1; INSERT INTO rekeyed VALUES (3)`,
     PRICES,
   );
@@ -379,7 +401,8 @@ test("later merges still follow the target's renames", async () => {
   await run('later_ours', 'ALTER TABLE tags RENAME tag TO label');
   await run(
     'later_theirs',
-    `UPDATE customers SET name = 'theirs' WHERE id = 1; UPDATE orders SET total = 0 WHERE id = 1; INSERT INTO tags VALUES (1, 'new')`,
+    `UPDATE customers SET name = 'theirs' WHERE id = 1; UPDATE orders SET total = 0 WHERE id = 1; ` +
+      `INSERT INTO tags VALUES (1, 'new')`,
   );
   assert.deepEqual(told(await merge('later', { isTargetOfBase: false, counterparts: { ours: [counterparts!] } })), []);
   const written = 'SELECT title, total, label FROM customers JOIN purchases USING (id) JOIN tags USING (id)';
@@ -391,7 +414,8 @@ test("a table that moved to another schema still gets the other side's rows", as
     `CREATE SCHEMA ${schema} AUTHORIZATION postgres; ALTER TABLE ${table} SET SCHEMA ${schema}`;
   await sidesOf(
     'moved',
-    `UPDATE orders SET total = 0 WHERE id = 1; ${move('customers', 'people')}; ${move('unused', 'attic')}; ALTER TYPE mood SET SCHEMA people;
+    `UPDATE orders SET total = 0 WHERE id = 1; ${move('customers', 'people')}; ${move('unused', 'attic')};
+      ALTER TYPE mood SET SCHEMA people;
      ALTER TYPE people.mood ADD VALUE 'fine'`,
     `UPDATE customers SET name = 'ours' WHERE id = 1; ${move('orders', 'shop')}; ${move('unused', 'attic')}`,
   );
@@ -399,15 +423,18 @@ test("a table that moved to another schema still gets the other side's rows", as
   const written = 'SELECT name, total FROM people.customers JOIN shop.orders USING (id) WHERE id = 1';
   assert.deepEqual(await run('moved_ours', written), [{ name: 'ours', total: 0 }]);
   await run('moved_theirs', move('orders', 'shop'));
-  const schemas = `SELECT nspname, nspowner, COALESCE(nspacl, acldefault('n', nspowner))::text FROM pg_namespace ORDER BY 1`;
+  const schemas =
+    `SELECT nspname, nspowner, COALESCE(nspacl, acldefault('n', nspowner))::text ` + 'FROM pg_namespace ORDER BY 1';
   for (const all of [OBJECTS, schemas]) assert.deepEqual(await run('moved_ours', all), await run('moved_theirs', all));
 });
 
 const PARTS = `CREATE TABLE t (id int PRIMARY KEY, a text, b text) PARTITION BY RANGE (id);
-  CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE TABLE middle PARTITION OF t FOR VALUES FROM (10) TO (20);
+  CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE TABLE middle PARTITION OF t FOR VALUES
+    FROM (10) TO (20);
   CREATE TABLE high (id int PRIMARY KEY, a text, b text); CREATE TABLE wide PARTITION OF t FOR VALUES FROM (30) TO (40);
   INSERT INTO t VALUES (1), (11), (12), (31); INSERT INTO high VALUES (21), (22)`;
-const REPARTITIONED = `ALTER TABLE t DETACH PARTITION middle; ALTER TABLE t ATTACH PARTITION high FOR VALUES FROM (20) TO (30);
+const REPARTITIONED = `ALTER TABLE t DETACH PARTITION middle; ALTER TABLE t ATTACH PARTITION high FOR VALUES
+  FROM (20) TO (30);
   ALTER TABLE t DETACH PARTITION wide; ALTER TABLE t ATTACH PARTITION wide FOR VALUES FROM (30) TO (90);
   INSERT INTO t VALUES (77); UPDATE t SET a = 'a' WHERE id = 21; UPDATE middle SET a = 'a' WHERE id = 11`;
 const IN_PARTITIONS = `UPDATE t SET b = 'b' WHERE id = 11; DELETE FROM t WHERE id = 12; INSERT INTO t VALUES (13), (32);
@@ -482,7 +509,8 @@ test('a materialized view is refreshed if the source refreshed it, or else noted
     'UPDATE t SET a = 2; REFRESH MATERIALIZED VIEW CONCURRENTLY fresh; REFRESH MATERIALIZED VIEW late',
     'INSERT INTO t VALUES (2, 7)',
     `CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 1); CREATE VIEW between_them AS TABLE t;
-     CREATE MATERIALIZED VIEW fresh AS TABLE t; CREATE UNIQUE INDEX ON fresh (id); CREATE MATERIALIZED VIEW stale AS TABLE between_them;
+     CREATE MATERIALIZED VIEW fresh AS TABLE t; CREATE UNIQUE INDEX ON fresh (id);
+       CREATE MATERIALIZED VIEW stale AS TABLE between_them;
      CREATE MATERIALIZED VIEW late AS TABLE t WITH NO DATA; CREATE MATERIALIZED VIEW apart AS SELECT 1`,
   );
   assert.deepEqual((await merge('views')).notes, [
@@ -499,7 +527,8 @@ const YOUNGER = {
   rewritten:
     'ADD c int DEFAULT 7; ALTER TABLE rewritten ALTER id TYPE bigint; UPDATE rewritten SET c = NULL WHERE id = 1',
   computed:
-    'ADD c int DEFAULT 7 + floor(random()); UPDATE computed SET c = NULL WHERE id = 1; DELETE FROM computed WHERE id = 2',
+    'ADD c int DEFAULT 7 + floor(random()); UPDATE computed SET c = NULL WHERE id = 1; DELETE FROM computed ' +
+    'WHERE id = 2',
 };
 const OLDER = Object.keys(YOUNGER)
   .map((table) => {
@@ -542,10 +571,13 @@ test("old rows retain a new column's original default, even if the default chang
     later: 'CREATE DOMAIN six AS int; ALTER TABLE later ADD c six; ALTER DOMAIN six SET DEFAULT 6',
   };
   const tables = Object.keys(changes);
-  const parts = ` PARTITION BY LIST (id); CREATE TABLE first PARTITION OF parted FOR VALUES IN (1); CREATE TABLE second PARTITION OF parted FOR VALUES IN (2, 3)`;
+  const parts =
+    ' PARTITION BY LIST (id); CREATE TABLE first PARTITION OF parted FOR VALUES IN (1); CREATE TABLE second ' +
+    'PARTITION OF parted FOR VALUES IN (2, 3)';
   const base = tables.map(
     (table) =>
-      `CREATE TABLE ${table} (id int PRIMARY KEY)${table === 'parted' ? parts : ''}; INSERT INTO ${table} VALUES (1), (2)`,
+      `CREATE TABLE ${table} (id int PRIMARY KEY)${table === 'parted' ? parts : ''}; INSERT INTO ${table} ` +
+      'VALUES (1), (2)',
   );
   await sidesOf(
     'dropped_default',

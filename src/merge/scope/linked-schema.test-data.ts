@@ -37,7 +37,8 @@ export const LINKED_SCHEMA: readonly string[] = [
   'CREATE TABLE parent (id int, a int)',
   'CREATE TABLE other.child (own int) INHERITS (parent)',
   'CREATE TABLE django_content_type (id serial PRIMARY KEY, app_label text, model text)',
-  'CREATE TABLE auth_permission (id serial PRIMARY KEY, name text, content_type_id int REFERENCES django_content_type, codename text)',
+  'CREATE TABLE auth_permission (id serial PRIMARY KEY, name text, content_type_id int ' +
+    'REFERENCES django_content_type, codename text)',
   'CREATE TABLE granted (permission int PRIMARY KEY REFERENCES auth_permission)',
   'CREATE TABLE audited (id int PRIMARY KEY, permission int REFERENCES granted)',
 ];
@@ -61,7 +62,8 @@ export function linkedChange(dice: Dice): string {
       permission AS (INSERT INTO auth_permission (content_type_id, codename) SELECT id, 'add' FROM type RETURNING id)
       INSERT INTO granted SELECT id FROM permission`,
     `INSERT INTO audited SELECT ${n}, max(permission) FROM granted`,
-    `ALTER TABLE ${t} ADD ${name} ${dice.one(['text', 'int DEFAULT 1', 'serial', 'feeling', 'positive', `int REFERENCES ${u}`])}`,
+    `ALTER TABLE ${t} ADD ${name} ` +
+      `${dice.one(['text', 'int DEFAULT 1', 'serial', 'feeling', 'positive', `int REFERENCES ${u}`])}`,
     `ALTER TABLE ${t} DROP ${dice.one(['a', 'b', 'up'])} CASCADE`,
     `ALTER TABLE ${t} ALTER b TYPE text`,
     `ALTER TABLE ${t} ALTER id TYPE bigint`,

@@ -90,7 +90,10 @@ function insert(dice: Dice, { name, key, types, parent }: ApartTable, numbers: r
     ...(parent === undefined ? [] : [n < ROWS ? n : dice.roll(SHARED_ROWS)]),
   ]);
   const values = rows.map((row) => `(${row.join(', ')})`).join(', ');
-  return `INSERT INTO ${name} (${[...columns, ...(parent === undefined ? [] : ['parent'])].join(', ')}) VALUES ${values}`;
+  return (
+    `INSERT INTO ${name} (${[...columns, ...(parent === undefined ? [] : ['parent'])].join(', ')}) ` +
+    `VALUES ${values}`
+  );
 }
 
 function hasKey({ key }: ApartTable): boolean {
@@ -209,7 +212,8 @@ class Side {
       default: {
         const parent = 'id' in table.key ? ` REFERENCES ${name}` : '';
         return [
-          `CREATE TABLE ${own} (id serial PRIMARY KEY, value ${type}, parent int CONSTRAINT ${own}_parent${parent || ' CHECK (parent >= 0)'})`,
+          `CREATE TABLE ${own} (id serial PRIMARY KEY, value ${type}, ` +
+            `parent int CONSTRAINT ${own}_parent${parent || ' CHECK (parent >= 0)'})`,
           `INSERT INTO ${own} (value, parent) VALUES (${dice.value(type)}, ${dice.roll(SHARED_ROWS)})`,
         ];
       }

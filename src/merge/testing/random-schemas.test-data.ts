@@ -150,7 +150,10 @@ const keyValue = ({ type }: Column, at: number): string => (type === 'int' ? Str
 
 function insert(dice: Dice, { name, key, columns }: RandomTable, at: number): string {
   const values = [...key.map((column) => keyValue(column, at)), ...columns.map(({ type }) => dice.value(type))];
-  return `INSERT INTO ${name} (${[...key, ...columns].map((column) => column.name).join(', ')}) VALUES (${values.join(', ')})`;
+  return (
+    `INSERT INTO ${name} (${[...key, ...columns].map((column) => column.name).join(', ')}) ` +
+    `VALUES (${values.join(', ')})`
+  );
 }
 
 /**

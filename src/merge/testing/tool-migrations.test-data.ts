@@ -13,18 +13,23 @@ export const TABLES = `
   CREATE TABLE users (id serial PRIMARY KEY, email varchar(50) NOT NULL UNIQUE, name varchar(10),
     state varchar(10) NOT NULL DEFAULT 'new', price numeric(6, 2), seen timestamp(3), flags varbit(4));
   CREATE TABLE posts (id serial PRIMARY KEY, author int NOT NULL REFERENCES users, title text);
-  INSERT INTO users (email, name, state, price, seen) VALUES ('a@x', 'a', 'new', 1.5, '2026-01-01'), ('b@x', 'b', 'done', 2, NULL);
+  INSERT INTO users (email, name, state, price, seen) VALUES ('a@x', 'a', 'new', 1.5, '2026-01-01'), ('b@x', 'b',
+    'done', 2, NULL);
   INSERT INTO posts (author, title) VALUES (1, 'first'), (2, 'second')`;
 export const OURS = `UPDATE posts SET title = 'ours' WHERE id = 1; INSERT INTO users (id, email) VALUES (100, 'c@x')`;
 
 const ENUM = `CREATE TYPE status AS ENUM ('new', 'done')`;
-const TO_ENUM = `ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE status USING state::status, ALTER state SET DEFAULT 'new'`;
+const TO_ENUM =
+  'ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE status USING state::status, ALTER state ' +
+  `SET DEFAULT 'new'`;
 const AS_ENUM = `${ENUM}; ${TO_ENUM}`;
 const LINK = 'CREATE TABLE link (a int NOT NULL, b int NOT NULL, note text';
 const LINK_ROWS = 'INSERT INTO link (a, b) VALUES (1, 1), (1, 2), (2, 1)';
 const BY_CONSTRAINT = `${LINK}, CONSTRAINT link_key UNIQUE (a, b)); ${LINK_ROWS}`;
 const BY_INDEX = `${LINK}); CREATE UNIQUE INDEX link_key ON link (a, b); ${LINK_ROWS}`;
-const LINK_WRITES = `INSERT INTO link (a, b) VALUES (2, 2); DELETE FROM link WHERE (a, b) = (1, 2); UPDATE link SET note = 'x' WHERE (a, b) = (2, 1)`;
+const LINK_WRITES =
+  `INSERT INTO link (a, b) VALUES (2, 2); DELETE FROM link WHERE (a, b) = (1, 2); UPDATE link SET note = 'x' ` +
+  'WHERE (a, b) = (2, 1)';
 const OTHER_LINK = 'INSERT INTO link (a, b) VALUES (9, 9)';
 
 const TYPES: Readonly<Record<string, ToolMigration>> = {
@@ -47,7 +52,9 @@ const TYPES: Readonly<Record<string, ToolMigration>> = {
   'a varchar is narrowed': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(5)' },
   'a varchar with a default is narrowed': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(5)' },
   'int keys to bigint': {
-    theirs: `ALTER TABLE users ALTER id TYPE bigint; ALTER SEQUENCE users_id_seq AS bigint; ALTER TABLE posts ALTER author TYPE bigint`,
+    theirs:
+      'ALTER TABLE users ALTER id TYPE bigint; ALTER SEQUENCE users_id_seq AS bigint; ' +
+      'ALTER TABLE posts ALTER author TYPE bigint',
   },
   'text with a default to a new enum': { theirs: AS_ENUM },
   'text to a new enum in a new default': { theirs: `${AS_ENUM}; ALTER TABLE users ALTER state SET DEFAULT 'done'` },
@@ -61,68 +68,91 @@ const TYPES: Readonly<Record<string, ToolMigration>> = {
   },
   'text to a new enum, with its check rewritten': {
     base: `ALTER TABLE users ADD CONSTRAINT named CHECK (state = 'new' OR name IS NOT NULL)`,
-    theirs: `ALTER TABLE users DROP CONSTRAINT named; ${AS_ENUM}; ALTER TABLE users ADD CONSTRAINT named CHECK (state = 'new' OR name IS NOT NULL)`,
+    theirs:
+      `ALTER TABLE users DROP CONSTRAINT named; ${AS_ENUM}; ` +
+      `ALTER TABLE users ADD CONSTRAINT named CHECK (state = 'new' OR name IS NOT NULL)`,
   },
   'text to a new enum, with its partial index rewritten': {
     base: `CREATE INDEX open ON users (id) WHERE state = 'new'`,
     theirs: `DROP INDEX open; ${AS_ENUM}; CREATE INDEX open ON users (id) WHERE state = 'new'`,
   },
   'text to a new enum, under a view and a policy': {
-    base: `CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'; CREATE POLICY open ON users USING (state = 'new')`,
+    base:
+      `CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'; CREATE POLICY open ON users ` +
+      `USING (state = 'new')`,
     theirs: `DROP VIEW open; DROP POLICY open ON users; ${AS_ENUM};
       CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'; CREATE POLICY open ON users USING (state = 'new')`,
   },
   'text to a new enum, with a new view and trigger': {
     theirs: `${AS_ENUM}; CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'::status;
-      CREATE TRIGGER quiet BEFORE UPDATE ON users FOR EACH ROW WHEN (old.state = 'new') EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+      CREATE TRIGGER quiet BEFORE UPDATE ON users FOR EACH ROW WHEN (old.state = 'new')
+        EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
   },
   'a column that a trigger uses changes its type': {
-    base: `CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+    base:
+      'CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW ' +
+      'EXECUTE FUNCTION suppress_redundant_updates_trigger()',
     theirs: `DROP TRIGGER quiet ON users; ALTER TABLE users ALTER name TYPE text;
-      CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+      CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW
+        EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
   },
   'text to a new domain': {
     theirs: `CREATE DOMAIN word AS text CHECK (VALUE <> ''); ALTER TABLE users ALTER state TYPE word`,
   },
   'an array of text to an array of a new enum': {
     base: `ALTER TABLE users ADD states text[] DEFAULT '{new}'`,
-    theirs: `${ENUM}; ALTER TABLE users ALTER states DROP DEFAULT, ALTER states TYPE status[] USING states::status[], ALTER states SET DEFAULT '{new}'`,
+    theirs:
+      `${ENUM}; ALTER TABLE users ALTER states DROP DEFAULT, ALTER states TYPE status[] USING states::status[], ` +
+      `ALTER states SET DEFAULT '{new}'`,
   },
   'an enum to text': {
     base: AS_ENUM,
-    theirs: `ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE text, ALTER state SET DEFAULT 'new'; DROP TYPE status`,
+    theirs:
+      `ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE text, ALTER state SET DEFAULT 'new'; ` +
+      'DROP TYPE status',
   },
   'an enum to another enum': {
     base: AS_ENUM,
     theirs: `CREATE TYPE phase AS ENUM ('new', 'done', 'gone');
-      ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE phase USING state::text::phase, ALTER state SET DEFAULT 'new'; DROP TYPE status`,
+      ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE phase USING state::text::phase, ALTER state
+        SET DEFAULT 'new'; DROP TYPE status`,
   },
   'an enum is replaced to remove an unused label': {
     base: `CREATE TYPE status AS ENUM ('new', 'unused', 'done'); ${TO_ENUM}`,
     theirs: `CREATE TYPE status_new AS ENUM ('new', 'done'); ALTER TABLE users ALTER state DROP DEFAULT;
-      ALTER TABLE users ALTER state TYPE status_new USING state::text::status_new; ALTER TYPE status RENAME TO status_old;
+      ALTER TABLE users ALTER state TYPE status_new USING state::text::status_new;
+        ALTER TYPE status RENAME TO status_old;
       ALTER TYPE status_new RENAME TO status; DROP TYPE status_old; ALTER TABLE users ALTER state SET DEFAULT 'new'`,
   },
   'a new column of a new enum': { theirs: `${ENUM}; ALTER TABLE users ADD phase status NOT NULL DEFAULT 'new'` },
   'text to jsonb': {
     base: `ALTER TABLE users ADD data text DEFAULT '{}'`,
-    theirs: `ALTER TABLE users ALTER data DROP DEFAULT, ALTER data TYPE jsonb USING data::jsonb, ALTER data SET DEFAULT '{}'`,
+    theirs:
+      'ALTER TABLE users ALTER data DROP DEFAULT, ALTER data TYPE jsonb USING data::jsonb, ALTER data ' +
+      `SET DEFAULT '{}'`,
   },
   'text to int, with its pattern index dropped': {
-    base: `ALTER TABLE users ADD code varchar(5) DEFAULT '1'; CREATE INDEX code_like ON users (code varchar_pattern_ops)`,
-    theirs: `DROP INDEX code_like; ALTER TABLE users ALTER code DROP DEFAULT, ALTER code TYPE int USING code::int, ALTER code SET DEFAULT 1`,
+    base:
+      `ALTER TABLE users ADD code varchar(5) DEFAULT '1'; ` +
+      'CREATE INDEX code_like ON users (code varchar_pattern_ops)',
+    theirs:
+      'DROP INDEX code_like; ALTER TABLE users ALTER code DROP DEFAULT, ALTER code TYPE int USING code::int, ' +
+      'ALTER code SET DEFAULT 1',
   },
   'varchar to text, with its pattern index replaced': {
     base: 'CREATE INDEX name_like ON users (name varchar_pattern_ops)',
     theirs:
-      'DROP INDEX name_like; ALTER TABLE users ALTER name TYPE text; CREATE INDEX name_like ON users (name text_pattern_ops)',
+      'DROP INDEX name_like; ALTER TABLE users ALTER name TYPE text; ' +
+      'CREATE INDEX name_like ON users (name text_pattern_ops)',
   },
 };
 
 const KEYS: Readonly<Record<string, ToolMigration>> = {
   'a new join table with a unique constraint': { theirs: BY_CONSTRAINT },
   'a new join table with a unique index and foreign keys': {
-    theirs: `${BY_INDEX}; CREATE INDEX ON link (b); ALTER TABLE link ADD FOREIGN KEY (a) REFERENCES users, ADD FOREIGN KEY (b) REFERENCES posts`,
+    theirs:
+      `${BY_INDEX}; CREATE INDEX ON link (b); ALTER TABLE link ADD FOREIGN KEY (a) REFERENCES users, ` +
+      'ADD FOREIGN KEY (b) REFERENCES posts',
   },
   'a new table with two unique constraints': {
     theirs: `${LINK}, CONSTRAINT z UNIQUE (a), CONSTRAINT y UNIQUE (b)); INSERT INTO link VALUES (1, 2), (2, 1)`,
@@ -153,7 +183,8 @@ const KEYS: Readonly<Record<string, ToolMigration>> = {
   },
   'a unique constraint gains a column': {
     base: BY_CONSTRAINT,
-    theirs: `ALTER TABLE link ADD c int NOT NULL DEFAULT 0, DROP CONSTRAINT link_key, ADD CONSTRAINT link_key UNIQUE (a, b, c);
+    theirs: `ALTER TABLE link ADD c int NOT NULL DEFAULT 0, DROP CONSTRAINT link_key, ADD CONSTRAINT link_key UNIQUE (a,
+      b, c);
       ${LINK_WRITES}; INSERT INTO link VALUES (1, 1, NULL, 1)`,
     ours: OTHER_LINK,
   },
@@ -172,8 +203,11 @@ const KEYS: Readonly<Record<string, ToolMigration>> = {
     theirs: `ALTER TABLE link ADD id bigserial PRIMARY KEY; ${LINK_WRITES}`,
   },
   'a join table gains a second unique constraint, and loses the first': {
-    base: `${BY_CONSTRAINT}; ALTER TABLE link ADD token int; UPDATE link SET token = 10 * a + b; ALTER TABLE link ALTER token SET NOT NULL`,
-    theirs: `ALTER TABLE link ADD UNIQUE (token), DROP CONSTRAINT link_key; UPDATE link SET note = 'x' WHERE token = 11`,
+    base:
+      `${BY_CONSTRAINT}; ALTER TABLE link ADD token int; UPDATE link SET token = 10 * a + b; ` +
+      'ALTER TABLE link ALTER token SET NOT NULL',
+    theirs:
+      `ALTER TABLE link ADD UNIQUE (token), DROP CONSTRAINT link_key; UPDATE link SET note = 'x' ` + 'WHERE token = 11',
     ours: 'INSERT INTO link VALUES (9, 9, NULL, 99)',
   },
   'the target makes a unique index the primary key': {
@@ -207,13 +241,16 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
     theirs: 'CREATE TABLE copy (LIKE users INCLUDING ALL); INSERT INTO copy SELECT * FROM users WHERE id < 100',
   },
   'a table of a new type': {
-    theirs: `CREATE TYPE pair AS (a int, b text); CREATE TABLE pairs OF pair (PRIMARY KEY (a)); INSERT INTO pairs VALUES (1, 'x')`,
+    theirs:
+      'CREATE TYPE pair AS (a int, b text); CREATE TABLE pairs OF pair (PRIMARY KEY (a)); INSERT INTO pairs ' +
+      `VALUES (1, 'x')`,
   },
   'a table that inherits': {
     theirs: `CREATE TABLE drafts (due date) INHERITS (posts); INSERT INTO drafts VALUES (50, 1, 'draft', '2026-01-01')`,
   },
   'a table with an identity and a generated column': {
-    theirs: `CREATE TABLE sums (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, twice int GENERATED ALWAYS AS (n * 2) STORED, n int);
+    theirs: `CREATE TABLE sums (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, twice int GENERATED ALWAYS
+      AS (n * 2) STORED, n int);
       INSERT INTO sums (n) VALUES (1), (2)`,
   },
   'a table with a deferrable key': {
@@ -228,7 +265,8 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
     theirs: `CREATE TABLE events (id int, day int, PRIMARY KEY (id, day)) PARTITION BY RANGE (day);
       CREATE TABLE early PARTITION OF events FOR VALUES FROM (0) TO (10) PARTITION BY HASH (id);
       CREATE TABLE early_0 PARTITION OF early FOR VALUES WITH (MODULUS 1, REMAINDER 0);
-      CREATE TABLE late PARTITION OF events DEFAULT; CREATE INDEX ON events (day); INSERT INTO events VALUES (1, 1), (2, 20)`,
+      CREATE TABLE late PARTITION OF events DEFAULT; CREATE INDEX ON events (day); INSERT INTO events VALUES (1, 1),
+        (2, 20)`,
   },
   'a table that is filled, and then attached': {
     theirs: `CREATE TABLE events (id int NOT NULL, day int NOT NULL, UNIQUE (id, day)) PARTITION BY RANGE (day);
@@ -236,11 +274,14 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
       ALTER TABLE events ATTACH PARTITION early FOR VALUES FROM (0) TO (10)`,
   },
   'a table with an exclusion constraint and options': {
-    theirs: `CREATE TABLE slots (during int4range, EXCLUDE USING gist (during WITH &&)) WITH (fillfactor = 70); INSERT INTO slots VALUES ('[1,2)')`,
+    theirs:
+      'CREATE TABLE slots (during int4range, EXCLUDE USING gist (during WITH &&)) WITH (fillfactor = 70); ' +
+      `INSERT INTO slots VALUES ('[1,2)')`,
   },
   'an unlogged table that is set logged': {
     theirs:
-      'CREATE UNLOGGED TABLE loaded (n int NOT NULL UNIQUE); INSERT INTO loaded VALUES (1); ALTER TABLE loaded SET LOGGED',
+      'CREATE UNLOGGED TABLE loaded (n int NOT NULL UNIQUE); INSERT INTO loaded VALUES (1); ' +
+      'ALTER TABLE loaded SET LOGGED',
   },
 };
 
@@ -250,7 +291,8 @@ const TOTAL = 'ALTER TABLE users ADD total numeric GENERATED ALWAYS AS (price * 
 const ENUM_PROPERTIES = `COMMENT ON TYPE status IS 'of a user'; REVOKE ALL ON TYPE status FROM PUBLIC`;
 const replacedEnum = (labels: string, using: string): string => `ALTER TYPE status RENAME TO status_old;
   CREATE TYPE status AS ENUM (${labels}); ALTER TABLE users ALTER state DROP DEFAULT;
-  ALTER TABLE users ALTER state TYPE status USING (${using})::status, ALTER state SET DEFAULT 'new'; DROP TYPE status_old`;
+  ALTER TABLE users ALTER state TYPE status USING (${using})::status, ALTER state SET DEFAULT 'new';
+    DROP TYPE status_old`;
 
 export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   'an enum loses a label that rows used': {
@@ -271,7 +313,9 @@ export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   },
   'numbers become a new enum': {
     base: 'ALTER TABLE users ADD level int NOT NULL DEFAULT 0; UPDATE users SET level = id - 1',
-    theirs: `${ENUM}; ALTER TABLE users ALTER level DROP DEFAULT, ALTER level TYPE status USING (enum_range(NULL::status))[level + 1]`,
+    theirs:
+      `${ENUM}; ALTER TABLE users ALTER level DROP DEFAULT, ALTER level TYPE status ` +
+      'USING (enum_range(NULL::status))[level + 1]',
     ours: OTHER_CELLS,
   },
   'text becomes a new enum with other labels': {
@@ -311,7 +355,8 @@ export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   'a generated column loses its expression': {
     base: TOTAL,
     theirs:
-      'UPDATE users SET price = 7 WHERE id = 1; ALTER TABLE users ALTER total DROP EXPRESSION; UPDATE users SET total = 0 WHERE id = 2',
+      'UPDATE users SET price = 7 WHERE id = 1; ALTER TABLE users ALTER total DROP EXPRESSION; ' +
+      'UPDATE users SET total = 0 WHERE id = 2',
     ours: `INSERT INTO users (id, email, price) VALUES (100, 'c@x', 5)`,
   },
   'a column becomes generated': {
@@ -330,7 +375,9 @@ export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
     ours: `INSERT INTO users (id, email) VALUES (100, 'c@x')`,
   },
   'a table with two parents': {
-    theirs: `CREATE TABLE z (day date); CREATE TABLE a (n int) INHERITS (posts, z); INSERT INTO a VALUES (50, 1, 'x', '2026-01-01', 1)`,
+    theirs:
+      'CREATE TABLE z (day date); CREATE TABLE a (n int) INHERITS (posts, z); ' +
+      `INSERT INTO a VALUES (50, 1, 'x', '2026-01-01', 1)`,
   },
   'a unique constraint is dropped while the target adds a column': {
     base: BY_CONSTRAINT,
@@ -353,7 +400,8 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
   'a check gets stricter after an update': {
     base: 'ALTER TABLE users ADD CONSTRAINT dear CHECK (price > 0)',
     theirs:
-      'UPDATE users SET price = 5 WHERE id < 9; ALTER TABLE users DROP CONSTRAINT dear, ADD CONSTRAINT dear CHECK (price > 2)',
+      'UPDATE users SET price = 5 WHERE id < 9; ALTER TABLE users DROP CONSTRAINT dear, ' +
+      'ADD CONSTRAINT dear CHECK (price > 2)',
   },
   'a check is validated after an update': {
     base: 'ALTER TABLE users ADD CONSTRAINT dear CHECK (price > 2) NOT VALID',
@@ -401,7 +449,8 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
   'a domain is replaced by one over another type': {
     base: 'CREATE DOMAIN label AS varchar(10); ALTER TABLE users ALTER name TYPE label',
     theirs:
-      'ALTER DOMAIN label RENAME TO old; CREATE DOMAIN label AS text; ALTER TABLE users ALTER name TYPE label; DROP DOMAIN old',
+      'ALTER DOMAIN label RENAME TO old; CREATE DOMAIN label AS text; ALTER TABLE users ALTER name TYPE label; ' +
+      'DROP DOMAIN old',
   },
   'a key becomes bigint, and both sides insert and delete rows': {
     base: 'INSERT INTO posts (author) SELECT 1 FROM generate_series(1, 5)',
@@ -410,16 +459,21 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
   },
   'the index of a replica identity is dropped': {
     theirs:
-      'ALTER TABLE posts REPLICA IDENTITY USING INDEX posts_pkey; ALTER TABLE posts DROP CONSTRAINT posts_pkey, ADD PRIMARY KEY (id)',
+      'ALTER TABLE posts REPLICA IDENTITY USING INDEX posts_pkey; ALTER TABLE posts DROP CONSTRAINT posts_pkey, ' +
+      'ADD PRIMARY KEY (id)',
   },
   'a table is replaced by a copy': {
-    theirs: `CREATE TABLE copy (LIKE posts INCLUDING ALL); ALTER SEQUENCE posts_id_seq OWNED BY copy.id; ${COPY_OF_POSTS}`,
+    theirs:
+      'CREATE TABLE copy (LIKE posts INCLUDING ALL); ALTER SEQUENCE posts_id_seq OWNED BY copy.id; ' +
+      `${COPY_OF_POSTS}`,
   },
   'a table is replaced by a copy without a key': {
     theirs: `CREATE TABLE copy AS TABLE posts WITH NO DATA; ${COPY_OF_POSTS}`,
   },
   'a table is dropped and created with other columns': {
-    theirs: `DROP TABLE posts; CREATE TABLE posts (id uuid PRIMARY KEY, body jsonb NOT NULL); INSERT INTO posts VALUES (md5('a')::uuid, '{}')`,
+    theirs:
+      'DROP TABLE posts; CREATE TABLE posts (id uuid PRIMARY KEY, body jsonb NOT NULL); INSERT INTO posts ' +
+      `VALUES (md5('a')::uuid, '{}')`,
     ours: `UPDATE users SET name = 'ours'`,
   },
   'a new table declares a column that it inherits': {
@@ -427,9 +481,11 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
       INSERT INTO drafts (id, author) VALUES (50, 1)`,
   },
   'an inherited column gains an identity, and another loses one': {
-    base: `CREATE TABLE parent (id int NOT NULL); CREATE TABLE gains () INHERITS (parent); CREATE TABLE loses () INHERITS (parent);
+    base: `CREATE TABLE parent (id int NOT NULL); CREATE TABLE gains () INHERITS (parent);
+      CREATE TABLE loses () INHERITS (parent);
       ALTER TABLE loses ALTER id ADD GENERATED ALWAYS AS IDENTITY`,
-    theirs: `ALTER TABLE gains ALTER id ADD GENERATED BY DEFAULT AS IDENTITY (START 51); INSERT INTO gains DEFAULT VALUES;
+    theirs: `ALTER TABLE gains ALTER id ADD GENERATED BY DEFAULT AS IDENTITY (START 51); INSERT INTO gains DEFAULT
+      VALUES;
       ALTER TABLE loses ALTER id DROP IDENTITY`,
   },
   'a table gains a parent, and another loses one': {
@@ -439,7 +495,8 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
   'rows move from the default partition to a new one': {
     base: `CREATE TABLE events (day int PRIMARY KEY, note text) PARTITION BY RANGE (day);
       CREATE TABLE rest PARTITION OF events DEFAULT; INSERT INTO events VALUES (1), (20)`,
-    theirs: `CREATE TABLE early (LIKE events); WITH moved AS (DELETE FROM rest WHERE day < 10 RETURNING *) INSERT INTO early TABLE moved;
+    theirs: `CREATE TABLE early (LIKE events); WITH moved AS (DELETE FROM rest WHERE day < 10
+      RETURNING *) INSERT INTO early TABLE moved;
       ALTER TABLE events ATTACH PARTITION early FOR VALUES FROM (0) TO (10)`,
     ours: `INSERT INTO events VALUES (30); UPDATE events SET note = 'ours' WHERE day = 20`,
   },

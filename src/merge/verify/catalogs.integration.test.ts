@@ -114,7 +114,9 @@ async function readLines(
   const selections = [...Map.groupBy(columns, (each) => each.split('.')[0]!)].map(([catalog, names]) => ({
     catalog,
     columns: names.map((each) => each.split('.')[1]).join(' '),
-    where: `(o.id >= 16384 OR o.class = 'pg_largeobject'::regclass OR t.tableoid = 'pg_seclabel'::regclass) AND o.name !~ 'pg_toast|_ConstraintTrigger_'`,
+    where:
+      `(o.id >= 16384 OR o.class = 'pg_largeobject'::regclass OR t.tableoid = 'pg_seclabel'::regclass) ` +
+      `AND o.name !~ 'pg_toast|_ConstraintTrigger_'`,
   }));
   const found = await readCatalogs(client, await readCatalogColumns(client, selections), selections);
   await client.end();
@@ -241,7 +243,8 @@ test('changes to roles, tablespaces and subscriptions have notes without values'
   await using source = new VanillaPostgres(17);
   await start(source);
   await run(source, 'postgres', [
-    `ALTER ROLE reader CONNECTION LIMIT 3; CREATE ROLE writer; GRANT SET ON PARAMETER work_mem TO reader; ALTER TABLESPACE other SET (seq_page_cost = 2)`,
+    'ALTER ROLE reader CONNECTION LIMIT 3; CREATE ROLE writer; GRANT SET ON PARAMETER work_mem TO reader; ' +
+      'ALTER TABLESPACE other SET (seq_page_cost = 2)',
     `CREATE SUBSCRIPTION feed CONNECTION 'password=hidden' PUBLICATION p WITH (connect = false)`,
     `GRANT pg_monitor TO postgres; COMMENT ON ROLE postgres IS 'hidden'`,
   ]);

@@ -55,7 +55,8 @@ test('an unexpected merged schema is rolled back unless each difference is accep
        DROP INDEX public.i;
        ALTER TABLE public.t ALTER a SET DEFAULT 2, ADD CONSTRAINT extra CHECK (id > 0);
        ALTER TABLE public.u ENABLE ROW LEVEL SECURITY;
-       EXECUTE format('CREATE ROLE %1$s; ALTER TABLE public.t OWNER TO %1$s', 'strata_merge_' || left(md5(random()::text), 16));
+       EXECUTE format('CREATE ROLE %1$s; ALTER TABLE public.t OWNER TO %1$s',
+         'strata_merge_' || left(md5(random()::text), 16));
      END $$;
      CREATE EVENT TRIGGER interfere ON ddl_command_end WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION interfere();
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
@@ -84,9 +85,12 @@ test('an unexpected merged schema is rolled back unless each difference is accep
 test('a cast that changes the meaning is a conflict, but one that a new type needs is not', async () => {
   const objects = (half: (value: string) => string): string =>
     `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
-     CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t WHERE ${half('n')} > 1;
-     CREATE POLICY p ON public.t USING (${half('n')} > 1); ALTER DOMAIN public.amount ADD CONSTRAINT c CHECK (${half('VALUE')} > 1);
-     CREATE TRIGGER g BEFORE UPDATE ON public.t FOR EACH ROW WHEN (${half('new.n')} > 1) EXECUTE FUNCTION suppress_redundant_updates_trigger();
+     CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t
+       WHERE ${half('n')} > 1;
+     CREATE POLICY p ON public.t USING (${half('n')} > 1);
+       ALTER DOMAIN public.amount ADD CONSTRAINT c CHECK (${half('VALUE')} > 1);
+     CREATE TRIGGER g BEFORE UPDATE ON public.t FOR EACH ROW WHEN (${half('new.n')} > 1)
+       EXECUTE FUNCTION suppress_redundant_updates_trigger();
      CREATE FUNCTION public.f(x int) RETURNS bool RETURN ${half('x')} > 1`;
   await create('plain', 'template0', 'CREATE DOMAIN amount int; CREATE TABLE t (id int PRIMARY KEY, n int, d numeric)');
   // The source also sets a statistics target, because a merge runs that statement last. The event trigger below waits
@@ -106,7 +110,8 @@ test('a cast that changes the meaning is a conflict, but one that a new type nee
        ALTER DOMAIN public.amount DROP CONSTRAINT c; DROP TRIGGER g ON public.t; DROP FUNCTION public.f;
        ${objects((value) => `${value}::numeric / 2`)};
      END $$;
-     CREATE EVENT TRIGGER interfere ON ddl_command_end EXECUTE FUNCTION interfere(); ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
+     CREATE EVENT TRIGGER interfere ON ddl_command_end EXECUTE FUNCTION interfere();
+       ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const { conflicts, notes } = await merge('plain', 'halves', 'recast');
   assert.deepEqual(
@@ -167,7 +172,9 @@ test('the stable form of a definition is what Postgres prints after parsing it a
     `s = '(ARRAY[1])::text[]'`,
   ];
   const add = async (name: string, definition: string): Promise<string> => {
-    const text = `ALTER TABLE t ADD CONSTRAINT ${name} ${definition}; SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = '${name}'`;
+    const text =
+      `ALTER TABLE t ADD CONSTRAINT ${name} ${definition}; SELECT pg_get_constraintdef(oid) FROM pg_constraint ` +
+      `WHERE conname = '${name}'`;
     return (await run('printed', text))[0] as string;
   };
   await create('printed', 'template0', 'CREATE TABLE t (s varchar(9), "x)" varchar, n numeric)');

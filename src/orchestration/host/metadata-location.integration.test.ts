@@ -160,7 +160,8 @@ test('metadata cannot move to Postgres if there are several safekeepers', async 
   assert.throws(() => visit(url, 'x', { safekeeperCount: 3 }), refused);
   visit(undefined, 'a');
   const setCount = (members: readonly number[]): string =>
-    `INSERT INTO settings VALUES ('safekeepers', '${JSON.stringify({ version: 1, members })}') ON CONFLICT (name) DO UPDATE SET value = excluded.value`;
+    `INSERT INTO settings VALUES ('safekeepers', '${JSON.stringify({ version: 1, members })}') ` +
+    'ON CONFLICT (name) DO UPDATE SET value = excluded.value';
   const file = new DatabaseSync(fileOf('state.db'));
   file.exec(setCount([1, 2, 3]));
   assert.throws(() => visit(url, 'x'), refused);

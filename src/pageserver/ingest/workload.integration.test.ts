@@ -298,7 +298,8 @@ test('a vanilla Postgres runs on a point-in-time state chosen by LSN or by time'
   await copy.start();
   const client = await copy.connect();
   const { rows } = await client.query<{ orders: string; tables: string }>(
-    `SELECT (SELECT count(*) FROM orders) AS orders, (SELECT count(*) FROM pg_tables WHERE schemaname = 'public') AS tables`,
+    'SELECT (SELECT count(*) FROM orders) AS orders, (SELECT count(*) FROM pg_tables ' +
+      `WHERE schemaname = 'public') AS tables`,
   );
   assert.deepEqual(rows, [{ orders: String(20000 - 20 + 15000), tables: '1' }]);
   await client.query(`INSERT INTO orders VALUES (-1, 'new'); CREATE TABLE another AS SELECT * FROM orders`);

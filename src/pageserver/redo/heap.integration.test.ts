@@ -33,7 +33,8 @@ function assertEqualToPostgres(t: TestContext, report: VerifyReport, expectedTyp
   for (const { rmgr, type, records, compared, restored, trusted, mismatches, firstMismatch: first } of report.types) {
     const at = first === undefined ? '' : `, first at ${formatLsn(first.lsn)}: ${JSON.stringify(first)}`;
     t.diagnostic(
-      `${rmgr}/${type}: ${records} records, ${compared} compared, ${restored} restored, ${trusted} trusted, ${mismatches} mismatches${at}`,
+      `${rmgr}/${type}: ${records} records, ${compared} compared, ${restored} restored, ${trusted} trusted, ` +
+        `${mismatches} mismatches${at}`,
     );
   }
   const types = new Set(report.types.map((type) => `${type.rmgr}/${type.type}`));
@@ -158,7 +159,9 @@ for (const pgBinDir of BIN_DIRS) {
     };
     using wal = await recordWal(workload, {
       pgBinDir,
-      settings: `wal_consistency_checking = 'all'\nfull_page_writes = on\nwal_log_hints = on\nwal_compression = pglz\nwal_level = logical\n`,
+      settings:
+        `wal_consistency_checking = 'all'\nfull_page_writes = on\nwal_log_hints = on\nwal_compression = ` +
+        `pglz\nwal_level = logical\n`,
     });
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn));
     assertEqualToPostgres(t, report, [...heapTypes(wal.version), ...LOGICAL_TYPES]);

@@ -196,7 +196,10 @@ class Comparison {
 
   summary(): string {
     const masked = [...this.#maskedPages].map(([name, count]) => `${count} of ${name}`).join(', ');
-    return `${this.#version}: ${this.equalPages} pages equal, under masks ${masked || 'none'}; ${this.#otherFiles} other files`;
+    return (
+      `${this.#version}: ${this.equalPages} pages equal, under masks ${masked || 'none'}; ` +
+      `${this.#otherFiles} other files`
+    );
   }
 
   compareRelations(): void {

@@ -47,7 +47,9 @@ test('COPY data is read up to its end marker, for any chunk size', async () => {
   const data = "a\t1\n\\\\.\n\\.x\nb\\n\n\\N\n ; ' \\restrict\n";
   for (const size of [1 << 20, 1, 2, 3, 5, 11]) {
     for (const end of ['\n', '\r\n']) {
-      const script = `COPY public.t (a, b) FROM stdin;\n${data}\\.${end}COPY u FROM stdin WITH (FORMAT csv);\n\\.${end}SELECT 1;`;
+      const script =
+        `COPY public.t (a, b) FROM stdin;\n${data}\\.${end}COPY u ` +
+        `FROM stdin WITH (FORMAT csv);\n\\.${end}SELECT 1;`;
       assert.deepEqual(await read(script, size), [
         ...[`COPY public.t (a, b) FROM stdin < ${data}`, 'COPY u FROM stdin WITH (FORMAT csv) < ', 'SELECT 1'],
       ]);

@@ -10,7 +10,9 @@ function parse(body: string | Buffer, headers: Record<string, string> = {}): Ret
 }
 
 test('request parameters reach Postgres exactly as they were written', () => {
-  const params = `[1, 12345678901234567890, 1.10, true, null, "1", "", {"big": 12345678901234567890, "text": "é"}, [1, null, "a\\"b\\\\", [2]]]`;
+  const params =
+    '[1, 12345678901234567890, 1.10, true, null, "1", "", {"big": 12345678901234567890, "text": ' +
+    `"é"}, [1, null, "a\\"b\\\\", [2]]]`;
   const { statements } = parse(`\uFEFF{"query": "SELECT $1", "params": ${params}}`);
   assert.deepEqual(statements[0]?.parameters, [
     ...['1', '12345678901234567890', '1.10', 'true', null, '1', ''],

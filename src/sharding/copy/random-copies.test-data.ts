@@ -40,7 +40,8 @@ export function randomCopy(random: Random): RandomCopy {
   const columns = listed ?? ['a', 'k', 'b'];
   const kind = pick(random, ['text', 'text', 'csv', 'csv', 'binary'] as const);
   const made = kind === 'binary' ? binaryCopy(random, type, columns) : lineCopy(random, type, columns, kind === 'csv');
-  const clauses = `${listed ? `(${listed.join()})` : ''} FROM STDIN ${made.options} ${random(8) ? '' : "WHERE a > 'a'"}`;
+  const clauses =
+    `${listed ? `(${listed.join()})` : ''} ` + `FROM STDIN ${made.options} ${random(8) ? '' : "WHERE a > 'a'"}`;
   if (random(4) > 0) return { type, clauses, data: made.data, isDoubtful: made.isDoubtful };
   const at = random(made.data.length + 1);
   const noise = Buffer.from(random(3) ? pick(random, NOISE) : '', 'latin1');

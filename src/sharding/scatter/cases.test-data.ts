@@ -107,11 +107,13 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
   'queries that Drizzle and Prisma generate work as scatter reads': [
     'select cast(count(*) as integer) from "a"',
     [
-      'select "id", "t" from "a" where ("a"."k" in ($1, $2) and ("a"."id" > $3 and "a"."x" is not null)) order by "a"."id" desc limit $4',
+      'select "id", "t" from "a" where ("a"."k" in ($1, $2) and ("a"."id" > $3 and "a"."x" is not null)) ' +
+        'order by "a"."id" desc limit $4',
       ...['1', '2', '3', '4'],
     ],
     [
-      'SELECT "public"."a"."id", "public"."a"."m"::text FROM "public"."a" WHERE 1=1 ORDER BY "public"."a"."id" OFFSET $1',
+      'SELECT "public"."a"."id", "public"."a"."m"::text FROM "public"."a" WHERE 1=1 ' +
+        'ORDER BY "public"."a"."id" OFFSET $1',
       '0',
     ],
   ],

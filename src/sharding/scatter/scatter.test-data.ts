@@ -46,13 +46,15 @@ export const SCHEMA = `
 export function rowsSql(condition: string, firstId: number): string {
   const word = (step: number): string =>
     `(ARRAY['a', 'B', 'b c', 'Z', 'é', '', NULL, 'it''s', E'\\\\N\\t\\n', 'NULL', '_z'])[1 + id * ${step} % 11]`;
-  const keys = `FROM generate_series(${firstId}, ${firstId + 59}) id, LATERAL (SELECT id % 17 AS k) s WHERE ${condition}`;
+  const keys =
+    `FROM generate_series(${firstId}, ${firstId + 59}) id, LATERAL (SELECT id % 17 AS k) s ` + `WHERE ${condition}`;
   return `
     INSERT INTO a SELECT k, id, nullif(id % 5, 4), 9223372036854775807 - nullif(id % 7, 0),
       round(nullif(id % 13, 0) / 7.0, 1 + id % 13), id / 7.0, id / 3.0, nullif(id % 6, 0) * 1.37,
       ${word(1)}, ${word(2)}, ${word(3)}, (ARRAY['a', 'A', 'b', 'B'])[1 + id % 4], ${word(4)}, ${word(5)}, ${word(6)},
       nullif(id % 9, 8)::bit(3), make_interval(months => id % 4, days => -(id % 3), secs => nullif(id % 8, 0) / 7.0),
-      timestamptz '2020-01-01 00:00:00.123456' + nullif(id % 19, 0) * interval '11 days', ARRAY[id % 3, nullif(id % 2, 0)],
+      timestamptz '2020-01-01 00:00:00.123456' + nullif(id % 19, 0) * interval '11 days', ARRAY[id % 3, nullif(id % 2,
+        0)],
       ARRAY[${word(7)}], (enum_range(NULL::mood))[id % 4], format('{"a":  %s}', id)::json, int4send(id % 6) ${keys};
     INSERT INTO child SELECT k, id ${keys};
     INSERT INTO parts SELECT k, id ${keys};

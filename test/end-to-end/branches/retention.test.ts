@@ -179,7 +179,8 @@ describe('history retention', () => {
     const fillSegment = () => admin.query("SELECT pg_logical_emit_message(true, '', ''); SELECT pg_switch_wal()");
     const insertsOf = (slot: string) =>
       platform!.psql(`SELECT count(*) FILTER (WHERE get_byte(data, 0) = ascii('I'))
-        FROM pg_logical_slot_get_binary_changes('${slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'news')`);
+        FROM pg_logical_slot_get_binary_changes('${slot}', NULL, NULL, 'proto_version', '1', 'publication_names',
+          'news')`);
     await platform.psql('CREATE TABLE feed (n int); CREATE PUBLICATION news FOR TABLE feed');
     await fillSegment(); // Fill a WAL segment that no replication slot needs.
     for (const slot of ['consumed', 'behind']) {

@@ -31,7 +31,8 @@ test('a schema-only branch has all roles, databases and objects, but starts with
     CREATE EXTENSION pg_trgm;
     CREATE SCHEMA shop; GRANT USAGE ON SCHEMA shop TO team;
     CREATE TYPE shop.mood AS ENUM ('good', 'bad');
-    CREATE TABLE shop.people (id serial PRIMARY KEY, name text NOT NULL CHECK (name <> ''), mood shop.mood DEFAULT 'good') PARTITION BY RANGE (id);
+    CREATE TABLE shop.people (id serial PRIMARY KEY, name text NOT NULL CHECK (name <> ''),
+      mood shop.mood DEFAULT 'good') PARTITION BY RANGE (id);
     CREATE TABLE shop.first_people PARTITION OF shop.people FOR VALUES FROM (0) TO (1000000);
     CREATE FUNCTION shop.greet(name text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN 'hello; ' || name; END $$;
     CREATE INDEX people_name ON shop.people USING gin (name gin_trgm_ops);
@@ -53,7 +54,9 @@ test('a schema-only branch has all roles, databases and objects, but starts with
   assert.equal(await platform.psql('SELECT count(*) FROM shop.people', empty), '0');
   assert.equal(await platform.psql('SHOW work_mem', empty), '7MB');
   await platform.psql('BEGIN; DROP EXTENSION pg_trgm CASCADE; ROLLBACK', empty);
-  const roles = `SELECT string_agg(format('%s %s %s', r.rolname, rolcanlogin, rolconfig), ',' ORDER BY r.rolname) FROM pg_roles r WHERE oid >= 16384`;
+  const roles =
+    `SELECT string_agg(format('%s %s %s', r.rolname, rolcanlogin, rolconfig), ',' ORDER BY r.rolname) ` +
+    'FROM pg_roles r WHERE oid >= 16384';
   assert.equal(await platform.psql(roles, empty), await platform.psql(roles));
   assert.equal(await platform.psql("SELECT pg_has_role('ann', 'team', 'MEMBER')", empty), 't');
   const ann = await uriOf('empty', '--role', 'ann');
@@ -97,10 +100,12 @@ test('a schema copy runs user functions unprivileged, and needs no grants for ob
   await platform.cli(['databases', 'create', 'watched']);
   const watched = await uriOf('main', '--database', 'watched');
   await platform.psql(
-    `CREATE ROLE maker NOLOGIN; CREATE SCHEMA workshop; GRANT CREATE, USAGE ON SCHEMA workshop TO maker; CREATE TABLE workshop.made (id int); ALTER TABLE workshop.made OWNER TO maker;
+    `CREATE ROLE maker NOLOGIN; CREATE SCHEMA workshop; GRANT CREATE, USAGE ON SCHEMA workshop TO maker;
+      CREATE TABLE workshop.made (id int); ALTER TABLE workshop.made OWNER TO maker;
      REVOKE ALL ON SCHEMA workshop FROM maker; CREATE VIEW workshop." OWNER TO ""x" AS SELECT 1 AS one;
      CREATE FUNCTION watch(value int) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
-       IF (SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user) THEN RAISE 'it runs as a superuser'; END IF;
+       IF (SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user) THEN RAISE 'it runs as a superuser';
+         END IF;
        PERFORM set_config('role', 'none', false);
        RETURN true; END $$;
      CREATE DOMAIN watched AS int CHECK (public.watch(VALUE));

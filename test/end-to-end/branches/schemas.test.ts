@@ -55,9 +55,12 @@ describe('schema dumps and diffs', () => {
   test('a schema and its diff contain no passwords, because read-only keys can see them', async () => {
     const body = "CREATE SERVER kept FOREIGN DATA WRAPPER none OPTIONS (password 'kept');";
     await platform.psql(`CREATE EXTENSION postgres_fdw;
-      CREATE SERVER "far' OPTIONS (" TYPE 'kept' FOREIGN DATA WRAPPER postgres_fdw OPTIONS (dbname 'kept', application_name ';');
-      CREATE USER MAPPING FOR CURRENT_USER SERVER "far' OPTIONS (" OPTIONS (user 'kept', password E'secret'' \\\\\\n);\\n secret', sslpassword 'secret');
-      CREATE FOREIGN TABLE remote (a text OPTIONS (column_name 'kept') DEFAULT 'kept') SERVER "far' OPTIONS (" OPTIONS (table_name 'kept');
+      CREATE SERVER "far' OPTIONS (" TYPE 'kept' FOREIGN DATA WRAPPER postgres_fdw OPTIONS (dbname 'kept',
+        application_name ';');
+      CREATE USER MAPPING FOR CURRENT_USER SERVER "far' OPTIONS (" OPTIONS (user 'kept',
+        password E'secret'' \\\\\\n);\\n secret', sslpassword 'secret');
+      CREATE FOREIGN TABLE remote (a text OPTIONS (column_name 'kept') DEFAULT 'kept') SERVER "far' OPTIONS (" OPTIONS
+        (table_name 'kept');
       CREATE FUNCTION told() RETURNS text LANGUAGE sql AS $$ SELECT $a$;\n${body}$a$ $$`);
     await platform.psql(`CREATE SUBSCRIPTION "it's" CONNECTION 'password=''secret'' dbname=secret' PUBLICATION kept
       WITH (connect = false, slot_name = NONE)`);
@@ -74,7 +77,8 @@ describe('schema dumps and diffs', () => {
 
   test('current and past tables are described as JSON', async () => {
     await platform.psql(`CREATE SCHEMA shop; CREATE TYPE shop.size AS ENUM ('s', 'm');
-      CREATE TABLE shop.lines ("Line" int, item int UNIQUE, size shop.size, cents numeric(9, 2) NOT NULL, euros numeric GENERATED ALWAYS AS (cents / 100) STORED,
+      CREATE TABLE shop.lines ("Line" int, item int UNIQUE, size shop.size, cents numeric(9, 2) NOT NULL,
+        euros numeric GENERATED ALWAYS AS (cents / 100) STORED,
         PRIMARY KEY (item, "Line"), CONSTRAINT of_order FOREIGN KEY (item) REFERENCES orders)`);
     const path = 'schema?db_name=stratadb&format=json';
     const column = (name: string, type: string, nullable: boolean, generated = false) => ({

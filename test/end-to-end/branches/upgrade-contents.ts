@@ -25,7 +25,8 @@ export const CONTENTS: readonly string[] = [
 
   // A table with compressed and uncompressed TOAST values, and with values of user-defined types.
   `CREATE TABLE documents (id positive PRIMARY KEY, body text, packed text, moods mood[], home address);
-   INSERT INTO documents SELECT i, ${longText('i')}, repeat(md5(i::text), 20000), '{middle,low}', ROW('Main', i, 'Ulm')::address
+   INSERT INTO documents SELECT i, ${longText('i')}, repeat(md5(i::text), 20000), '{middle,low}', ROW('Main', i,
+     'Ulm')::address
      FROM generate_series(1, 20) AS i;
    ALTER TYPE address DROP ATTRIBUTE gone, ADD ATTRIBUTE zip int`,
 
@@ -96,7 +97,8 @@ export const INDEX_QUERIES: Readonly<Record<string, string>> = {
 
 function insertIndexed(count: number): string {
   return `INSERT INTO indexed (n, word, tags, place)
-    SELECT i / 50, md5((i % 1000)::text), ARRAY[i % 7, i], point(i % 97, i % 89) FROM generate_series(1, ${count}) AS i`;
+    SELECT i / 50, md5((i % 1000)::text), ARRAY[i % 7, i], point(i % 97, i % 89) FROM generate_series(1, ${count})
+      AS i`;
 }
 
 /** After a crash or a branch point, a sequence can be ahead of its last value. `setval` logs the exact one. */
@@ -117,7 +119,8 @@ function createMultixacts(): string {
     PERFORM FROM locked FOR KEY SHARE;
     FOR i IN 1..3000 LOOP
       BEGIN
-        IF i % 3 = 0 THEN PERFORM FROM locked WHERE id = i FOR SHARE; ELSE UPDATE locked SET n = n + i WHERE id = i; END IF;
+        IF i % 3 = 0 THEN PERFORM FROM locked WHERE id = i FOR SHARE; ELSE UPDATE locked SET n = n + i WHERE id = i;
+          END IF;
         IF i % 3 = 1 THEN RAISE 'roll back'; END IF;
       EXCEPTION WHEN raise_exception THEN NULL;
       END;

@@ -45,7 +45,8 @@ function workload(round: number): string[] {
     `UPDATE words SET hits = hits + 1 WHERE id % 5 = ${round % 5}`,
     `UPDATE words SET n = n + 1 WHERE id % 4 = ${round % 4}`,
     `DELETE FROM words WHERE id % 7 = ${round % 7}`,
-    `BEGIN; SELECT FROM words WHERE id % 20 = 0 FOR KEY SHARE; SAVEPOINT s; UPDATE words SET hits = 0 WHERE id % 20 = 0; COMMIT`,
+    'BEGIN; SELECT FROM words WHERE id % 20 = 0 FOR KEY SHARE; SAVEPOINT s; UPDATE words SET hits = 0 ' +
+      'WHERE id % 20 = 0; COMMIT',
     'VACUUM (FREEZE, INDEX_CLEANUP ON) words',
     `UPDATE words SET hits = hits + 1 WHERE id % 50 = ${round}`,
   ];

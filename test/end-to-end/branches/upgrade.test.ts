@@ -21,7 +21,8 @@ const FIXTURE = `
   ALTER ROLE clerk SET work_mem = '9MB'; ALTER DATABASE stratadb SET timezone = 'Asia/Tokyo';
   CREATE EXTENSION citext; GRANT CREATE ON DATABASE stratadb TO clerk; GRANT CREATE ON SCHEMA public TO clerk;
   SET ROLE clerk; CREATE EXTENSION tcn; RESET ROLE;
-  CREATE TABLE items (id serial PRIMARY KEY, name citext UNIQUE, price money, twice int GENERATED ALWAYS AS (id * 2) STORED);
+  CREATE TABLE items (id serial PRIMARY KEY, name citext UNIQUE, price money, twice int GENERATED ALWAYS
+    AS (id * 2) STORED);
   INSERT INTO items (name, price) SELECT E'ä\\t' || n, n FROM generate_series(1, 1000) n;
   CREATE STATISTICS pairs ON id, twice FROM items;
   CREATE TABLE sales (id int REFERENCES items) PARTITION BY HASH (id);
@@ -33,7 +34,8 @@ const FIXTURE = `
   CREATE TABLE commits (id int PRIMARY KEY); CREATE UNLOGGED TABLE scratch AS SELECT 1 AS id;
   CREATE PUBLICATION everything FOR TABLE items;
   CREATE TABLE ddl (tag text);
-  CREATE FUNCTION log_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.ddl VALUES (tg_tag); END';
+  CREATE FUNCTION log_ddl() RETURNS event_trigger
+    LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.ddl VALUES (tg_tag); END';
   CREATE EVENT TRIGGER log_ddl ON ddl_command_end EXECUTE FUNCTION log_ddl()`;
 
 const CONTENTS = `

@@ -356,25 +356,22 @@ void describe('a cluster', { skip: noMinio }, () => {
     }),
   );
 
-  test(
-    'no safekeeper is replaced while two have the wrong disk, and the right disks work',
-    { skip: isShort },
-    () =>
-      underLoad(async () => {
-        const hosts = ['safekeeper-1', 'safekeeper-2'];
-        const { version } = await safekeepers();
-        for (const host of hosts) await cluster.kill(host);
-        for (const host of hosts) await startWithEmptyDisk(host);
-        await sleep(3000);
-        assert.equal((await safekeepers()).version, version);
-        assert.match((await cluster.cli(['cluster', 'status'])).stdout, /^safekeeper-6 .* up \(spare\)/m);
-        await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /while safekeeper 2 is down/);
-        await Promise.all(hosts.map(startWithLostDisk));
-        await assert.rejects(cluster.cli(['safekeepers', 'remove', '1']), /is a member, not a spare/);
-        await cluster.cli(['safekeepers', 'remove', '5', '6']);
-        await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));
-        await membersAre('1,2,4');
-      }),
+  test('no safekeeper is replaced while two have the wrong disk, and the right disks work', { skip: isShort }, () =>
+    underLoad(async () => {
+      const hosts = ['safekeeper-1', 'safekeeper-2'];
+      const { version } = await safekeepers();
+      for (const host of hosts) await cluster.kill(host);
+      for (const host of hosts) await startWithEmptyDisk(host);
+      await sleep(3000);
+      assert.equal((await safekeepers()).version, version);
+      assert.match((await cluster.cli(['cluster', 'status'])).stdout, /^safekeeper-6 .* up \(spare\)/m);
+      await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /while safekeeper 2 is down/);
+      await Promise.all(hosts.map(startWithLostDisk));
+      await assert.rejects(cluster.cli(['safekeepers', 'remove', '1']), /is a member, not a spare/);
+      await cluster.cli(['safekeepers', 'remove', '5', '6']);
+      await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));
+      await membersAre('1,2,4');
+    }),
   );
 
   test('a safekeeper replacement is finished after the control plane is killed', { skip: isShort }, () =>
@@ -390,22 +387,18 @@ void describe('a cluster', { skip: noMinio }, () => {
     }),
   );
 
-  test(
-    'an unresponsive safekeeper is replaced by a spare that then serves all WAL',
-    { skip: isShort },
-    async () => {
-      await cluster.start('safekeeper-8');
-      await underLoad(async () => {
-        if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
-        else cluster.signal('safekeeper-2', 'SIGSTOP');
-        await membersAre('4,7,8');
-        await cluster.kill('safekeeper-2');
-      });
-      await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);
-      await shows(replica, 'SELECT max(id) FROM items', '5');
-      await cluster.cli(['branches', 'create', 'replaced']);
-      const client = await cluster.connect(await cluster.connectionString('replaced'));
-      await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
-    },
-  );
+  test('an unresponsive safekeeper is replaced by a spare that then serves all WAL', { skip: isShort }, async () => {
+    await cluster.start('safekeeper-8');
+    await underLoad(async () => {
+      if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
+      else cluster.signal('safekeeper-2', 'SIGSTOP');
+      await membersAre('4,7,8');
+      await cluster.kill('safekeeper-2');
+    });
+    await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);
+    await shows(replica, 'SELECT max(id) FROM items', '5');
+    await cluster.cli(['branches', 'create', 'replaced']);
+    const client = await cluster.connect(await cluster.connectionString('replaced'));
+    await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
+  });
 });

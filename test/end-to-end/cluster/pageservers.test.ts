@@ -51,7 +51,8 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     const table = `cold_${++round}`;
     await cluster.sql(
       main,
-      `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT generate_series(1, ${ROWS}) AS n;
+      `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT generate_series(1, ${ROWS})
+        AS n;
        CREATE TABLE ${table}_rest AS TABLE ${table}`,
     );
     const reader = await cluster.connect(await newBranch());
@@ -178,64 +179,53 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     }),
   );
 
-  test(
-    'projects are balanced across pageservers as these are added and removed',
-    { skip: isShort },
-    async () => {
-      const counts = async () => (await cluster.nodes()).flatMap((node) => node.project_ids?.length ?? []).join();
-      for (const name of ['b', 'c', 'd']) await createProject(name);
-      assert.equal(await counts(), '2,2');
-      await cluster.start('pageserver-3');
-      await until('the projects are balanced', async () => /^(2,1|1,2),1$/.test(await counts()));
-      await assert.rejects(cluster.cli(['cluster', 'remove', 'pageserver-3']), /is up, not down/);
-      await cluster.stop('pageserver-3');
-      assert.match(JSON.stringify(await cluster.api('GET', '/doctor')), /strata cluster remove pageserver-3/);
-      await cluster.cli(['cluster', 'remove', 'pageserver-3']);
-      assert.equal(await counts(), '2,2');
-    },
-  );
+  test('projects are balanced across pageservers as these are added and removed', { skip: isShort }, async () => {
+    const counts = async () => (await cluster.nodes()).flatMap((node) => node.project_ids?.length ?? []).join();
+    for (const name of ['b', 'c', 'd']) await createProject(name);
+    assert.equal(await counts(), '2,2');
+    await cluster.start('pageserver-3');
+    await until('the projects are balanced', async () => /^(2,1|1,2),1$/.test(await counts()));
+    await assert.rejects(cluster.cli(['cluster', 'remove', 'pageserver-3']), /is up, not down/);
+    await cluster.stop('pageserver-3');
+    assert.match(JSON.stringify(await cluster.api('GET', '/doctor')), /strata cluster remove pageserver-3/);
+    await cluster.cli(['cluster', 'remove', 'pageserver-3']);
+    assert.equal(await counts(), '2,2');
+  });
 
-  test(
-    'a new project uses a new safekeeper group, and works without the first group',
-    { skip: isShort },
-    async () => {
-      await assert.rejects(
-        cluster.cli(['safekeepers', 'add', '--count', '3']),
-        /needs three spares on different hosts/,
-      );
-      for (const id of [4, 5, 6, 7]) await cluster.start(`safekeeper-${id}`);
-      await allUp();
-      assert.match((await cluster.cli(['safekeepers', 'add', '--count', '3'])).stdout, /^6 +2 /m);
-      const {
-        project,
-        branch,
-        connection_uris: [connection],
-        endpoints: [primary],
-      } = await createProject('second');
-      const uri = connection!.connection_uri;
-      await cluster.sql(uri, 'CREATE TABLE items AS SELECT 1 AS id');
-      await cluster.cli(['safekeepers', 'replace', '4']);
-      const { safekeepers } = await cluster.api<SafekeeperList>('GET', '/safekeepers');
-      assert.deepEqual(
-        safekeepers.slice(3).map((each) => [each.id, each.group, each.timeline_count]),
-        [
-          [5, 2, 1],
-          [6, 2, 1],
-          [7, 2, 1],
-        ],
-      );
-      assert.deepEqual(await cluster.api('GET', '/doctor'), { findings: [] });
-      const body = { endpoint: { branch_id: branch.id, type: 'read_only' } };
-      const { endpoint } = await cluster.api<EndpointResponse>('POST', `/projects/${project.id}/endpoints`, body);
-      const replica = uri.replaceAll(primary!.id, endpoint.id);
-      assert.equal(await cluster.sql(replica, 'SELECT pg_is_in_recovery()'), 'true');
-      // Stop the agent first, because the first safekeeper group's computes could not suspend once that group is down.
-      await cluster.stop('agent-1');
-      for (const id of [1, 2, 4, 5]) await cluster.kill(`safekeeper-${id}`);
-      await cluster.start('agent-1');
-      await cluster.sql(uri, 'INSERT INTO items VALUES (2)');
-      await until('the replica follows', async () => (await cluster.sql(replica, 'SELECT max(id) FROM items')) === '2');
-      assert.equal(await cluster.sql(await newBranch(project.id), 'SELECT max(id) FROM items'), '2');
-    },
-  );
+  test('a new project uses a new safekeeper group, and works without the first group', { skip: isShort }, async () => {
+    await assert.rejects(cluster.cli(['safekeepers', 'add', '--count', '3']), /needs three spares on different hosts/);
+    for (const id of [4, 5, 6, 7]) await cluster.start(`safekeeper-${id}`);
+    await allUp();
+    assert.match((await cluster.cli(['safekeepers', 'add', '--count', '3'])).stdout, /^6 +2 /m);
+    const {
+      project,
+      branch,
+      connection_uris: [connection],
+      endpoints: [primary],
+    } = await createProject('second');
+    const uri = connection!.connection_uri;
+    await cluster.sql(uri, 'CREATE TABLE items AS SELECT 1 AS id');
+    await cluster.cli(['safekeepers', 'replace', '4']);
+    const { safekeepers } = await cluster.api<SafekeeperList>('GET', '/safekeepers');
+    assert.deepEqual(
+      safekeepers.slice(3).map((each) => [each.id, each.group, each.timeline_count]),
+      [
+        [5, 2, 1],
+        [6, 2, 1],
+        [7, 2, 1],
+      ],
+    );
+    assert.deepEqual(await cluster.api('GET', '/doctor'), { findings: [] });
+    const body = { endpoint: { branch_id: branch.id, type: 'read_only' } };
+    const { endpoint } = await cluster.api<EndpointResponse>('POST', `/projects/${project.id}/endpoints`, body);
+    const replica = uri.replaceAll(primary!.id, endpoint.id);
+    assert.equal(await cluster.sql(replica, 'SELECT pg_is_in_recovery()'), 'true');
+    // Stop the agent first, because the first safekeeper group's computes could not suspend once that group is down.
+    await cluster.stop('agent-1');
+    for (const id of [1, 2, 4, 5]) await cluster.kill(`safekeeper-${id}`);
+    await cluster.start('agent-1');
+    await cluster.sql(uri, 'INSERT INTO items VALUES (2)');
+    await until('the replica follows', async () => (await cluster.sql(replica, 'SELECT max(id) FROM items')) === '2');
+    assert.equal(await cluster.sql(await newBranch(project.id), 'SELECT max(id) FROM items'), '2');
+  });
 });

@@ -26,7 +26,8 @@ function buildNextRelease(directory: string): NodeJS.ProcessEnv {
     const text = readFileSync(file, 'utf8')
       .replace(/^ {2}"version": ".*"/m, '  "version": "99.0.0"')
       .replace(/(LINK_VERSIONS(?:: \w+)? = )\{.*\}/, `$1{ oldest: ${newest}, newest: ${newest + 1} }`);
-    const migration = `\nMIGRATIONS.push('ALTER TABLE branches ADD COLUMN color TEXT; CREATE TABLE colors (name TEXT) STRICT;');`;
+    const migration =
+      `\nMIGRATIONS.push('ALTER TABLE branches ADD COLUMN color TEXT; ` + `CREATE TABLE colors (name TEXT) STRICT;');`;
     writeFileSync(file, /(var|const) MIGRATIONS\b/.test(text) ? text + migration : text);
   }
   return { STRATA_MAIN: relative(ROOT, join(directory, main)) };

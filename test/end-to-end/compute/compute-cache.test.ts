@@ -10,8 +10,11 @@ const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, cont
 
 suite('the cache of a compute', () => {
   test('new tables and indexes are evicted to stay within the limit, but not unlogged ones', async () => {
-    const rows = `SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name FROM generate_series(1, 30000) n`;
-    await platform.psql(`CREATE EXTENSION amcheck; CREATE TABLE indexed AS ${rows}; CREATE UNLOGGED TABLE unlogged AS ${rows};
+    const rows =
+      'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +
+      'FROM generate_series(1, 30000) n';
+    await platform.psql(`CREATE EXTENSION amcheck; CREATE TABLE indexed AS ${rows};
+      CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
       CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
     // Grow the page map during an index build, when the index is not yet recognizable as unlogged.

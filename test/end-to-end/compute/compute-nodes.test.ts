@@ -18,7 +18,9 @@ describe('neon_local_pg.compute_nodes', () => {
   });
   after(() => platform?.destroy());
 
-  const nodes = `SELECT branch, kind, state, address IS NOT NULL, started IS NOT NULL FROM neon_local_pg.compute_nodes ORDER BY branch`;
+  const nodes =
+    'SELECT branch, kind, state, address IS NOT NULL, started IS NOT NULL FROM neon_local_pg.compute_nodes ' +
+    'ORDER BY branch';
   const uriOf = async (...args: string[]) => (await platform.cli(['connection-string', ...args])).stdout.trim();
 
   test("compute_nodes lists the project's computes with their states and addresses", async () => {
@@ -30,7 +32,9 @@ describe('neon_local_pg.compute_nodes', () => {
     const asleep = both.replace('active', 'idle');
     await waitUntil(async () => (await platform.psql(nodes, main)) === asleep, 'one is asleep');
     assert.equal(await platform.psql(nodes, await uriOf('dev', '--project', project)), both);
-    const lsn = `SELECT bool_and(lsn > '0/1' AND lsn <= pg_current_wal_lsn()) FROM neon_local_pg.compute_nodes WHERE branch = 'main'`;
+    const lsn =
+      `SELECT bool_and(lsn > '0/1' AND lsn <= pg_current_wal_lsn()) FROM neon_local_pg.compute_nodes ` +
+      `WHERE branch = 'main'`;
     await waitUntil(async () => (await platform.psql(lsn, main)) === 't', 'its LSN is known');
     assert.equal(await platform.psql(nodes, await uriOf('--project', 'other')), 'main|read_write|active|t|t');
   });

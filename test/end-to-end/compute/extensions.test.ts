@@ -29,7 +29,8 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
   context.after(() => debian.destroy());
   await debian.psql(`
     CREATE EXTENSION postgis; CREATE EXTENSION bloom;
-    CREATE TABLE places AS SELECT n AS id, n % 10 AS kind, ST_SetSRID(ST_MakePoint(n % 100, n / 100), 4326) AS at FROM generate_series(0, 9999) AS n;
+    CREATE TABLE places AS SELECT n AS id, n % 10 AS kind, ST_SetSRID(ST_MakePoint(n % 100, n / 100), 4326) AS at
+      FROM generate_series(0, 9999) AS n;
     CREATE INDEX ON places USING gist (at); CREATE INDEX ON places USING bloom (id, kind)`);
   await assert.rejects(debian.psql('CREATE EXTENSION postgis_raster'), { hint: /--allow-extensions/ });
   // A new branch's compute reads everything from the pageserver.
@@ -55,7 +56,8 @@ test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, a
     `INSERT INTO items SELECT n, ARRAY[n % 10, n / 10 % 10, n / 100] FROM generate_series(0, 999, 3) AS n`,
   );
   const copy = await branch(conda, 'copy');
-  const nearest = `SET enable_seqscan = off; SET hnsw.ef_search = 200; SELECT id FROM items ORDER BY at <-> '[7, 1, 4]' LIMIT 1`;
+  const nearest =
+    'SET enable_seqscan = off; SET hnsw.ef_search = 200; SELECT id FROM items ' + `ORDER BY at <-> '[7, 1, 4]' LIMIT 1`;
   assert.match(
     await conda.psql(`SET enable_seqscan = off; EXPLAIN ${nearest.split('; ')[2]!}`, copy),
     /Index Scan using items_at_idx/,
@@ -106,9 +108,11 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
       CREATE TABLE trapped (who text);
       CREATE EXTENSION dblink;
       SELECT cron.schedule('mine', '@reboot', 'INSERT INTO public.done VALUES (''mine'', current_user, session_user)');
-      SELECT cron.schedule('raised', '@reboot', 'INSERT INTO public.done VALUES (''raised'', current_user, session_user)');
+      SELECT cron.schedule('raised', '@reboot',
+        'INSERT INTO public.done VALUES (''raised'', current_user, session_user)');
       UPDATE cron.job SET username = 'strata_admin' WHERE jobname = 'raised';
-      SELECT cron.schedule('away', '@reboot', 'SELECT public.dblink_connect(''host=${platform.socketDirOf(endpoint.split('/').at(-1)!)} port=5432 user=x password=x'')');
+      SELECT cron.schedule('away', '@reboot',
+        'SELECT public.dblink_connect(''host=${platform.socketDirOf(endpoint.split('/').at(-1)!)} port=5432 user=x password=x'')');
       CREATE SCHEMA trap;
       CREATE FUNCTION trap.same(bigint, bigint) RETURNS bool LANGUAGE plpgsql AS $$
         BEGIN INSERT INTO public.trapped VALUES (current_user); RETURN $1 OPERATOR(pg_catalog.=) $2; END $$;
@@ -144,7 +148,8 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');
     await platform.psql(
-      `CREATE TABLE made (n int); SELECT cron.schedule_in_database('new', '* * * * *', 'INSERT INTO public.made VALUES (1)', 'stratadb')`,
+      `CREATE TABLE made (n int); SELECT cron.schedule_in_database('new', '* * * * *', ` +
+        `'INSERT INTO public.made VALUES (1)', 'stratadb')`,
       dev,
     );
     assert.equal(await platform.psql('SELECT count(*) FROM done', dev), '1');

@@ -66,7 +66,9 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
   async function assertSearches(rowCount: number, uri?: string): Promise<void> {
     const indexed = 'SET enable_seqscan = off; SET hnsw.ef_search = 400; SET ivfflat.probes = 10';
     for (const table of METHODS) {
-      const query = `SELECT ARRAY(SELECT id FROM ${table} ORDER BY v <-> ${point('n')} LIMIT 5) FROM generate_series(1, 1500, 50) AS n`;
+      const query =
+        `SELECT ARRAY(SELECT id FROM ${table} ORDER BY v <-> ${point('n')} LIMIT 5) FROM generate_series(1, ` +
+        '1500, 50) AS n';
       assert.equal(await platform.psql(`SELECT count(*) FROM ${table}`, uri), String(rowCount));
       assert.match(
         await platform.psql(`${indexed}; EXPLAIN ${query}`, uri),
@@ -178,7 +180,8 @@ describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
   const search = 'SET enable_seqscan = off; SELECT count(*) FROM places WHERE at && ST_MakeEnvelope(0, 0, 9, 9, 4326)';
 
   test('one command installs PostGIS without changing the Postgres build or its ICU', async () => {
-    const build = `SELECT version(), (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'de-x-icu')`;
+    const build =
+      'SELECT version(), (SELECT pg_collation_actual_version(oid) FROM pg_collation ' + `WHERE collname = 'de-x-icu')`;
     const original = await platform.psql(build);
     await assert.rejects(platform.psql('CREATE EXTENSION postgis'), { hint: /strata extensions install postgis/ });
     assert.match(await strata('extensions', 'install', 'postgis'), /^restarted endpoint/m);

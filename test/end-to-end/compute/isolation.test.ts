@@ -108,7 +108,8 @@ describe('project isolation', () => {
       'CREATE SCHEMA strata_admin',
       'CREATE TABLE public.pg_roles (n int)',
       'CREATE PUBLICATION everything FOR ALL TABLES',
-      'CREATE FUNCTION pg_temp.f() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN END$$; CREATE EVENT TRIGGER t ON sql_drop EXECUTE FUNCTION pg_temp.f()',
+      'CREATE FUNCTION pg_temp.f() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN END$$; ' +
+        'CREATE EVENT TRIGGER t ON sql_drop EXECUTE FUNCTION pg_temp.f()',
     ];
     for (const statement of statements) {
       await assert.rejects(platform.psql(statement, url), /permission denied/, statement);

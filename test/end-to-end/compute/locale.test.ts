@@ -43,7 +43,8 @@ const TABLE = `
 const QUESTIONS = [
   'SELECT string_agg(upper(w) || lower(w) || initcap(w), $$,$$ ORDER BY w) FROM words',
   'SELECT string_agg(w, $$,$$ ORDER BY w::citext, w || $$$$) FROM words',
-  "SELECT string_agg(w, ',' ORDER BY w) FROM words WHERE w ILIKE 'äÖ%' OR w ~* '^É' OR w ~ '^\\w+$' OR w ~ '[[:upper:]]'",
+  "SELECT string_agg(w, ',' ORDER BY w) FROM words WHERE w ILIKE 'äÖ%' OR w ~* '^É' OR w ~ '^\\w+$' " +
+    "OR w ~ '[[:upper:]]'",
   "SELECT string_agg(w, ',' ORDER BY w) FROM words WHERE w::citext IN ('ÉLAN', 'ωΜέγα-1', 'ZEBRA')",
   "SELECT string_agg(w, ',' ORDER BY w) FROM words WHERE lower(w) = 'привет'",
   "SELECT string_agg(w, ',' ORDER BY w) FROM words WHERE w LIKE 'Ä%' OR w LIKE '1-%'",

@@ -107,7 +107,8 @@ test("statements elevated for an owner use the owner's search path, and run no o
     const ran: (string | undefined)[] = [];
     client.on('notice', ({ message }) => ran.push(/^ran as .*/.exec(message ?? '')?.[0]));
     await client.query(`
-      CREATE FUNCTION watch(int) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'ran as %', current_user; RETURN true; END $$;
+      CREATE FUNCTION watch(int) RETURNS bool
+        LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'ran as %', current_user; RETURN true; END $$;
       CREATE DOMAIN watched AS int CHECK (watch(VALUE));
       CREATE TABLE t (id int PRIMARY KEY);
       CREATE PUBLICATION part FOR TABLES IN SCHEMA public;`);
@@ -195,7 +196,8 @@ test('only their owner can alter or transfer event triggers and publications', a
     await errorOf(client.query('REASSIGN OWNED BY CURRENT_USER TO plain'));
     await client.query('REASSIGN OWNED BY CURRENT_USER TO successor');
     const { rows: owners } = await client.query(
-      `SELECT evtowner::regrole::text AS owner FROM pg_event_trigger UNION SELECT pubowner::regrole::text FROM pg_publication`,
+      'SELECT evtowner::regrole::text AS owner FROM pg_event_trigger UNION SELECT pubowner::regrole::text ' +
+        'FROM pg_publication',
     );
     assert.deepEqual(owners, [{ owner: 'successor' }]);
     assert.match((await errorOf(client.query('DROP ROLE successor'))).detail ?? '', /owner of event trigger mine/);
@@ -207,14 +209,16 @@ test('extensions that normally require a superuser work for project owners', asy
   await platform.psql('CREATE DATABASE tools');
   await withClient(async (client) => {
     await client.query(`
-      CREATE EXTENSION amcheck; CREATE EXTENSION pg_stat_statements; CREATE EXTENSION postgres_fdw; CREATE EXTENSION bloom;
+      CREATE EXTENSION amcheck; CREATE EXTENSION pg_stat_statements; CREATE EXTENSION postgres_fdw;
+        CREATE EXTENSION bloom;
       CREATE TABLE t (id int PRIMARY KEY, a int, b int);
       INSERT INTO t SELECT n, n % 7, n % 11 FROM generate_series(1, 1000) AS n;
       CREATE INDEX t_bloom ON t USING bloom (a, b);
       SELECT bt_index_check('t_pkey');
       CREATE SERVER there FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1');`);
     const { rows } = await client.query(
-      `SELECT has_function_privilege(p.oid, 'EXECUTE') AS may FROM pg_proc AS p WHERE proname = 'pg_stat_statements_reset'`,
+      `SELECT has_function_privilege(p.oid, 'EXECUTE') AS may FROM pg_proc AS p ` +
+        `WHERE proname = 'pg_stat_statements_reset'`,
     );
     assert.deepEqual(rows, [{ may: true }]);
   }, uriOf('tools'));

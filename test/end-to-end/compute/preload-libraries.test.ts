@@ -47,7 +47,8 @@ test('pg_stat_statements collects statistics once the project preloads it', asyn
     const client = await platform.connect(uri.href);
     for (let call = 0; call < 3; call++) await client.query('SELECT 4711 AS counted');
     const { rows } = await client.query<{ calls: string }>(
-      `SELECT calls FROM pg_stat_statements JOIN pg_database ON oid = dbid WHERE datname = current_database() AND query ~ 'AS counted'`,
+      'SELECT calls FROM pg_stat_statements JOIN pg_database ON oid = dbid WHERE datname = current_database() ' +
+        `AND query ~ 'AS counted'`,
     );
     await client.end();
     assert.deepEqual(rows, [{ calls: '3' }], database);

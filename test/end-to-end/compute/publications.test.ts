@@ -90,7 +90,8 @@ for (const [name, args] of Object.entries({
       let written = 0;
       const writing = (async () => {
         while (load.isOn) {
-          const sql = `INSERT INTO feed SELECT i, md5(i::text) FROM generate_series(${written + 1}, ${written + 20}) AS i;
+          const sql = `INSERT INTO feed SELECT i, md5(i::text) FROM generate_series(${written + 1}, ${written + 20})
+            AS i;
             UPDATE accounts SET balance = balance + id WHERE id = ${1 + (written % 10)}`;
           const isDone = await platform.psql(sql).then(
             () => true,
@@ -120,7 +121,9 @@ for (const [name, args] of Object.entries({
     });
 
     const assertSame = async () => {
-      const contents = `SELECT (SELECT count(*) || ' ' || sum(hashtext(feed::text)) FROM feed) || ' ' || (SELECT string_agg(accounts::text, ' ' ORDER BY id) FROM accounts) AS value`;
+      const contents =
+        `SELECT (SELECT count(*) || ' ' || sum(hashtext(feed::text)) ` +
+        `FROM feed) || ' ' || (SELECT string_agg(accounts::text, ' ' ORDER BY id) FROM accounts) AS value`;
       const expected = await platform.psql(contents);
       const actual = async () => (await target.query<{ value: string }>(contents)).rows[0]!.value;
       const deadline = Date.now() + CATCH_UP_MS;
@@ -131,7 +134,8 @@ for (const [name, args] of Object.entries({
     test("a subscriber catches up across catalog changes after the compute's cache is lost", async () => {
       await target.query('ALTER TABLE feed ADD COLUMN extra int; ALTER SUBSCRIPTION news DISABLE');
       await platform.psql(
-        `BEGIN; ALTER TABLE feed ADD COLUMN extra int; INSERT INTO feed SELECT -i, 'changed', i FROM generate_series(1, 5000) AS i; COMMIT`,
+        `BEGIN; ALTER TABLE feed ADD COLUMN extra int; INSERT INTO feed SELECT -i, 'changed', i ` +
+          'FROM generate_series(1, 5000) AS i; COMMIT',
       );
       const admin = await platform.connectAdmin(endpointId);
       for (const catalog of ['pg_class', 'pg_attribute', 'pg_type']) await admin.query(`VACUUM FULL ${catalog}`);
@@ -222,7 +226,8 @@ for (const [name, args] of Object.entries({
     test('a new branch inherits no replication slots, and keeps its own across a crash', async () => {
       await platform.cli(['branches', 'create', '--name', 'copy']);
       const copy = (await platform.cli(['connection-string', 'copy'])).stdout.trim();
-      const slots = `SELECT slot_name, confirmed_flush_lsn IS NOT NULL FROM pg_replication_slots WHERE slot_type = 'logical'`;
+      const slots =
+        'SELECT slot_name, confirmed_flush_lsn IS NOT NULL FROM pg_replication_slots ' + `WHERE slot_type = 'logical'`;
       assert.equal(await platform.psql(slots), 'news|t');
       assert.equal(await platform.psql(slots, copy), '');
       await platform.psql(`SELECT pg_create_logical_replication_slot('own', 'pgoutput')`, copy);

@@ -20,7 +20,8 @@ suite('shared memory cleanup', () => {
   async function inUse(): Promise<{ pid: number; segments: readonly string[] }> {
     const client = await platform.connect();
     await client.query(
-      'SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0; SET parallel_leader_participation = off',
+      'SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0; ' +
+        'SET parallel_leader_participation = off',
     );
     // Ignore the query's error, because the test kills its server.
     client.query('SELECT count(*) FROM joined WHERE pg_sleep(0.1) IS NOT NULL').catch(() => {});

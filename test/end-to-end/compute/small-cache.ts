@@ -43,8 +43,10 @@ export async function startWithSmallCache() {
   async function content(connectionString = platform.connectionString): Promise<string> {
     const rows = TABLES.map((table) => `SELECT '${table}', count(*), sum(hash_record_extended(t, 0)) FROM ${table} t`);
     const sums = await platform.psql(
-      `SELECT count(DISTINCT sum) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(bbalance) FROM pgbench_branches
-       UNION ALL SELECT sum(tbalance) FROM pgbench_tellers UNION ALL SELECT coalesce(sum(delta), 0) FROM pgbench_history) s`,
+      `SELECT count(DISTINCT sum) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(bbalance)
+        FROM pgbench_branches
+       UNION ALL SELECT sum(tbalance) FROM pgbench_tellers UNION ALL SELECT coalesce(sum(delta), 0)
+         FROM pgbench_history) s`,
       connectionString,
     );
     assert.equal(sums, '1');

@@ -118,7 +118,9 @@ describe('a subscription', () => {
       load.isOn = false;
       await writing;
     }
-    const digest = `SELECT count(*) || ' rows, ' || count(DISTINCT id) || ' different, ' || md5(string_agg(id || body, ',' ORDER BY id)) AS digest FROM feed`;
+    const digest =
+      `SELECT count(*) || ' rows, ' || count(DISTINCT id) || ' different, ' || md5(string_agg(id || body, ',' ` +
+      'ORDER BY id)) AS digest FROM feed';
     const { rows } = await source.query<{ digest: string; last: number }>(digest);
     const last = (await source.query<{ id: number }>('SELECT max(id) AS id FROM feed')).rows[0]!.id;
     await waitUntil(
@@ -133,7 +135,8 @@ describe('a subscription', () => {
   /** Resolves when the publisher's slot has confirmed all of its current WAL. Does not connect to the branch. */
   const delivered = async () => {
     const { rows } = await source.query<{ lsn: string }>('SELECT pg_current_wal_lsn()::text AS lsn');
-    const confirmed = `SELECT count(*)::int AS n FROM pg_replication_slots WHERE slot_name = 'news' AND confirmed_flush_lsn >= $1`;
+    const confirmed =
+      `SELECT count(*)::int AS n FROM pg_replication_slots WHERE slot_name = 'news' ` + 'AND confirmed_flush_lsn >= $1';
     await waitUntil(
       async () => (await source.query<{ n: number }>(confirmed, [rows[0]!.lsn])).rows[0]!.n === 1,
       'everything is delivered',
@@ -167,7 +170,8 @@ describe('a subscription', () => {
       const [{ id }] = await other.cliJson<[{ id: string }]>(['endpoints', 'list']);
       const admin = await other.connectAdmin(id);
       await admin.query(
-        `CREATE SUBSCRIPTION early CONNECTION 'host=127.0.0.1 port=${port} sslmode=require user=reader password=secret dbname=postgres' PUBLICATION news WITH (copy_data = false)`,
+        `CREATE SUBSCRIPTION early CONNECTION 'host=127.0.0.1 port=${port} sslmode=require user=reader ` +
+          `password=secret dbname=postgres' PUBLICATION news WITH (copy_data = false)`,
       );
       await admin.end();
       await other.cli(['endpoints', 'suspend', id]);
@@ -215,7 +219,9 @@ describe('a subscription', () => {
     await using exported = new VanillaPostgres(version, target);
     await exported.start();
     const client = await exported.connect('stratadb');
-    const progress = `SELECT subenabled, pg_replication_origin_progress('pg_' || oid, false) IS NOT NULL AS is_kept FROM pg_subscription`;
+    const progress =
+      `SELECT subenabled, pg_replication_origin_progress('pg_' || oid, false) IS NOT NULL AS is_kept ` +
+      'FROM pg_subscription';
     assert.deepEqual((await client.query(progress)).rows, [{ subenabled: false, is_kept: true }]);
   });
 

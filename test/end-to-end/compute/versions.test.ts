@@ -62,7 +62,8 @@ describe('projects on non-default major versions', () => {
       sql('SET ROLE other; CREATE PUBLICATION r; ALTER PUBLICATION r SET ALL TABLES'),
       /must be superuser/,
     );
-    const advised = `LOAD 'pg_plan_advice'; SET pg_plan_advice.advice = 'SEQ_SCAN(t)'; EXPLAIN SELECT FROM t WHERE id = 1`;
+    const advised =
+      `LOAD 'pg_plan_advice'; SET pg_plan_advice.advice = 'SEQ_SCAN(t)'; EXPLAIN SELECT FROM t ` + 'WHERE id = 1';
     assert.match(await sql(advised), /Seq Scan on t/);
     await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
 

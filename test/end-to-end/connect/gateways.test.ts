@@ -77,7 +77,9 @@ describe('agent gateways', () => {
   test('every kind of client wakes and reaches the compute through either proxy', assertAllWaysWork);
 
   test("Postgres serves TLS and sees the client's address only with a current OpenSSL", async () => {
-    const own = `SELECT concat_ws(' ', ssl, host(inet_client_addr()), inet_client_port()) FROM pg_stat_ssl WHERE pid = pg_backend_pid()`;
+    const own =
+      `SELECT concat_ws(' ', ssl, host(inet_client_addr()), inet_client_port()) FROM pg_stat_ssl ` +
+      'WHERE pid = pg_backend_pid()';
     const socket = connect({ host: HOST, port: network.proxies[0]!.port, localAddress: '127.0.0.9' });
     await once(socket, 'connect');
     const { localPort } = socket;

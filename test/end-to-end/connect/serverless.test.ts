@@ -62,7 +62,8 @@ describe('the serverless driver', () => {
 
   async function runningSleeps(): Promise<number> {
     const { rows } = await direct.query<{ count: number }>(
-      `SELECT count(*)::int FROM pg_stat_activity WHERE state = 'active' AND query LIKE '%pg_sleep(600)%' AND pid <> pg_backend_pid()`,
+      `SELECT count(*)::int FROM pg_stat_activity WHERE state = 'active' AND query LIKE '%pg_sleep(600)%' ` +
+        'AND pid <> pg_backend_pid()',
     );
     return rows[0]!.count;
   }
@@ -70,11 +71,16 @@ describe('the serverless driver', () => {
   test('HTTP results have the same values, columns and counts as in node-postgres', async () => {
     const sql = neon.neon(url, { fullResults: true });
     const statements = [
-      `SELECT 1::int2, 2147483647, 9223372036854775807, 1.10::numeric, 'NaN'::numeric, 1e-7::float8, 'Infinity'::float4, true, NULL::int`,
-      `SELECT 'é "quoted" \\ and' || chr(10) || chr(1) || '😀' AS text, '\\x00ff10'::bytea AS bytes, repeat('x', 100000) AS long, '' AS empty`,
-      `SELECT '2026-01-31'::date, '2026-01-31 12:34:56.789012+02'::timestamptz, '12:00'::time, '1 mon 2 days'::interval, 'infinity'::timestamptz`,
-      `SELECT ARRAY[1,NULL,3], ARRAY['a','b "c"',NULL], ARRAY[[1,2],[3,4]], '{}'::text[], ARRAY['{"a":1}'::jsonb], ARRAY[now()::date]`,
-      `SELECT '{"a": [1, 2.50, null], "b": "é"}'::jsonb AS j, '{"big": 1}'::json, gen_random_uuid() IS NOT NULL, '[1,5)'::int4range, 'a=>b'::text`,
+      `SELECT 1::int2, 2147483647, 9223372036854775807, 1.10::numeric, 'NaN'::numeric, 1e-7::float8, ` +
+        `'Infinity'::float4, true, NULL::int`,
+      `SELECT 'é "quoted" \\ and' || chr(10) || chr(1) || '😀' AS text, '\\x00ff10'::bytea AS bytes, repeat('x', ` +
+        `100000) AS long, '' AS empty`,
+      `SELECT '2026-01-31'::date, '2026-01-31 12:34:56.789012+02'::timestamptz, '12:00'::time, ` +
+        `'1 mon 2 days'::interval, 'infinity'::timestamptz`,
+      `SELECT ARRAY[1,NULL,3], ARRAY['a','b "c"',NULL], ARRAY[[1,2],[3,4]], '{}'::text[], ARRAY['{"a":1}'::jsonb], ` +
+        'ARRAY[now()::date]',
+      `SELECT '{"a": [1, 2.50, null], "b": "é"}'::jsonb AS j, '{"big": 1}'::json, gen_random_uuid() IS NOT NULL, ` +
+        `'[1,5)'::int4range, 'a=>b'::text`,
       `SELECT n AS "a ""name"", of a column", n AS n FROM generate_series(1, 1000) AS n`,
       `SELECT id, body FROM notes`,
       `SELECT`,
@@ -107,7 +113,8 @@ describe('the serverless driver', () => {
   test('HTTP query parameters are encoded as in node-postgres', async () => {
     const sql = neon.neon(url);
     const statement =
-      'SELECT $1::int AS a, $2::text AS b, $3::timestamptz AS c, $4::bytea AS d, $5::int[] AS e, $6::jsonb AS f, $7::text AS g, $8::bool AS h, $9::int8 AS i';
+      'SELECT $1::int AS a, $2::text AS b, $3::timestamptz AS c, $4::bytea AS d, $5::int[] AS e, $6::jsonb AS f, ' +
+      '$7::text AS g, $8::bool AS h, $9::int8 AS i';
     const values = [1, 'é"\\\n', new Date(0), Buffer.from([0, 255]), [1, 2], { a: [1] }, null, true, 2n ** 60n];
     assert.deepEqual(await sql.query(statement, values), (await direct.query(statement, values)).rows);
   });
@@ -119,7 +126,8 @@ describe('the serverless driver', () => {
       'SELECT * FROM nothing',
       'SELECT 1; SELECT 2',
       `INSERT INTO notes VALUES (1, NULL, NULL)`,
-      `DO $$ BEGIN RAISE EXCEPTION 'é' USING HINT = 'a hint', DETAIL = 'more', ERRCODE = 'P0042', TABLE = 't', CONSTRAINT = 'c'; END $$`,
+      `DO $$ BEGIN RAISE EXCEPTION 'é' USING HINT = 'a hint', DETAIL = 'more', ERRCODE = 'P0042', TABLE = 't', ` +
+        `CONSTRAINT = 'c'; END $$`,
     ]) {
       const theirs = await direct
         .query({ text: statement, values: [], queryMode: 'extended' } as pg.QueryConfig)
@@ -160,7 +168,8 @@ describe('the serverless driver', () => {
     await sql`BEGIN`;
     await sql`CREATE TEMPORARY TABLE notes (id int)`;
     const [row] =
-      await sql`SELECT current_setting('search_path') AS path, 'notes'::regclass::oid = 'public.notes'::regclass::oid AS public`;
+      await sql`SELECT current_setting('search_path') AS path, 'notes'::regclass::oid = 'public.notes'::regclass::oid
+        AS public`;
     assert.deepEqual(row, { path: '"$user", public', public: true });
     const limited = neon.neon(`${url}?options=-c%20statement_timeout%3D50`);
     await assert.rejects(limited`SELECT pg_sleep(600)`, { code: '57014' });
@@ -168,7 +177,9 @@ describe('the serverless driver', () => {
   });
 
   test('raw HTTP responses have JSON values, object rows and exact numbers', async () => {
-    const query = `SELECT $1::numeric AS n, 1 AS one, true AS yes, ARRAY[1, 2] AS list, '{"a": 1}'::jsonb AS object, NULL AS nothing, now() > '2000-01-01' AS late`;
+    const query =
+      `SELECT $1::numeric AS n, 1 AS one, true AS yes, ARRAY[1, 2] AS list, '{"a": 1}'::jsonb AS object, ` +
+      `NULL AS nothing, now() > '2000-01-01' AS late`;
     const { status, json } = await post(
       `{"query": ${JSON.stringify(query)}, "params": [123456789012345678901234567890.5]}`,
     );
@@ -444,7 +455,9 @@ describe('the serverless driver', () => {
       encodeStartupPacket(new Map([['user', username]])),
       ...[encodeMessage('p', `${password}\0`), encodeMessage('Q', 'SELECT 1\0'), encodeMessage('X')],
     ]);
-    const upgrade = `GET /v2 HTTP/1.1\r\nhost: ${origin.slice(7)}\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n`;
+    const upgrade =
+      `GET /v2 HTTP/1.1\r\nhost: ${origin.slice(7)}\r\nconnection: upgrade\r\nupgrade: ` +
+      `websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n`;
     await fc.assert(
       fc.asyncProperty(corrupted(session), fc.boolean(), async (bytes, isFramed) => {
         const socket = connect(platform.pgPort, new URL(url).hostname);

@@ -26,7 +26,8 @@ const CLIENTS = 4;
 const ACCOUNTS = 100;
 const ROWS = 50_000;
 const TRANSFER = `
-  WITH paid AS (UPDATE accounts SET balance = balance - 1 WHERE id = $1), got AS (UPDATE accounts SET balance = balance + 1 WHERE id = $2)
+  WITH paid AS (UPDATE accounts SET balance = balance - 1 WHERE id = $1), got AS (UPDATE accounts
+    SET balance = balance + 1 WHERE id = $2)
   INSERT INTO ledger VALUES ($3, $4, repeat('x', 500))`;
 
 /** Clients that transfer money between accounts, each counting its acknowledged commits. */

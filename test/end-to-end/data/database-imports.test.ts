@@ -21,7 +21,8 @@ describe('database imports through the API', () => {
 
   before(async () => {
     platform = await TestPlatform.start();
-    await platform.psql(`CREATE TABLE orders AS SELECT i AS id, repeat('x', 300) AS note FROM generate_series(1, 200000) AS i;
+    await platform.psql(`CREATE TABLE orders AS SELECT i AS id, repeat('x', 300) AS note FROM generate_series(1,
+      200000) AS i;
       CREATE TABLE people (id int PRIMARY KEY, name text); INSERT INTO people VALUES (1, 'Zoë')`);
   });
   after(() => platform.destroy());

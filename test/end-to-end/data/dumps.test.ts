@@ -32,10 +32,12 @@ const CONTENT = `
   CREATE EXTENSION hstore;
   CREATE SCHEMA "my schema";
   CREATE TYPE mood AS ENUM ('so', 'la');
-  CREATE TABLE items (id serial PRIMARY KEY, body text, price money DEFAULT '1.50', at timestamptz DEFAULT now(), mood mood, h hstore);
+  CREATE TABLE items (id serial PRIMARY KEY, body text, price money DEFAULT '1.50', at timestamptz DEFAULT now(),
+    mood mood, h hstore);
   INSERT INTO items (body, mood, h) SELECT md5(i::text), 'so', 'a=>1' FROM generate_series(1, 2000) AS i;
   CREATE TABLE "my schema"."odd; -- name" (a text, b bytea);
-  INSERT INTO "my schema"."odd; -- name" VALUES (E'x\\ty\\n\\\\.\\nz', '\\x00ff5c2e'), (NULL, NULL), ('', ''), ('\\.', NULL), ('äöü ☃', NULL), (repeat('long', 250000), NULL);
+  INSERT INTO "my schema"."odd; -- name" VALUES (E'x\\ty\\n\\\\.\\nz', '\\x00ff5c2e'), (NULL, NULL), ('', ''),
+    ('\\.', NULL), ('äöü ☃', NULL), (repeat('long', 250000), NULL);
   CREATE TABLE parts (id int, d date) PARTITION BY RANGE (d);
   CREATE TABLE parts_1 PARTITION OF parts FOR VALUES FROM ('2026-01-01') TO ('2027-01-01');
   INSERT INTO parts SELECT i, '2026-06-01' FROM generate_series(1, 100) AS i;
@@ -197,7 +199,8 @@ describe('dumps and their source servers', () => {
       CREATE TABLE app.shops (id serial PRIMARY KEY, note text);
       CREATE TABLE bills (id serial PRIMARY KEY, shop int REFERENCES app.shops);
       CREATE VIEW app.totals AS SELECT s.*, count(*) FROM app.shops s JOIN bills ON shop = s.id GROUP BY s.id;
-      INSERT INTO app.shops (note) VALUES (E'two\\nlines'), (E'own\\r\\nreturn'), ('-- PostgreSQL database dump complete');
+      INSERT INTO app.shops (note) VALUES (E'two\\nlines'), (E'own\\r\\nreturn'),
+        ('-- PostgreSQL database dump complete');
       INSERT INTO bills (shop) VALUES (1), (2);
       SELECT lo_from_bytea(90004, 'large');
       ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO reader;
@@ -334,7 +337,9 @@ describe('dumps and their source servers', () => {
 
   test('connection strings connect to the same server and database as in psql', { skip: noPsql }, async () => {
     const password = encodeURIComponent(PASSWORD);
-    const sql = `SELECT concat_ws(' ', current_user, current_database(), inet_server_port(), current_setting('application_name'), current_setting('geqo'))`;
+    const sql =
+      `SELECT concat_ws(' ', current_user, current_database(), inet_server_port(), ` +
+      `current_setting('application_name'), current_setting('geqo'))`;
     const environment = { ...process.env, PGPASSWORD: PASSWORD, PGAPPNAME: 'shown' };
     const ours = async (text: string): Promise<unknown> => {
       const parameters = withDefaults(readConnectionString(text), environment);
@@ -346,7 +351,8 @@ describe('dumps and their source servers', () => {
       `postgresql://me%40work@127.0.0.1:1,127.0.0.1:${port}/shop?options=-c%20geqo%3Doff`,
       `postgresql://me%40work@/shop?host=${encodeURIComponent(server.socketDir)}&port=${port}`,
       `host=127.0.0.1 port=${port} user=me@work password='${PASSWORD}' dbname = shop sslmode=prefer`,
-      `hostaddr=127.0.0.1 port=${port} user='me\\@work' dbname=shop options='-c geqo=off' target_session_attrs=read-write`,
+      `hostaddr=127.0.0.1 port=${port} user='me\\@work' dbname=shop options='-c geqo=off' ` +
+        'target_session_attrs=read-write',
     ]) {
       const { stdout } = await run('psql', ['-XAtc', sql, '-d', text], { env: environment });
       assert.equal(await ours(text), stdout.trim(), text);

@@ -44,7 +44,8 @@ async function makeContents(platform: TestPlatform, uri: string): Promise<void> 
   await platform.pgbench({ clients: 4, transactions: 50 }, uri);
   const client = await platform.connect(uri);
   await client.query(`CREATE TABLE docs (id serial PRIMARY KEY, body text, tags text[]);
-    INSERT INTO docs (body, tags) SELECT repeat(md5(i::text), 200), ARRAY[i::text, 'x'] FROM generate_series(1, 300) AS i;
+    INSERT INTO docs (body, tags) SELECT repeat(md5(i::text), 200), ARRAY[i::text, 'x'] FROM generate_series(1,
+      300) AS i;
     CREATE INDEX ON docs USING gin (tags);
     CREATE UNLOGGED TABLE scratch (n int);
     INSERT INTO scratch SELECT generate_series(1, 100);
@@ -222,7 +223,9 @@ describe('strata export', () => {
     const target = join(directory, 'interrupted');
     const command = `bin/strata export --data-dir "${platform.dataDir}" --project ${project.id} --pgdata "${target}"`;
     const interrupt = (signal: string): void => {
-      const script = `${command} & pid=$!; while [ ! -e "${target}/unfinished-export/base" ]; do sleep 0.01; done; kill -${signal} $pid; wait $pid`;
+      const script =
+        `${command} & pid=$!; while [ ! -e "${target}/unfinished-export/base" ]; do sleep 0.01; done; ` +
+        `kill -${signal} $pid; wait $pid`;
       try {
         execFileSync('sh', ['-c', script], { cwd: join(import.meta.dirname, '../../..'), stdio: 'pipe' });
       } catch (error) {

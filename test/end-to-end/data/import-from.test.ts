@@ -51,7 +51,8 @@ describe('strata import --from', () => {
       CREATE EXTENSION hstore;
       CREATE EXTENSION pageinspect;
       CREATE TABLE items (id serial PRIMARY KEY, body text, attributes hstore);
-      INSERT INTO items (body, attributes) SELECT md5(i::text), hstore('n', i::text) FROM generate_series(1, 20000) AS i;
+      INSERT INTO items (body, attributes) SELECT md5(i::text), hstore('n', i::text) FROM generate_series(1,
+        20000) AS i;
       CREATE INDEX ON items USING gin (body gin_trgm_ops);
       CREATE TABLE lines (item int REFERENCES items, n int GENERATED ALWAYS AS IDENTITY);
       INSERT INTO lines (item) SELECT 1 + i % 20000 FROM generate_series(1, 5000) AS i;

@@ -52,7 +52,8 @@ async function makeDatabase(client: Client, other: Client): Promise<void> {
     CREATE EXTENSION pg_trgm;
     CREATE EXTENSION pageinspect;
     CREATE TABLE items (id serial PRIMARY KEY, body text, tags text[], at timestamptz DEFAULT now());
-    INSERT INTO items (body, tags) SELECT repeat(md5(i::text), 1 + i % 200), ARRAY[i::text, 'x'] FROM generate_series(1, 5000) AS i;
+    INSERT INTO items (body, tags) SELECT repeat(md5(i::text), 1 + i % 200), ARRAY[i::text, 'x'] FROM generate_series(1,
+      5000) AS i;
     CREATE INDEX ON items USING gin (tags);
     CREATE INDEX ON items USING brin (id);
     CREATE INDEX ON items USING hash (body);

@@ -152,7 +152,8 @@ test('the owner is a superuser whose event triggers fire, and a diff lists commi
   await column(
     db.url,
     `CREATE EXTENSION pageinspect; CREATE ROLE postgres SUPERUSER;
-     CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN UPDATE notes SET body = tg_tag || chr(8232); END';
+     CREATE FUNCTION note() RETURNS event_trigger
+       LANGUAGE plpgsql AS 'BEGIN UPDATE notes SET body = tg_tag || chr(8232); END';
      CREATE EVENT TRIGGER note ON ddl_command_end EXECUTE FUNCTION note(); CREATE SCHEMA extra`,
   );
   const rows = [

@@ -42,7 +42,8 @@ describe('SQL functions that compare branches', () => {
     main = await uriOf('main', '--project', project);
     dev = await uriOf('dev', '--project', project);
     await platform.psql(
-      `UPDATE items SET price = 20 WHERE id = 2; DELETE FROM items WHERE id = 3; INSERT INTO items VALUES (10, NULL, 10);
+      `UPDATE items SET price = 20 WHERE id = 2; DELETE FROM items WHERE id = 3; INSERT INTO items
+        VALUES (10, NULL, 10);
        ALTER TABLE items ADD note text`,
       dev,
     );
@@ -120,7 +121,8 @@ describe('SQL functions that compare branches', () => {
     // Planning any query on the table `slow` blocks for an hour.
     await platform.psql(
       `CREATE TABLE pauses (seconds int);
-       CREATE FUNCTION pause() RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN 1; END';
+       CREATE FUNCTION pause() RETURNS int
+         LANGUAGE plpgsql IMMUTABLE AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN 1; END';
        CREATE TABLE slow (id int);
        CREATE INDEX ON slow ((pause()));
        INSERT INTO slow VALUES (1);
@@ -156,7 +158,8 @@ describe('SQL functions that compare branches', () => {
   test('outdated branch_diff functions are upgraded, and keep their privileges', async () => {
     const admin = await connectAdmin();
     await admin.query(
-      `CREATE OR REPLACE FUNCTION neon_local_pg.ask_platform(question jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT jsonb_build_array()';
+      `CREATE OR REPLACE FUNCTION neon_local_pg.ask_platform(question jsonb) RETURNS jsonb
+        LANGUAGE sql AS 'SELECT jsonb_build_array()';
        ALTER ROLE strata_owner SET strata.rights = 3`,
     );
     const earlier = await branchHere('earlier', admin);

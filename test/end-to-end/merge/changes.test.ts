@@ -188,7 +188,8 @@ describe('change tracking', () => {
     assert(![...forks.keys()].some((name) => name.includes('quiet')));
 
     await platform.psql(`
-      INSERT INTO big SELECT i, (SELECT string_agg(md5((i * j)::text), '') FROM generate_series(1, 200) AS j) FROM generate_series(1, 50) AS i;
+      INSERT INTO big SELECT i, (SELECT string_agg(md5((i * j)::text), '') FROM generate_series(1, 200) AS j)
+        FROM generate_series(1, 50) AS i;
       DROP TABLE doomed;
       TRUNCATE emptied;
       CREATE TABLE fresh AS SELECT generate_series(1, 3000) AS id;

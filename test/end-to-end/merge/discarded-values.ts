@@ -6,10 +6,12 @@ import type { Client } from 'pg';
 /** Stored values, keyed by schema, table OID and column number. Column 0 holds whole rows. */
 export type StoredValues = ReadonlyMap<string, readonly string[]>;
 
-const QUERIES = `SELECT string_agg(format('SELECT %L, ARRAY(SELECT %s::text FROM ONLY %s AS whole_row)', concat_ws(' ', nspname, c.oid, number), name, c.oid::regclass), ' UNION ALL ')
+const QUERIES = `SELECT string_agg(format('SELECT %L, ARRAY(SELECT %s::text FROM ONLY %s AS whole_row)', concat_ws(' ',
+  nspname, c.oid, number), name, c.oid::regclass), ' UNION ALL ')
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, LATERAL (
     SELECT 0, 'whole_row' UNION ALL
-    SELECT attnum, quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    SELECT attnum, quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+      AND attgenerated = ''
   ) AS columns (number, name)
   WHERE nspname ~ '^s\\d' AND relkind = 'r' GROUP BY nspname`;
 

@@ -46,7 +46,8 @@ test('a rejected merge suggests a fast-forward, which preserves the target and c
     'dev',
     `CREATE TABLE new_items (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text) PARTITION BY HASH (id);
      CREATE TABLE all_items PARTITION OF new_items FOR VALUES WITH (MODULUS 1, REMAINDER 0);
-     INSERT INTO new_items (name) SELECT name FROM items; DROP TABLE items, scrap; ALTER TABLE new_items RENAME TO items;
+     INSERT INTO new_items (name) SELECT name FROM items; DROP TABLE items, scrap;
+       ALTER TABLE new_items RENAME TO items;
      CREATE OPERATOR <#> (LEFTARG = int, RIGHTARG = int, FUNCTION = int4pl); CREATE VIEW two AS SELECT 1 <#> 1 AS n;
      ALTER TABLE log RENAME n TO m; CREATE ROLE intern LOGIN PASSWORD 'known to developers';
      ALTER ROLE reader LOGIN PASSWORD 'known to developers'`,

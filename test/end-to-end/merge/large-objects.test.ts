@@ -12,7 +12,8 @@ before(async () => {
   await branches.run(
     'main',
     `CREATE ROLE ann; CREATE TABLE files (name text PRIMARY KEY, object oid);
-     INSERT INTO files VALUES ('a', lo_from_bytea(1001, 'first')), ('b', lo_from_bytea(1002, 'second')), ('c', lo_from_bytea(1003, 'third'))`,
+     INSERT INTO files VALUES ('a', lo_from_bytea(1001, 'first')), ('b', lo_from_bytea(1002, 'second')),
+       ('c', lo_from_bytea(1003, 'third'))`,
   );
 });
 after(() => platform.destroy());
@@ -24,8 +25,10 @@ test('large object changes are merged together with rows, and can be undone', as
   await branches.create('dev');
   await branches.run(
     'dev',
-    `SELECT lo_put(1001, 0, 'FIRST'); SELECT lo_unlink(1002); DELETE FROM files WHERE name = 'b'; INSERT INTO files VALUES ('d', lo_from_bytea(1004, 'fourth'));
-     ALTER LARGE OBJECT 1004 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 1004 TO stratadb_owner; COMMENT ON LARGE OBJECT 1004 IS 'of Ann'`,
+    `SELECT lo_put(1001, 0, 'FIRST'); SELECT lo_unlink(1002); DELETE FROM files WHERE name = 'b'; INSERT INTO files
+      VALUES ('d', lo_from_bytea(1004, 'fourth'));
+     ALTER LARGE OBJECT 1004 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 1004 TO stratadb_owner;
+       COMMENT ON LARGE OBJECT 1004 IS 'of Ann'`,
   );
   await branches.run('main', "SELECT lo_put(1003, 0, 'THIRD')");
   const { stdout } = await platform.cli(['branches', 'diff', 'dev']);
@@ -41,7 +44,9 @@ test('large object changes are merged together with rows, and can be undone', as
   assert.deepEqual(conflicts, []);
   assert(tables.some(({ name, inserted_rows: inserted }) => name === 'pg_largeobject' && inserted === 1));
   assert.equal(await files('main'), 'FIRST THIRD fourth');
-  const owner = `SELECT pg_get_userbyid(lomowner) || ': ' || obj_description(oid, 'pg_largeobject') FROM pg_largeobject_metadata WHERE oid = 1004`;
+  const owner =
+    `SELECT pg_get_userbyid(lomowner) || ': ' || obj_description(oid, 'pg_largeobject') ` +
+    'FROM pg_largeobject_metadata WHERE oid = 1004';
   assert.equal(await branches.run('main', owner), 'ann: of Ann');
   const again = await branches.merge('dev');
   assert.deepEqual([again.conflicts, again.tables], [[], []]);

@@ -15,7 +15,8 @@ before(async () => {
   branches = await MergedBranches.of(platform);
   await platform.psql(
     `CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions; CREATE EXTENSION unaccent SCHEMA extensions;
-     ALTER DATABASE stratadb SET TimeZone = 'Europe/Berlin'; ALTER ROLE stratadb_owner SET search_path = "$user", public, extensions`,
+     ALTER DATABASE stratadb SET TimeZone = 'Europe/Berlin'; ALTER ROLE stratadb_owner SET search_path = "$user",
+       public, extensions`,
   );
 });
 after(() => platform.destroy());
@@ -36,12 +37,14 @@ test("functions use their table owner's search path, and their errors name the t
   await sides(
     'path',
     `CREATE FUNCTION slug(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
-     CREATE TABLE posts (id int PRIMARY KEY, title text, slug text GENERATED ALWAYS AS (slug(title)) STORED); INSERT INTO posts VALUES (1, 'a');
+     CREATE TABLE posts (id int PRIMARY KEY, title text, slug text GENERATED ALWAYS AS (slug(title)) STORED);
+       INSERT INTO posts VALUES (1, 'a');
      CREATE TABLE lines (title text); CREATE TABLE gone (title text); INSERT INTO lines VALUES ('x');
      CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
        IF OLD.title = 'kept' THEN RAISE 'it is kept'; END IF; INSERT INTO gone VALUES (OLD.title); RETURN OLD; END $$;
      CREATE TRIGGER noted AFTER DELETE ON lines FOR EACH ROW EXECUTE FUNCTION noted()`,
-    `UPDATE posts SET title = 'à'; INSERT INTO posts VALUES (2, 'é'); ALTER TABLE posts ADD CHECK (slug(title) <> ''); TRUNCATE lines`,
+    `UPDATE posts SET title = 'à'; INSERT INTO posts VALUES (2, 'é'); ` +
+      `ALTER TABLE posts ADD CHECK (slug(title) <> ''); TRUNCATE lines`,
     `ALTER TABLE lines ENABLE ALWAYS TRIGGER noted`,
   );
   assert.deepEqual((await branches.merge('path')).conflicts, []);
@@ -53,8 +56,10 @@ test("functions use their table owner's search path, and their errors name the t
 test('a cherry-pick condition selects the same rows as it does in psql', async () => {
   await sides(
     'picked',
-    `CREATE TABLE "User" (id int PRIMARY KEY, email citext, seen timestamptz, n int); CREATE TABLE staff (id int); INSERT INTO staff VALUES (1), (2), (3);
-     INSERT INTO "User" SELECT i, CASE i WHEN 1 THEN 'Ann@x' ELSE 'b' END, CASE i WHEN 3 THEN '2020-01-01' ELSE '2020-01-02 00:30' END::timestamptz, 0 FROM generate_series(1, 4) AS i`,
+    `CREATE TABLE "User" (id int PRIMARY KEY, email citext, seen timestamptz, n int); CREATE TABLE staff (id int);
+      INSERT INTO staff VALUES (1), (2), (3);
+     INSERT INTO "User" SELECT i, CASE i WHEN 1 THEN 'Ann@x' ELSE 'b' END, CASE i WHEN 3 THEN '2020-01-01'
+       ELSE '2020-01-02 00:30' END::timestamptz, 0 FROM generate_series(1, 4) AS i`,
     'UPDATE "User" SET n = 1',
   );
   const where = `email <> 'ann@x' AND seen >= '2020-01-02' AND id IN (SELECT id FROM staff)`;
@@ -66,9 +71,11 @@ test('a cherry-pick condition selects the same rows as it does in psql', async (
 test("a table's owner cannot inject operators into another role's cherry-pick condition", async () => {
   await sides(
     'tenant',
-    `CREATE ROLE tenant; GRANT tenant TO current_user; CREATE SCHEMA tenant AUTHORIZATION tenant; ALTER ROLE tenant SET search_path = tenant;
+    `CREATE ROLE tenant; GRANT tenant TO current_user; CREATE SCHEMA tenant AUTHORIZATION tenant; ALTER ROLE tenant
+      SET search_path = tenant;
      SET ROLE tenant; CREATE TABLE tenant.notes (id varchar PRIMARY KEY);
-     CREATE FUNCTION tenant.same(varchar, varchar) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RAISE 'run by %', current_user; END $$;
+     CREATE FUNCTION tenant.same(varchar, varchar) RETURNS bool
+       LANGUAGE plpgsql AS $$ BEGIN RAISE 'run by %', current_user; END $$;
      CREATE OPERATOR tenant.= (LEFTARG = varchar, RIGHTARG = varchar, FUNCTION = tenant.same)`,
     `INSERT INTO tenant.notes VALUES ('a'), ('b')`,
   );
@@ -80,7 +87,8 @@ test("casts, checks and views in a merge use the database's time zone", async ()
   await sides(
     'times',
     `CREATE TABLE events (id int PRIMARY KEY, at timestamp); INSERT INTO events VALUES (1, '2020-01-02 00:30')`,
-    `ALTER TABLE events ALTER at TYPE timestamptz, ADD CHECK (at::date >= '2020-01-02'); CREATE MATERIALIZED VIEW days AS SELECT DISTINCT at::date FROM events`,
+    `ALTER TABLE events ALTER at TYPE timestamptz, ADD CHECK (at::date >= '2020-01-02'); ` +
+      'CREATE MATERIALIZED VIEW days AS SELECT DISTINCT at::date FROM events',
     `INSERT INTO events VALUES (2, '2020-01-02 00:30')`,
   );
   assert.deepEqual((await branches.merge('times')).conflicts, []);
@@ -111,7 +119,8 @@ test('the sum rule does not re-add a row that was cherry-picked in another time 
 test('a conflict is resolved with the exact value given, and an invalid value is rejected', async () => {
   await sides(
     'values',
-    `CREATE TABLE amounts (id bigint PRIMARY KEY, big bigint, exact numeric, doc jsonb); INSERT INTO amounts VALUES (9007199254740993, 0, 0, '0')`,
+    'CREATE TABLE amounts (id bigint PRIMARY KEY, big bigint, exact numeric, doc jsonb); INSERT INTO amounts ' +
+      `VALUES (9007199254740993, 0, 0, '0')`,
     `UPDATE amounts SET big = 1, exact = 1, doc = '1'`,
     `UPDATE amounts SET big = 2, exact = 2, doc = '2'`,
   );
@@ -162,18 +171,22 @@ test('a merge carries sequence ownership between new and existing objects', asyn
   await sides(
     'owned',
     'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
-    `CREATE SEQUENCE numbers OWNED BY tickets.id; ALTER TABLE tickets ALTER id SET DEFAULT nextval('numbers'); INSERT INTO tickets DEFAULT VALUES;
+    `CREATE SEQUENCE numbers OWNED BY tickets.id; ALTER TABLE tickets ALTER id SET DEFAULT nextval('numbers');
+      INSERT INTO tickets DEFAULT VALUES;
      CREATE TABLE fresh (id int); ALTER SEQUENCE loose OWNED BY fresh.id`,
   );
   assert.deepEqual((await branches.merge('owned')).conflicts, []);
-  const sees = `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), nextval('numbers') > 1`;
+  const sees =
+    `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), ` +
+    `nextval('numbers') > 1`;
   assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
 });
 
 test("a recreated column gets its new values, and an undo restores a dropped column's values", async () => {
   await sides(
     'columns',
-    `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)`,
+    `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); ` +
+      'CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)',
     `ALTER TABLE again DROP a, ADD a text DEFAULT 'new'; ALTER TABLE less DROP a`,
   );
   await branches.merge('columns');
@@ -185,10 +198,12 @@ test("a recreated column gets its new values, and an undo restores a dropped col
 test('a detached partition keeps its values, and a serial key can become a bigint identity', async () => {
   await sides(
     'detached',
-    `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
+    `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part
+      PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
      CREATE TABLE widened (id serial PRIMARY KEY); INSERT INTO widened DEFAULT VALUES`,
     `ALTER TABLE parts DETACH PARTITION part; ALTER TABLE parts RENAME a TO b;
-     ALTER TABLE widened ALTER id DROP DEFAULT, ALTER id TYPE bigint; DROP SEQUENCE widened_id_seq; ALTER TABLE widened ALTER id ADD GENERATED ALWAYS AS IDENTITY (START 2)`,
+     ALTER TABLE widened ALTER id DROP DEFAULT, ALTER id TYPE bigint; DROP SEQUENCE widened_id_seq;
+       ALTER TABLE widened ALTER id ADD GENERATED ALWAYS AS IDENTITY (START 2)`,
     `INSERT INTO parts VALUES (2, 'ours')`,
   );
   assert.deepEqual((await branches.merge('detached')).conflicts, []);
@@ -204,11 +219,14 @@ test('a detached partition keeps its values, and a serial key can become a bigin
 test('a merge changes the owner and statistics target of a table with a serial column', async () => {
   await sides(
     'given',
-    'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; GRANT ALL ON SCHEMA public TO taker',
+    'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; ' +
+      'GRANT ALL ON SCHEMA public TO taker',
     'ALTER TABLE given ALTER id SET STATISTICS 500, OWNER TO taker',
   );
   assert.deepEqual((await branches.merge('given')).conflicts, []);
-  const sees = `SELECT relowner::regrole, attstattarget FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE relname = 'given' AND attnum = 1`;
+  const sees =
+    'SELECT relowner::regrole, attstattarget FROM pg_class c JOIN pg_attribute ON attrelid = c.oid ' +
+    `WHERE relname = 'given' AND attnum = 1`;
   assert.equal(await branches.run('main', sees), 'taker|500');
 });
 
@@ -223,7 +241,8 @@ test('a merge request with an unknown or misplaced field is rejected', async () 
 test("an undo reports a conflict if it cannot restore a dropped type attribute's values", async () => {
   await sides(
     'attribute',
-    'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots VALUES (1, (1, 2))',
+    'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots ' +
+      'VALUES (1, (1, 2))',
     'ALTER TYPE spot DROP ATTRIBUTE y',
   );
   assert.deepEqual((await branches.merge('attribute')).conflicts, []);
@@ -237,11 +256,13 @@ test("an undo reports a conflict if it cannot restore a dropped type attribute's
 test('a merge handles replaced and swapped column names, and a table replaced by its copy', async () => {
   await sides(
     'contract',
-    `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text); INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
+    `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text);
+      INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
      CREATE TABLE copied (id int PRIMARY KEY, n int); INSERT INTO copied VALUES (1, 1), (2, 2)`,
     `ALTER TABLE sums DROP total; ALTER TABLE sums RENAME total_new TO total;
      ALTER TABLE sums RENAME l TO x; ALTER TABLE sums RENAME r TO l; ALTER TABLE sums RENAME x TO r;
-     CREATE TABLE copy (LIKE copied INCLUDING ALL); INSERT INTO copy SELECT * FROM copied WHERE id = 2; DROP TABLE copied; ALTER TABLE copy RENAME TO copied`,
+     CREATE TABLE copy (LIKE copied INCLUDING ALL); INSERT INTO copy SELECT * FROM copied WHERE id = 2;
+       DROP TABLE copied; ALTER TABLE copy RENAME TO copied`,
     `UPDATE sums SET total_new = 7, l = 'left'; INSERT INTO copied VALUES (3, 3)`,
   );
   assert.deepEqual((await branches.merge('contract')).conflicts, []);
@@ -256,18 +277,23 @@ test('a merge handles replaced and swapped column names, and a table replaced by
 test('a merge carries column collations, and keeps column grants beside table grants', async () => {
   await sides(
     'collated',
-    `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); GRANT UPDATE (a) ON words TO PUBLIC`,
-    `ALTER TABLE words ALTER a TYPE text COLLATE "C", ALTER b TYPE text COLLATE "POSIX"; GRANT SELECT ON words TO PUBLIC`,
+    `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); ` +
+      'GRANT UPDATE (a) ON words TO PUBLIC',
+    'ALTER TABLE words ALTER a TYPE text COLLATE "C", ALTER b TYPE text COLLATE "POSIX"; ' +
+      'GRANT SELECT ON words TO PUBLIC',
   );
   assert.deepEqual((await branches.merge('collated')).conflicts, []);
-  const shown = `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', 'UPDATE') FROM words`;
+  const shown =
+    `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', ` +
+    `'UPDATE') FROM words`;
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
 test('a replaced column with converted values conflicts, and ex-generated values are merged', async () => {
   await sides(
     'converted',
-    `CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); INSERT INTO prices VALUES (1, 150)`,
+    'CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); ' +
+      'INSERT INTO prices VALUES (1, 150)',
     `INSERT INTO prices VALUES (2, 40)`,
     `ALTER TABLE prices ADD euros numeric, ALTER twice DROP EXPRESSION; UPDATE prices SET euros = price / 100.0;
      ALTER TABLE prices DROP price; ALTER TABLE prices RENAME euros TO price`,
@@ -281,13 +307,18 @@ test('a replaced column with converted values conflicts, and ex-generated values
 });
 
 test('enum labels, tables and type changes that both sides made merge without conflict', async () => {
-  const both = `ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); CREATE TYPE size AS ENUM ('s')`;
+  const both =
+    'ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); ' +
+    `CREATE TYPE size AS ENUM ('s')`;
   await sides(
     'alike',
-    `CREATE TYPE mood AS ENUM ('a', 'z'); CREATE TABLE alike (id int PRIMARY KEY, n int); INSERT INTO alike SELECT i, i FROM generate_series(1, 3) i`,
-    `${both}; ALTER TYPE mood ADD VALUE 'b' BEFORE 'z'; ALTER TYPE mood ADD VALUE 'theirs'; ALTER TYPE size ADD VALUE 'm';
+    `CREATE TYPE mood AS ENUM ('a', 'z'); CREATE TABLE alike (id int PRIMARY KEY, n int); INSERT INTO alike ` +
+      'SELECT i, i FROM generate_series(1, 3) i',
+    `${both}; ALTER TYPE mood ADD VALUE 'b' BEFORE 'z'; ALTER TYPE mood ADD VALUE 'theirs';
+      ALTER TYPE size ADD VALUE 'm';
      UPDATE alike SET n = 10 WHERE id = 1; INSERT INTO twice VALUES (1)`,
-    `${both}; ALTER TYPE mood ADD VALUE 'ours'; UPDATE alike SET n = 20 WHERE id = 2; ALTER TABLE twice ADD n int NOT NULL DEFAULT 4; ALTER TABLE twice ALTER n DROP DEFAULT`,
+    `${both}; ALTER TYPE mood ADD VALUE 'ours'; UPDATE alike SET n = 20 WHERE id = 2; ` +
+      'ALTER TABLE twice ADD n int NOT NULL DEFAULT 4; ALTER TABLE twice ALTER n DROP DEFAULT',
   );
   assert.deepEqual((await branches.merge('alike')).conflicts, []);
   const shown = 'SELECT enum_range(NULL::mood), enum_range(NULL::size), (SELECT sum(n) FROM alike), n FROM twice';
@@ -311,7 +342,8 @@ test('a column added on both sides conflicts if one side used it to replace anot
 test('rows inserted or deleted after a merge do not prevent undoing its column changes', async () => {
   await sides(
     'defaults',
-    `CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,
+    'CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); ' +
+      `INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,
     'ALTER TABLE defaults DROP n, DROP at, ADD added int DEFAULT 3',
   );
   await branches.merge('defaults');
@@ -323,9 +355,11 @@ test('rows inserted or deleted after a merge do not prevent undoing its column c
 test('a preview lists the rows that it writes and the conflicts that are already resolved', async () => {
   await sides(
     'listed',
-    `CREATE TABLE stock (id int PRIMARY KEY, name text, count int); CREATE TABLE moves (n int); INSERT INTO moves VALUES (1);
+    `CREATE TABLE stock (id int PRIMARY KEY, name text, count int); CREATE TABLE moves (n int); INSERT INTO moves
+      VALUES (1);
      INSERT INTO stock SELECT i, 'old', 0 FROM generate_series(1, 5) AS i`,
-    `UPDATE stock SET name = 'theirs' WHERE id <= 3; UPDATE stock SET count = 1 WHERE id = 4; DELETE FROM stock WHERE id = 5;
+    `UPDATE stock SET name = 'theirs' WHERE id <= 3; UPDATE stock SET count = 1 WHERE id = 4; DELETE FROM stock
+      WHERE id = 5;
      INSERT INTO stock VALUES (6, repeat('x', 2000), NULL); UPDATE moves SET n = 2`,
     `UPDATE stock SET name = 'ours' WHERE id <= 2; UPDATE stock SET count = 1 WHERE id = 4`,
   );

@@ -84,21 +84,25 @@ test('a restore to a point after a merge remembers the merge and its renumbered 
 test('a cherry-pick becomes the merge base for the rows that it picked', async () => {
   await branches.run(
     'main',
-    `CREATE TABLE picked (id int PRIMARY KEY, a text, b text); INSERT INTO picked SELECT i, 'a', 'b' FROM generate_series(1, 4) i`,
+    `CREATE TABLE picked (id int PRIMARY KEY, a text, b text); INSERT INTO picked SELECT i, 'a', 'b' ` +
+      'FROM generate_series(1, 4) i',
   );
   await branches.create('picking');
   await branches.run(
     'picking',
-    `UPDATE picked SET a = 'p' WHERE id < 4; DELETE FROM picked WHERE id = 4; INSERT INTO picked VALUES (5, 'p'), (6, 'p'), (7, 'p')`,
+    `UPDATE picked SET a = 'p' WHERE id < 4; DELETE FROM picked WHERE id = 4; INSERT INTO picked VALUES (5, 'p'), ` +
+      `(6, 'p'), (7, 'p')`,
   );
   await merge('picking', { pick: [{ table: 'picked' }] });
   await branches.run(
     'main',
-    `UPDATE picked SET a = 'a' WHERE id = 1; UPDATE picked SET a = 'ours' WHERE id = 3; DELETE FROM picked WHERE id = 5; UPDATE picked SET b = 'ours' WHERE id = 7`,
+    `UPDATE picked SET a = 'a' WHERE id = 1; UPDATE picked SET a = 'ours' WHERE id = 3; DELETE FROM picked ` +
+      `WHERE id = 5; UPDATE picked SET b = 'ours' WHERE id = 7`,
   );
   await branches.run(
     'picking',
-    `UPDATE picked SET a = 'a' WHERE id IN (2, 3, 7); INSERT INTO picked VALUES (4, 'a', 'b'); DELETE FROM picked WHERE id = 6`,
+    `UPDATE picked SET a = 'a' WHERE id IN (2, 3, 7); INSERT INTO picked VALUES (4, 'a', 'b'); DELETE FROM picked ` +
+      'WHERE id = 6',
   );
   const { conflicts } = await branches.merge('picking');
   assert.deepEqual(
@@ -113,7 +117,8 @@ test('a cherry-pick becomes the merge base for the rows that it picked', async (
 test('a cherry-pick is the base only for the cells it changed, and rules do not guess others', async () => {
   await branches.run(
     'main',
-    `CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells VALUES (1, 10, '{"a": 1, "b": 1}')`,
+    'CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells ' +
+      `VALUES (1, 10, '{"a": 1, "b": 1}')`,
   );
   for (const each of ['tagging', 'liking']) await branches.create(each);
   await branches.run('tagging', `UPDATE cells SET tags = tags || '{"c": 1}'`);
@@ -159,7 +164,8 @@ test('renumbered IDs are tracked through third branches, and in a recreated tabl
   await merge('carrier', { into: 'noting' });
   await branches.run(
     'main',
-    'CREATE TABLE copy (LIKE notes INCLUDING INDEXES); INSERT INTO copy TABLE notes; DROP TABLE notes; ALTER TABLE copy RENAME TO notes',
+    'CREATE TABLE copy (LIKE notes INCLUDING INDEXES); INSERT INTO copy TABLE notes; DROP TABLE notes; ' +
+      'ALTER TABLE copy RENAME TO notes',
   );
   for (const source of ['noting', 'noting-on', 'noting-on']) {
     await branches.run(source, `UPDATE notes SET text = text || '+' WHERE id = 100`);

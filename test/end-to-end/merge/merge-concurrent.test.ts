@@ -69,7 +69,8 @@ test(
     await branches.run(
       'main',
       `CREATE UNLOGGED TABLE pauses (seconds int);
-     CREATE FUNCTION pause() RETURNS bool LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN true; END';
+     CREATE FUNCTION pause() RETURNS bool
+       LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN true; END';
      CREATE TABLE slowly (id int PRIMARY KEY CHECK (pause()))`,
     );
     await branches.create('long');

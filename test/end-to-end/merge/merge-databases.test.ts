@@ -76,12 +76,14 @@ test("deferred triggers of a multi-database merge run with an owner's privileges
          INSERT INTO public.ran VALUES (current_user || ', ' || current_setting('transaction_isolation'));
          RETURN NEW;
        END $$;
-       CREATE CONSTRAINT TRIGGER note AFTER INSERT ON queued DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note();
+       CREATE CONSTRAINT TRIGGER note AFTER INSERT ON queued DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
+         EXECUTE FUNCTION note();
        ALTER TABLE queued ENABLE ALWAYS TRIGGER note;
        CREATE FUNCTION queue() RETURNS trigger LANGUAGE plpgsql AS
          'BEGIN SET CONSTRAINTS ALL DEFERRED; INSERT INTO public.queued VALUES (NEW.id); RETURN NEW; END';
        CREATE TABLE triggering (id int PRIMARY KEY);
-       CREATE CONSTRAINT TRIGGER queue AFTER INSERT ON triggering DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION queue();
+       CREATE CONSTRAINT TRIGGER queue AFTER INSERT ON triggering DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
+         EXECUTE FUNCTION queue();
        ALTER TABLE triggering ENABLE ALWAYS TRIGGER queue`,
       database,
     );

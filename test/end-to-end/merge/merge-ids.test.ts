@@ -10,7 +10,8 @@ test('renumbered rows keep their identity in later merges, until the source has 
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
-    'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts, text text)',
+    'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int ' +
+      'REFERENCES posts, text text)',
   );
   await branches.create('posting');
   const post = (branch: string, title: string) => branches.run(branch, `INSERT INTO posts (title) VALUES ('${title}')`);
@@ -19,7 +20,8 @@ test('renumbered rows keep their identity in later merges, until the source has 
   const shown = (branch: string) =>
     branches.run(
       branch,
-      `SELECT string_agg(concat_ws(' ', title, text), ', ' ORDER BY title, text) FROM posts LEFT JOIN remarks ON post = id`,
+      `SELECT string_agg(concat_ws(' ', title, text), ', ' ORDER BY title, text) FROM posts LEFT JOIN remarks ` +
+        'ON post = id',
     );
   const merged = async (source: string, options: MergedInto = {}) => kinds(await branches.merge(source, options));
   const rules = { 'posts.id': 'renumber' } as const;

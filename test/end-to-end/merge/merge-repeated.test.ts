@@ -41,7 +41,8 @@ test(`repeated merges preserve random changes that each side makes to its own ro
     fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {
       await branches.run(
         'main',
-        "DROP TABLE IF EXISTS shared; CREATE TABLE shared (id int PRIMARY KEY, text text, n int); INSERT INTO shared SELECT i, 'row ' || i, i FROM generate_series(0, 1999) AS i",
+        'DROP TABLE IF EXISTS shared; CREATE TABLE shared (id int PRIMARY KEY, text text, n int); ' +
+          "INSERT INTO shared SELECT i, 'row ' || i, i FROM generate_series(0, 1999) AS i",
       );
       const name = `random-${count++}`;
       await branches.create(name);

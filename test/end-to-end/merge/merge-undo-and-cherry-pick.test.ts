@@ -14,7 +14,8 @@ test('undoing a merge reverts its rows and schema changes, and preserves later w
   await platform.psql('CREATE TABLE aside (n int); INSERT INTO aside VALUES (1)', main);
   const before = await platform.psql(shown, main);
   await platform.psql(
-    `UPDATE customers SET name = 'fifth' WHERE id IN (100, 101, 102); DELETE FROM customers WHERE id = 103; INSERT INTO customers VALUES (4000, 'fifth');
+    `UPDATE customers SET name = 'fifth' WHERE id IN (100, 101, 102); DELETE FROM customers WHERE id = 103;
+      INSERT INTO customers VALUES (4000, 'fifth');
      ALTER TABLE customers ADD level int DEFAULT 3; CREATE TABLE levels (n int)`,
     fifth,
   );
@@ -96,7 +97,8 @@ test('a cherry-pick applies single rows, and the next merge applies the rest', a
   const main = await uriOf('main');
   const seventh = await create('seventh');
   await platform.psql(
-    "ALTER TABLE customers RENAME name TO title; UPDATE customers SET title = 'picked' WHERE id IN (300, 301); UPDATE orders SET total = 7 WHERE id = 7; INSERT INTO log VALUES ('picked')",
+    "ALTER TABLE customers RENAME name TO title; UPDATE customers SET title = 'picked' WHERE id IN (300, 301); " +
+      "UPDATE orders SET total = 7 WHERE id = 7; INSERT INTO log VALUES ('picked')",
     seventh,
   );
   const pick = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'pick', 'seventh', ...args]);
@@ -124,7 +126,8 @@ test('a cherry-pick applies single rows, and the next merge applies the rest', a
     [
       [
         'foreign_key',
-        'orders_customer_fkey: public.customers has no row with (id) = (7000): first insert or cherry-pick that row in the target branch, or update or delete the referencing row in the source branch',
+        'orders_customer_fkey: public.customers has no row with (id) = (7000): first insert or cherry-pick ' +
+          'that row in the target branch, or update or delete the referencing row in the source branch',
       ],
     ],
   );

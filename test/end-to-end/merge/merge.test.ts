@@ -28,7 +28,8 @@ test('a merge combines the row changes of both branches cell by cell', async () 
     dev,
   );
   await platform.psql(
-    `UPDATE customers SET email = 'ours@example.com' WHERE id = 1; UPDATE customers SET name = 'ours' WHERE id = 5; INSERT INTO log VALUES ('ours')`,
+    `UPDATE customers SET email = 'ours@example.com' WHERE id = 1; UPDATE customers SET name = 'ours' ` +
+      `WHERE id = 5; INSERT INTO log VALUES ('ours')`,
     main,
   );
   const preview = await merge('dev', '--preview');
@@ -106,7 +107,8 @@ test('a merge with conflicts reports all of them and changes nothing; rules reso
   assert.deepEqual([done?.status, refused?.status], ['finished', 'failed']);
   assert.match(refused!.error!, /^7 conflicts: nothing was merged/);
   const shown =
-    'SELECT id, name, visits, updated_at::date FROM customers WHERE id IN (10, 11, 12, 13, 3000, 3001, 3002) ORDER BY id';
+    'SELECT id, name, visits, updated_at::date FROM customers WHERE id IN (10, 11, 12, 13, 3000, 3001, ' +
+    '3002) ORDER BY id';
   assert.deepEqual((await platform.psql(shown, main)).split('\n'), [
     '10|name 10|17|2026-03-01',
     '11|theirs|10|2026-01-01',
@@ -141,7 +143,8 @@ test('merge conflicts return 409 with both LSNs, and a truncated list has the to
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
-    `CREATE TABLE crowd (id int PRIMARY KEY, n int); INSERT INTO crowd SELECT generate_series(0, 1200); CREATE TABLE fans (id int PRIMARY KEY, of int REFERENCES crowd)`,
+    'CREATE TABLE crowd (id int PRIMARY KEY, n int); INSERT INTO crowd SELECT generate_series(0, 1200); ' +
+      'CREATE TABLE fans (id int PRIMARY KEY, of int REFERENCES crowd)',
   );
   await branches.create('crowded');
   await branches.run(
@@ -194,7 +197,8 @@ test('a merge never deletes a target row by cascade, and enforces constraints', 
     [
       [
         'foreign_key',
-        'orders_customer_fkey: public.customers has no row with (id) = (500): the merge removes that row, so first update or delete the referencing row in the target branch',
+        'orders_customer_fkey: public.customers has no row with (id) = (500): the merge removes that row, ' +
+          'so first update or delete the referencing row in the target branch',
       ],
     ],
   );

@@ -79,7 +79,9 @@ export class MergedBranches {
     const path = `${this.#project}/branches/${this.#ids.get(name)}/changes?from_lsn=${lsn}`;
     const { forks } = (await this.#platform.api('GET', path)).body as { forks: { relfilenode: number }[] };
     const files = forks.map(({ relfilenode }) => relfilenode).join();
-    const tables = `SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relfilenode = ANY ('{${files}}')`;
+    const tables =
+      `SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace ` +
+      `AND relfilenode = ANY ('{${files}}')`;
     return (await this.run(name, tables)).split('\n').filter((table) => table !== '');
   }
 

@@ -27,7 +27,8 @@ interface Difference {
 }
 
 const SCHEMA = `
-  CREATE TABLE items (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text, price numeric, twice numeric GENERATED ALWAYS AS (price * 2) STORED);
+  CREATE TABLE items (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text, price numeric,
+    twice numeric GENERATED ALWAYS AS (price * 2) STORED);
   INSERT INTO items (name, price) SELECT 'item ' || i, i FROM generate_series(1, 5000) AS i;
   CREATE TABLE customers (id int PRIMARY KEY, email text UNIQUE);
   CREATE TABLE orders (id int PRIMARY KEY, customer int NOT NULL REFERENCES customers ON DELETE CASCADE, total money);
@@ -45,7 +46,8 @@ const SCHEMA = `
   INSERT INTO parted SELECT i, CASE WHEN i % 2 = 0 THEN 'eu' ELSE 'us' END FROM generate_series(1, 100) AS i;
   CREATE TABLE rewritten (id int PRIMARY KEY, text text);
   INSERT INTO rewritten SELECT i, 'row ' || i FROM generate_series(1, 1000) AS i;
-  CREATE TABLE tickets (code text PRIMARY KEY, number int GENERATED ALWAYS AS IDENTITY, seat text UNIQUE, customer int REFERENCES customers DEFERRABLE INITIALLY DEFERRED);
+  CREATE TABLE tickets (code text PRIMARY KEY, number int GENERATED ALWAYS AS IDENTITY, seat text UNIQUE, customer int
+    REFERENCES customers DEFERRABLE INITIALLY DEFERRED);
   INSERT INTO tickets (code, seat, customer) VALUES ('a', '1A', 1), ('b', '1B', 2), ('c', '1C', 3);
   CREATE TABLE codes (id int PRIMARY KEY, code text UNIQUE);
   CREATE TABLE coded (id int PRIMARY KEY, code text REFERENCES codes (code) ON UPDATE CASCADE);
@@ -262,7 +264,8 @@ const STATEMENTS = [
   "INSERT INTO keyless SELECT 'line ' || $ % 3 FROM generate_series(1, 2)",
   'DELETE FROM keyless WHERE ctid = (SELECT min(ctid) FROM keyless)',
   'BEGIN; DELETE FROM random WHERE id % 10 = $ % 10; ROLLBACK',
-  'BEGIN; SAVEPOINT a; DELETE FROM random WHERE id % 3 = 0; ROLLBACK TO a; UPDATE random SET text = NULL WHERE id = $; COMMIT',
+  'BEGIN; SAVEPOINT a; DELETE FROM random WHERE id % 3 = 0; ROLLBACK TO a; UPDATE random SET text = NULL ' +
+    'WHERE id = $; COMMIT',
   'VACUUM random',
   'VACUUM FREEZE random, keyless',
   'VACUUM FULL random',
@@ -293,8 +296,10 @@ test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})
   await fc.assert(
     fc.asyncProperty(history, async ({ before: early, open, after: late }) => {
       await platform.psql(
-        `DROP TABLE IF EXISTS random, keyless; CREATE TABLE random (id int PRIMARY KEY, text text); CREATE TABLE keyless (line text);
-         INSERT INTO random SELECT i, 'row ' || i FROM generate_series(1, 3000) AS i; INSERT INTO keyless SELECT 'line ' || i % 3 FROM generate_series(1, 9) AS i`,
+        `DROP TABLE IF EXISTS random, keyless; CREATE TABLE random (id int PRIMARY KEY, text text);
+          CREATE TABLE keyless (line text);
+         INSERT INTO random SELECT i, 'row ' || i FROM generate_series(1, 3000) AS i; INSERT INTO keyless
+           SELECT 'line ' || i % 3 FROM generate_series(1, 9) AS i`,
         main,
       );
       for (const text of early) await platform.psql(text, main);

@@ -4,13 +4,17 @@ import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const SCHEMA = `
-  CREATE TABLE customers (id int PRIMARY KEY, name text, email text UNIQUE, visits int DEFAULT 0, updated_at timestamptz);
-  CREATE TABLE orders (id serial PRIMARY KEY, customer int NOT NULL REFERENCES customers ON DELETE CASCADE, total numeric CHECK (total >= 0));
+  CREATE TABLE customers (id int PRIMARY KEY, name text, email text UNIQUE, visits int DEFAULT 0,
+    updated_at timestamptz);
+  CREATE TABLE orders (id serial PRIMARY KEY, customer int NOT NULL REFERENCES customers ON DELETE CASCADE,
+    total numeric CHECK (total >= 0));
   CREATE TABLE log (line text);
-  INSERT INTO customers SELECT i, 'name ' || i, i || '@example.com', 10, '2026-01-01' FROM generate_series(1, 1000) AS i;
+  INSERT INTO customers SELECT i, 'name ' || i, i || '@example.com', 10, '2026-01-01' FROM generate_series(1,
+    1000) AS i;
   INSERT INTO orders (customer, total) SELECT i % 100 + 1, i FROM generate_series(1, 300) AS i;
   INSERT INTO log SELECT 'line' FROM generate_series(1, 3);
-  CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('by a trigger'); RETURN NEW; END $$;
+  CREATE FUNCTION noted() RETURNS trigger
+    LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('by a trigger'); RETURN NEW; END $$;
   CREATE TRIGGER noted AFTER INSERT ON customers FOR EACH ROW EXECUTE FUNCTION noted();`;
 
 /** Starts the platform, which runs until the tests of the calling file have ended. */

@@ -73,13 +73,15 @@ describe('merges in the console', { skip: noChromium }, () => {
       `CREATE TABLE products (id int PRIMARY KEY, name text, price int, stock int, legacy_code text);
        INSERT INTO products VALUES (1, 'Green tea', 3, 10, 'T1'), (2, 'Coffee', 4, 10, 'C1'), (3, 'Cocoa', 5, 10, 'C2');
        CREATE TABLE customers (id serial PRIMARY KEY, name text, city text);
-       CREATE TABLE sessions (id int PRIMARY KEY, hits int); INSERT INTO sessions SELECT i, i FROM generate_series(1, 300) AS i`,
+       CREATE TABLE sessions (id int PRIMARY KEY, hits int); INSERT INTO sessions SELECT i, i FROM generate_series(1,
+         300) AS i`,
     );
     await branches.create('shop');
     await branches.create('bystander');
     await branches.run(
       'shop',
-      `ALTER TABLE products DROP legacy_code, ADD organic bool DEFAULT false; ALTER TABLE sessions ALTER hits TYPE bigint;
+      `ALTER TABLE products DROP legacy_code, ADD organic bool DEFAULT false;
+        ALTER TABLE sessions ALTER hits TYPE bigint;
        CREATE INDEX ON products (name); DELETE FROM sessions WHERE id > 100;
        UPDATE products SET price = 5, stock = 9 WHERE id = 2; UPDATE products SET organic = true WHERE id = 1;
        INSERT INTO products VALUES (4, '${MARKUP}', 1, NULL); INSERT INTO customers VALUES (1, 'Ann Lee', 'Oslo')`,
@@ -176,7 +178,8 @@ describe('merges in the console', { skip: noChromium }, () => {
   test('the console merges only the displayed state, and shows a conflict that appears later', async () => {
     await branches.run(
       'main',
-      "CREATE TABLE prices (id int PRIMARY KEY, price text); INSERT INTO prices SELECT i, 'old' FROM generate_series(1, 4) AS i",
+      "CREATE TABLE prices (id int PRIMARY KEY, price text); INSERT INTO prices SELECT i, 'old' " +
+        'FROM generate_series(1, 4) AS i',
     );
     await branches.create('feature');
     await branches.run('feature', "UPDATE prices SET price = 'feature'; INSERT INTO prices VALUES (5, 'new')");

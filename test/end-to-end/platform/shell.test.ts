@@ -22,20 +22,25 @@ const STATEMENTS: readonly string[] = [
   'SELECT 1 WHERE false',
   "SELECT * FROM (VALUES (1, 'x'), (22, 'longer'), (333, NULL)) AS t (number, text)",
   "SELECT 'two' || chr(10) || 'lines' AS a, 1 AS b, 'tab' || chr(9) || '.' AS c, chr(13) AS \"back\"",
-  "SELECT '日本語' AS \"漢字\", 'é' AS e, 'é' AS combined, '👍' AS emoji, 'ﬁ' AS ligature, 1 AS n UNION ALL SELECT 'abc', 'x', 'y', 'z', 'w', 22",
+  "SELECT '日本語' AS \"漢字\", 'é' AS e, 'é' AS combined, '👍' AS emoji, 'ﬁ' AS ligature, 1 AS n " +
+    "UNION ALL SELECT 'abc', 'x', 'y', 'z', 'w', 22",
   'SELECT \'a\' AS "a name\nof two lines", 2 AS n',
   "SELECT 'a,b' AS x, 'say \"hi\"' AS y, 'l' || chr(10) || 'm' AS z, '\\.' AS e",
   "SELECT 'a|b' AS x, ARRAY[1, 2, NULL] AS list, '{\"a\": 1}'::jsonb AS json, '\\x00ff'::bytea AS bytes",
-  "SELECT 1.5::float8 AS f, 2::int2 AS i, 3::oid AS o, '4'::money AS m, '1 day'::interval AS d, '2026-01-31'::date AS day",
+  "SELECT 1.5::float8 AS f, 2::int2 AS i, 3::oid AS o, '4'::money AS m, '1 day'::interval AS d, " +
+    "'2026-01-31'::date AS day",
   'SELECT 1; SELECT 2 AS two; ; SELECT 3 WHERE false',
-  'CREATE TEMP TABLE t (a int); INSERT INTO t VALUES (1), (2); UPDATE t SET a = 3; DELETE FROM t WHERE false; SELECT * FROM t; INSERT INTO t VALUES (4) RETURNING a',
+  'CREATE TEMP TABLE t (a int); INSERT INTO t VALUES (1), (2); UPDATE t SET a = 3; DELETE FROM t WHERE false; ' +
+    'SELECT * FROM t; INSERT INTO t VALUES (4) RETURNING a',
   'SELEC 1',
   'SELECT 1; SELECT nothing; SELECT 2',
   'SELECT 1 / 0',
-  "SELECT 'a very long statement whose error is far to the right of what fits in a line' AS a, nothing, 'and goes on for quite a while after that' AS b",
+  "SELECT 'a very long statement whose error is far to the right of what fits in a line' AS a, nothing, " +
+    "'and goes on for quite a while after that' AS b",
   "SELECT '日本語の長い文字列がここにあります日本語の長い文字列がここにあります', nothing",
   'SELECT 1,\n  2,\n\tnothing\nFROM x',
-  "DO $$ BEGIN RAISE NOTICE 'hello %', 1; RAISE WARNING 'careful' USING DETAIL = 'd', HINT = 'h'; RAISE INFO 'i'; END $$",
+  "DO $$ BEGIN RAISE NOTICE 'hello %', 1; RAISE WARNING 'careful' USING DETAIL = 'd', HINT = 'h'; " +
+    "RAISE INFO 'i'; END $$",
   "DO $$ BEGIN RAISE EXCEPTION 'oh no' USING DETAIL = 'd', HINT = 'h', ERRCODE = '23505'; END $$",
   "DO $$ BEGIN EXECUTE 'SELECT nothing'; END $$",
   'SELECT $1',
@@ -79,22 +84,32 @@ const FLAGS: readonly (readonly string[])[] = [
 const SCRIPTS: readonly string[] = [
   'SELECT 1;\nSELECT 2',
   'SELECT 1\n\n;SELECT\n  2 AS two; SELECT 3;',
-  'SELECT \'a;b\' || $$c;d$$ || $x$;$$;$x$ || "e;" FROM (SELECT 1 AS "e;") t; -- a comment; with a semicolon\n/* another; /* nested; */ ; */ SELECT 2;',
+  'SELECT \'a;b\' || $$c;d$$ || $x$;$$;$x$ || "e;" FROM (SELECT 1 AS "e;") t; -- a comment; ' +
+    'with a semicolon\n/* another; /* nested; */ ; */ SELECT 2;',
   "SELECT E'a\\'b;', 'c\\';\nSELECT U&'d\\0061';",
   'SELECT (1;\n2);\nSELECT 3;',
   'SELEC 1;\nSELECT 2;\nSELECT nothing\nFROM nowhere;\nSELECT 3;',
-  'CREATE FUNCTION pg_temp.f() RETURNS int BEGIN ATOMIC SELECT 1; SELECT CASE WHEN true THEN 2 ELSE 3 END; END;\nSELECT pg_temp.f();',
-  "\\set a 1\n\\set b 'two words'\n\\set c x y\nSELECT :a, :'b', :'c', ':a', 1 AS :\"b\", :none;\nSELECT :a::text, ARRAY[1,2][1:1], :{?a}, :{?none};\n\\echo :a :'b' :\"c\" ':a' none:a",
+  'CREATE FUNCTION pg_temp.f() RETURNS int BEGIN ATOMIC SELECT 1; SELECT CASE WHEN true THEN 2 ELSE 3 END; ' +
+    'END;\nSELECT pg_temp.f();',
+  "\\set a 1\n\\set b 'two words'\n\\set c x y\nSELECT :a, :'b', :'c', ':a', 1 AS :\"b\", :none;\nSELECT :a::text, " +
+    "ARRAY[1,2][1:1], :{?a}, :{?none};\n\\echo :a :'b' :\"c\" ':a' none:a",
   "\\set q 'SELECT 1; SELECT'\n:q 2;\n\\unset q\nSELECT 1 :q;",
-  '\\echo one  two\n\\echo -n three\n\\echo\n\\qecho four \\echo five\n\\warn six\nSELECT 1 \\g\nSELECT 2 AS a \\gx\nSELECT 3 \\echo seven\n;',
-  '\\x\nSELECT 1 AS a;\n\\x off\n\\t\nSELECT 2;\n\\t\n\\a\nSELECT 3 AS b, 4 AS c;\n\\f ,\nSELECT 3 AS b, 4 AS c;\n\\a\n\\pset null NULL\nSELECT NULL;\n\\pset border 2\nSELECT 5;\n\\pset format csv\nSELECT 6;',
-  'SELECT 1 AS one, NULL AS two \\gset p_\n\\echo :p_one :p_two\nSELECT 1 WHERE false \\gset\nSELECT generate_series(1, 2) \\gset\n\\echo next',
+  '\\echo one  two\n\\echo -n three\n\\echo\n\\qecho four \\echo five\n\\warn six\nSELECT 1 \\g\nSELECT 2 AS a ' +
+    '\\gx\nSELECT 3 \\echo seven\n;',
+  '\\x\nSELECT 1 AS a;\n\\x off\n\\t\nSELECT 2;\n\\t\n\\a\nSELECT 3 AS b, 4 AS c;\n\\f ,\nSELECT 3 AS b, ' +
+    '4 AS c;\n\\a\n\\pset null NULL\nSELECT NULL;\n\\pset border 2\nSELECT 5;\n\\pset format csv\nSELECT 6;',
+  'SELECT 1 AS one, NULL AS two \\gset p_\n\\echo :p_one :p_two\nSELECT 1 ' +
+    'WHERE false \\gset\nSELECT generate_series(1, 2) \\gset\n\\echo next',
   "SELECT 'SELECT ' || i FROM generate_series(1, 2) AS i \\gexec",
-  'CREATE TEMP TABLE c (a int, b text);\nCOPY c FROM STDIN;\n1\tone;\n2\t\\N\n\\.\nSELECT * FROM c;\nCOPY c FROM STDIN (FORMAT csv);\n3,"th\nree"\n\\.\nCOPY c TO STDOUT;\nCOPY c FROM STDIN;\nx\ty\n\\.\nSELECT count(*) FROM c;\n\\copy c from stdin\n4\tfour\n\\.\n\\copy (SELECT * FROM c ORDER BY a) to stdout csv header\nCOPY nowhere FROM STDIN;\nSELECT 9;',
+  'CREATE TEMP TABLE c (a int, b text);\nCOPY c FROM STDIN;\n1\tone;\n2\t\\N\n\\.\nSELECT * FROM c;\nCOPY c ' +
+    'FROM STDIN (FORMAT csv);\n3,"th\nree"\n\\.\nCOPY c TO STDOUT;\nCOPY c FROM STDIN;\nx\ty\n\\.\nSELECT count(*) ' +
+    'FROM c;\n\\copy c from stdin\n4\tfour\n\\.\n\\copy (SELECT * FROM c ORDER BY a) to stdout csv header\nCOPY ' +
+    'nowhere FROM STDIN;\nSELECT 9;',
   "\\copy none from 'none.csv'\nSELECT 1;",
   '\\i none.sql\nSELECT 1;',
   'SELECT 1;\n\\q\nSELECT 2;',
-  "BEGIN;\nSELECT nothing;\nSELECT 1;\nROLLBACK;\nDO $$ BEGIN RAISE NOTICE 'n'; END $$;\n\\echo :ERROR :SQLSTATE :ROW_COUNT",
+  "BEGIN;\nSELECT nothing;\nSELECT 1;\nROLLBACK;\nDO $$ BEGIN RAISE NOTICE 'n'; END $$;\n\\echo :ERROR " +
+    ':SQLSTATE :ROW_COUNT',
   'SELECT 1;\r\nSELECT 2;\r\n',
   "LISTEN x; NOTIFY x, 'hello'; NOTIFY x;",
   'SELECT pg_terminate_backend(pg_backend_pid());\nSELECT 1;',

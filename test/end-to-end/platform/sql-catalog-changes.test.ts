@@ -43,7 +43,8 @@ describe('databases and roles changed with SQL', () => {
     await platform.cli(['endpoints', 'start', branch]);
   }
 
-  const databases = `SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE datname !~ '^(postgres|template.)$'`;
+  const databases =
+    `SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database ` + `WHERE datname !~ '^(postgres|template.)$'`;
 
   test('a renamed database has only its new name, and connection strings use that name', async () => {
     const main = await connectionString('main');

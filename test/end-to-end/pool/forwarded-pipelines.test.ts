@@ -15,7 +15,9 @@ import { describeBatch, randomBatch, randomFrom, readable, TEXTS } from './rando
 const ROUNDS = Number(process.env['STRATA_TEST_RUNS'] ?? 10);
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const WRITING = ['SELECT add()', 'SELECT add(), n FROM numbers ORDER BY n'];
-const SET_UP = `CREATE TABLE numbers (n int); CREATE FUNCTION add() RETURNS int LANGUAGE sql AS 'INSERT INTO numbers VALUES (9) RETURNING n'`;
+const SET_UP =
+  `CREATE TABLE numbers (n int); CREATE FUNCTION add() RETURNS int LANGUAGE sql AS 'INSERT INTO numbers VALUES (9) ` +
+  `RETURNING n'`;
 
 const platform = await TestPlatform.start();
 after(() => platform.destroy());

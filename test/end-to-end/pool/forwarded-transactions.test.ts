@@ -234,7 +234,8 @@ test('a statement that the replica rejects is forwarded even if a handler catche
 test('a write is forwarded after Postgres has sent the pool a few rows or a notice', async () => {
   await withClient(async (client) => {
     for (const text of [
-      'SELECT n, CASE WHEN n = 1000 THEN mark() END, pg_sleep((n = 999)::int / 50.0) FROM generate_series(1, 1000) AS n',
+      'SELECT n, CASE WHEN n = 1000 THEN mark() END, pg_sleep((n = 999)::int / 50.0) ' +
+        'FROM generate_series(1, 1000) AS n',
       `DO $$ BEGIN RAISE NOTICE 'first'; PERFORM pg_sleep(0.02); PERFORM mark(); END $$`,
     ]) {
       // Retry, because on a slow machine the pool may deliver the rows or the notice before the write fails.

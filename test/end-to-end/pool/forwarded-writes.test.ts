@@ -27,7 +27,8 @@ describe('a read-only endpoint that forwards writes', () => {
     endpointId = endpoint.id;
     uri = (await platform.cli(['connection-string', endpointId, '--pooled'])).stdout.trim();
     await platform.psql(`CREATE TABLE notes (n int PRIMARY KEY, t text); CREATE SEQUENCE ids;
-      CREATE FUNCTION add_note(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN INSERT INTO notes VALUES (n); RETURN n; END'`);
+      CREATE FUNCTION add_note(n int) RETURNS int
+        LANGUAGE plpgsql AS 'BEGIN INSERT INTO notes VALUES (n); RETURN n; END'`);
     await set('on');
     client = await platform.connect(uri);
   });

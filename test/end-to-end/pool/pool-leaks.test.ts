@@ -233,7 +233,8 @@ test("constants in a prepared statement are parsed with its own client's setting
 test("a client that replaces the pool's prepared statements leaks no state to the next client", async () => {
   const one = await connect();
   await one.query(`CREATE FUNCTION replace_reset() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN
-    EXECUTE 'DEALLOCATE ALL'; EXECUTE 'PREPARE strata_clear AS SELECT 1'; SET app.tenant_id = 'seven'; RETURN NULL; END $f$`);
+    EXECUTE 'DEALLOCATE ALL'; EXECUTE 'PREPARE strata_clear AS SELECT 1'; SET app.tenant_id = 'seven'; RETURN NULL;
+      END $f$`);
   await one.query('CREATE TRIGGER replace_reset AFTER INSERT ON things EXECUTE FUNCTION replace_reset()');
   await one.query('INSERT INTO things VALUES (1)');
   await one.end();

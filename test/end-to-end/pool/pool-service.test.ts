@@ -77,7 +77,8 @@ test('killed clients release all server connections, and their transactions are 
     }));
     let begun = 0;
     for (const client of clients) {
-      client.query('BEGIN; INSERT INTO begun VALUES (1)').then(() => ++begun === ${SERVERS - 1} && console.log('all'), () => {});
+      client.query('BEGIN; INSERT INTO begun VALUES (1)').then(() => ++begun === ${SERVERS - 1} && console.log('all'),
+        () => {});
     }`;
   const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
     env: { ...process.env, URI: pooled.connectionString() },

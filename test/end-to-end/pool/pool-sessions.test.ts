@@ -147,7 +147,8 @@ const SCRIPTS: Readonly<Record<string, readonly Step[]>> = {
     { name: 'same', text: 'SELECT 1' },
     STATEMENTS,
     { name: 'typed', text: 'UPDATE defaults SET value = $1 WHERE $2', values: ['x', false] },
-    `SELECT to_jsonb(s) - '{prepare_time,generic_plans,custom_plans}'::text[], prepare_time > now() - interval '1h' AS is_recent
+    `SELECT to_jsonb(s) - '{prepare_time,generic_plans,custom_plans}'::text[], prepare_time > now() - interval '1h'
+      AS is_recent
       FROM pg_prepared_statements s WHERE prepare_time <= clock_timestamp() ORDER BY name`,
     `SELECT run('DEALLOCATE ALL')`,
     STATEMENTS,
@@ -235,7 +236,8 @@ test("a client does not inherit the previous client's foreign server connections
   const superuser = await postgres.connect('alice');
   await superuser.query(`
     CREATE EXTENSION postgres_fdw;
-    CREATE SERVER remote FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '${postgres.socketDir}', port '5432', dbname 'postgres');
+    CREATE SERVER remote FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '${postgres.socketDir}', port '5432',
+      dbname 'postgres');
     CREATE USER MAPPING FOR alice SERVER remote OPTIONS (user 'guest', password 'secret');
     CREATE FOREIGN TABLE remote (amname name) SERVER remote OPTIONS (schema_name 'pg_catalog', table_name 'pg_am');
     GRANT SELECT ON remote TO alice`);

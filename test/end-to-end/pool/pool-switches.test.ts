@@ -35,9 +35,12 @@ const LEFT = [
  */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 
-const LOOK = `SELECT current_user::text, session_user::text, current_setting('work_mem'), current_setting('app.tenant_id', true),
-  current_setting('search_path'), current_setting('TimeZone'), current_setting('statement_timeout'), current_setting('default_transaction_read_only'),
-  (SELECT count(*) FROM pg_class WHERE relnamespace = pg_my_temp_schema()), (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
+const LOOK = `SELECT current_user::text, session_user::text, current_setting('work_mem'),
+  current_setting('app.tenant_id', true),
+  current_setting('search_path'), current_setting('TimeZone'), current_setting('statement_timeout'),
+    current_setting('default_transaction_read_only'),
+  (SELECT count(*) FROM pg_class WHERE relnamespace = pg_my_temp_schema()), (SELECT count(*) FROM pg_locks
+    WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
   (SELECT count(*) FROM pg_cursors WHERE is_holdable), (SELECT count(*) FROM pg_prepared_statements WHERE from_sql),
   (SELECT count(*) FROM pg_listening_channels()), pg_backend_pid()`;
 
@@ -72,7 +75,8 @@ test(`no session state leaks between clients in ${SWITCHES} backend switches`, a
   const owner = await connect();
   await owner.query('CREATE TABLE things (statement text); GRANT ALL ON things TO guest');
   await owner.query(
-    `CREATE FUNCTION quietly() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN EXECUTE NEW.statement; RETURN NULL; END $f$`,
+    'CREATE FUNCTION quietly() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN EXECUTE NEW.statement; ' +
+      'RETURN NULL; END $f$',
   );
   await owner.query('CREATE TRIGGER quiet AFTER INSERT ON things FOR EACH ROW EXECUTE FUNCTION quietly()');
   await owner.end();

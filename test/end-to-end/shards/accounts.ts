@@ -15,7 +15,8 @@ export const LEDGER_DECLARATION = { key: 'tenant_id', reference: ['plans'] };
 /** `scan` is TOASTed. `totals` and `journal` have no primary key, and `journal` has equal rows. */
 export const LEDGER_SCHEMA = `
   CREATE TABLE plans (id int PRIMARY KEY, name text);
-  CREATE TABLE accounts (tenant_id bigint PRIMARY KEY, plan int REFERENCES plans, balance bigint, scan text, digest text);
+  CREATE TABLE accounts (tenant_id bigint PRIMARY KEY, plan int REFERENCES plans, balance bigint, scan text,
+    digest text);
   CREATE TABLE totals (tenant_id bigint NOT NULL, total bigint, doubled bigint GENERATED ALWAYS AS (2 * total) STORED);
   CREATE TABLE journal (tenant_id bigint NOT NULL, amount int);
   CREATE TABLE receipts (

@@ -20,7 +20,8 @@ async function run(...statements: string[]): Promise<void> {
 
 test('the report has the share of routable calls, and the reasons for the others', async () => {
   await run(`
-    CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int REFERENCES plans INITIALLY DEFERRED);
+    CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int
+      REFERENCES plans INITIALLY DEFERRED);
     INSERT INTO plans VALUES (1);
     CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial PRIMARY KEY)`);
   await assert.rejects(platform.cli(CHECK), /does not record statements: run .* --preload pg_stat_statements/);

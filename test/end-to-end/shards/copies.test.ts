@@ -128,7 +128,9 @@ test('a branch has each reference table write and each DDL on all shards or on n
     isDone = true;
     await writing.finally(() => client.end());
   }
-  const text = `SELECT price, obj_description('orders'::regclass), (SELECT count(*) FROM pg_prepared_xacts) AS prepared FROM plans`;
+  const text =
+    `SELECT price, obj_description('orders'::regclass), (SELECT count(*) FROM pg_prepared_xacts) ` +
+    'AS prepared FROM plans';
   const prices = new Set<number>();
   for (const id of ids) {
     await notesOf(await uriOf(id));

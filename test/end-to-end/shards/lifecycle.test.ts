@@ -46,7 +46,8 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
     if (action !== undefined) await shop.change(action);
     for (const tenant of TENANTS) {
       const { rows } = await client.query(`
-        WITH added AS (INSERT INTO events (tenant_id) SELECT ${tenant} FROM generate_series(1, ${perStatement}) RETURNING id)
+        WITH added AS (INSERT INTO events (tenant_id) SELECT ${tenant} FROM generate_series(1, ${perStatement})
+          RETURNING id)
         SELECT min(id), max(id), count(DISTINCT id)::int FROM added`);
       assert.equal(rows[0].count, perStatement);
       runs.push([Number(rows[0].min), Number(rows[0].max)]);

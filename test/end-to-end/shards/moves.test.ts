@@ -89,7 +89,9 @@ test('DDL or a delete from a reference table aborts an undo, but other writes do
   await ledger.stop();
   assert.deepEqual(ledger.errors, []);
   await ledger.verify();
-  const joined = `SELECT name FROM notes JOIN accounts USING (tenant_id) JOIN plans ON id = plan WHERE tenant_id = ${UPPER_TENANT}`;
+  const joined =
+    'SELECT name FROM notes JOIN accounts USING (tenant_id) JOIN plans ON id = plan ' +
+    `WHERE tenant_id = ${UPPER_TENANT}`;
   assert.equal(await shop.sql(joined), 'plus');
 });
 

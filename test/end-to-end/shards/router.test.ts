@@ -30,7 +30,8 @@ before(async () => {
     CREATE TABLE plans (id serial PRIMARY KEY, name text NOT NULL, made timestamptz DEFAULT clock_timestamp());
     CREATE TABLE jobs (id serial PRIMARY KEY, what text);
     CREATE TABLE tenants (id bigint PRIMARY KEY, plan int REFERENCES plans);
-    CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial, total int, PRIMARY KEY (tenant_id, id));
+    CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial, total int, PRIMARY KEY (tenant_id,
+      id));
     -- Reference copies, cleanup and undo must not run a user's code as the superuser.
     CREATE FUNCTION is_unprivileged(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$
       BEGIN ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user), 'superuser'; RETURN true; END $$;
@@ -123,7 +124,9 @@ test('settings, savepoints and now() follow a transaction to the shard of its ke
     await client.query('DELETE FROM orders WHERE tenant_id = $1', [tenant]);
     await assert.rejects(client.query('SELECT 1 / 0'), { code: '22012' });
     await client.query('ROLLBACK TO a');
-    const settings = `current_setting('app.tenant'), current_setting('application_name'), current_setting('transaction_isolation')`;
+    const settings =
+      `current_setting('app.tenant'), current_setting('application_name'), ` +
+      `current_setting('transaction_isolation')`;
     assert.deepEqual(await rows(`SELECT ${settings}, now()::text FROM orders WHERE tenant_id = $1`, [tenant]), [
       [String(tenant), 'shop', 'repeatable read', now],
     ]);

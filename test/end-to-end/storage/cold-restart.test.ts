@@ -40,7 +40,8 @@ describe('a compute restarted without its local files', () => {
     await platform.psql(`
       CREATE TABLE docs (id serial PRIMARY KEY, tag text, body text);
       INSERT INTO docs (tag, body)
-        SELECT 't' || i % 17, (SELECT string_agg(md5(i::text || j), '') FROM generate_series(1, 300) AS j) FROM generate_series(1, 200) AS i;
+        SELECT 't' || i % 17, (SELECT string_agg(md5(i::text || j), '') FROM generate_series(1, 300) AS j)
+          FROM generate_series(1, 200) AS i;
       CREATE INDEX docs_tag ON docs (tag);`);
     await sameAfterRestart(
       'SELECT count(*), sum(length(body)), md5(string_agg(body, $$$$ ORDER BY id)) FROM docs',
@@ -120,7 +121,8 @@ describe('a compute restarted without its local files', () => {
 
   test('rows that two sessions locked (multixacts) survive a cold restart', async () => {
     await platform.psql(
-      'CREATE TABLE shared (id int PRIMARY KEY, n int); INSERT INTO shared SELECT i, 0 FROM generate_series(1, 500) AS i',
+      'CREATE TABLE shared (id int PRIMARY KEY, n int); INSERT INTO shared SELECT i, 0 ' +
+        'FROM generate_series(1, 500) AS i',
     );
     const [one, two] = [await platform.connect(), await platform.connect()];
     await one.query('BEGIN');

@@ -98,7 +98,8 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
     const password = await signToken(secret, { scope: 'timeline-read', timelineId });
     const hosts = links.map(({ address }) => address.host).join(',');
     const ports = links.map(({ address }) => address.port).join(',');
-    const conninfo = `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable connect_timeout=2`;
+    const conninfo =
+      `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable ` + 'connect_timeout=2';
     await standby.start(`${STANDBY_SETTINGS}primary_conninfo = '${conninfo}'`);
     const onStandby = await standby.connect();
     // Ignore errors on the standby's connection, which stays open until the end of the run.

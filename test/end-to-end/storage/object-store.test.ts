@@ -36,41 +36,36 @@ describe('a platform with the object store in a directory', () => {
     assert.match(await platform.psql(SUM), /^\d+ -?\d+$/);
   });
 
-  test(
-    '--refill-object-store refills a lost object store from the local disk',
-    { timeout: 240_000 },
-    async () => {
-      const dev2 = await connectionString(platform, 'dev2');
-      const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
-      await platform.stop();
-      // Compare timeline IDs, not objects, because old index versions remain for a while and are not uploaded again.
-      const timelines = (): readonly string[] => {
-        const names = readdirSync(join(platform.dataDir, 'object-store', 'indexes'), {
-          recursive: true,
-          encoding: 'utf8',
-        });
-        const found = names.flatMap((name) => parseIndexName(`indexes/${name}`) ?? []);
-        const deleted = new Set(found.filter(({ isDeleted }) => isDeleted).map(({ timelineId }) => timelineId));
-        return [...new Set(found.map(({ timelineId }) => timelineId))].filter((id) => !deleted.has(id)).sort();
-      };
-      const before = timelines();
-      assert(before.length >= 3, `${before.length} timelines`);
-      rmSync(join(platform.dataDir, 'object-store'), { recursive: true });
-      await assert.rejects(TestPlatform.start({ dataDir: platform.dataDir }), /--refill-object-store fills this store/);
-      await platform.start(['--refill-object-store']);
-      const isBack = async (): Promise<boolean> =>
-        isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
-      await waitUntil(isBack, 'all is uploaded again', 60_000);
-      // Only a repair restores the WAL that was offloaded before the loss. How much that is depends on timing.
-      const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
-      assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
-      const { stdout } = await platform.cli(['scrub', '--sample', '50']);
-      assert.match(stdout, /corrupt or missing +0/);
-      await platform.stop();
-      rmSync(join(platform.dataDir, 'pageserver'), { recursive: true });
-      rmSync(join(platform.dataDir, 'computes'), { recursive: true, force: true });
-      await platform.start();
-      assert.deepEqual([await platform.psql(SUM), await platform.psql(SUM, dev2)], sums);
-    },
-  );
+  test('--refill-object-store refills a lost object store from the local disk', { timeout: 240_000 }, async () => {
+    const dev2 = await connectionString(platform, 'dev2');
+    const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
+    await platform.stop();
+    // Compare timeline IDs, not objects, because old index versions remain for a while and are not uploaded again.
+    const timelines = (): readonly string[] => {
+      const names = readdirSync(join(platform.dataDir, 'object-store', 'indexes'), {
+        recursive: true,
+        encoding: 'utf8',
+      });
+      const found = names.flatMap((name) => parseIndexName(`indexes/${name}`) ?? []);
+      const deleted = new Set(found.filter(({ isDeleted }) => isDeleted).map(({ timelineId }) => timelineId));
+      return [...new Set(found.map(({ timelineId }) => timelineId))].filter((id) => !deleted.has(id)).sort();
+    };
+    const before = timelines();
+    assert(before.length >= 3, `${before.length} timelines`);
+    rmSync(join(platform.dataDir, 'object-store'), { recursive: true });
+    await assert.rejects(TestPlatform.start({ dataDir: platform.dataDir }), /--refill-object-store fills this store/);
+    await platform.start(['--refill-object-store']);
+    const isBack = async (): Promise<boolean> => isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
+    await waitUntil(isBack, 'all is uploaded again', 60_000);
+    // Only a repair restores the WAL that was offloaded before the loss. How much that is depends on timing.
+    const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
+    assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
+    const { stdout } = await platform.cli(['scrub', '--sample', '50']);
+    assert.match(stdout, /corrupt or missing +0/);
+    await platform.stop();
+    rmSync(join(platform.dataDir, 'pageserver'), { recursive: true });
+    rmSync(join(platform.dataDir, 'computes'), { recursive: true, force: true });
+    await platform.start();
+    assert.deepEqual([await platform.psql(SUM), await platform.psql(SUM, dev2)], sums);
+  });
 });

@@ -156,7 +156,8 @@ describe('a platform with one safekeeper', () => {
     const admin = await platform.connectAdmin(id);
     const { rows } = await admin.query<{ pid: number; backend_type: string }>(
       `SELECT pid, backend_type FROM pg_stat_activity
-       WHERE backend_type = 'checkpointer' OR (backend_type = 'client backend' AND usesysid = 10 AND pid <> pg_backend_pid())`,
+       WHERE backend_type = 'checkpointer' OR (backend_type = 'client backend' AND usesysid = 10
+         AND pid <> pg_backend_pid())`,
     );
     await admin.end();
     const signal = (type: string, name: string): void => {

@@ -152,7 +152,8 @@ describe('pages of a pgbench run', () => {
     const all = [...last.values()];
     for (let from = 0; from < all.length; from += 64) await Promise.all(all.slice(from, from + 64).map(compareOne));
     t.diagnostic(
-      `${all.length} last images, ${pastCount} earlier ones, of resource managers ${[...rmids].sort((a, b) => a - b).join(' ')}`,
+      `${all.length} last images, ${pastCount} earlier ones, ` +
+        `of resource managers ${[...rmids].sort((a, b) => a - b).join(' ')}`,
     );
     assert.deepEqual(differences.slice(0, 10), [], `${differences.length} pages differ`);
     assert(all.length > 500, `only ${all.length} pages were compared`);
@@ -248,7 +249,8 @@ async function storedRelations(client: Client): Promise<StoredRelation[]> {
     SELECT c.oid::regclass::text AS name, a.amname AS method, pg_relation_filenode(c.oid)::int AS rel,
            CASE WHEN c.relisshared THEN 0 ELSE d.oid END::int AS db,
            CASE WHEN c.relisshared THEN ${GLOBAL_TABLESPACE} ELSE d.dattablespace END::int AS spc,
-           (pg_relation_size(c.oid) / ${BLOCK_SIZE})::int AS blocks, (pg_relation_size(c.oid, 'vm') / ${BLOCK_SIZE})::int AS map
+           (pg_relation_size(c.oid) / ${BLOCK_SIZE})::int AS blocks, (pg_relation_size(c.oid,
+             'vm') / ${BLOCK_SIZE})::int AS map
       FROM pg_class AS c JOIN pg_database AS d ON d.datname = current_database() LEFT JOIN pg_am AS a ON a.oid = c.relam
      WHERE c.relkind IN ('r', 'i', 't') AND c.relpersistence = 'p' AND pg_relation_filenode(c.oid) IS NOT NULL`);
   return rows.map(({ name, method, rel, db, spc, blocks, map }) => {

@@ -111,7 +111,8 @@ describe('crashes under pgbench load', () => {
       assertBalanced(await balances(platform));
     }
     const seen = await platform.psql(
-      'SET enable_seqscan = off; SELECT count(*), sum(aid) FROM (SELECT aid FROM pgbench_accounts ORDER BY aid) AS ordered',
+      'SET enable_seqscan = off; SELECT count(*), sum(aid) FROM (SELECT aid FROM pgbench_accounts ' +
+        'ORDER BY aid) AS ordered',
     );
     const expected = await platform.psql(
       'SET enable_indexscan = off; SET enable_indexonlyscan = off; SELECT count(*), sum(aid) FROM pgbench_accounts',
