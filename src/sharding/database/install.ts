@@ -61,7 +61,10 @@ const MARK_EXTENSION_ROUTINES = `
       SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')) ORDER BY place)
     FROM jsonb_array_elements(content::jsonb #> '{catalog,routines}') WITH ORDINALITY AS r (routine, place)))::json`;
 
-/** Upgrades the schema in one transaction. The trigger function is replaced in place. */
+/**
+ * Upgrades the schema in one transaction. The trigger function is replaced in place. Earlier releases let functions
+ * look up rows without the shard key, so an upgraded database still does.
+ */
 const UPGRADE = `
   SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;
   ${LEAVE_EXTENSION};
@@ -70,6 +73,7 @@ const UPGRADE = `
     LOOP EXECUTE format('DROP ROUTINE %s', f); END LOOP;
   END $$;
   ${ADDED_TABLES}; ${FUNCTIONS}; ${RIGHTS}; ${MARK_EXTENSION_ROUTINES};
+  DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET strata.require_key = off', current_database()); END $$;
   SELECT strata_shards.guard_tables()`;
 
 const OBSTACLES = `

@@ -56,7 +56,10 @@ test('after a restart, the shards have the guards and all their rows', async () 
   await shop.platform.start();
   await assert.rejects(insert('INSERT INTO outbox VALUES (1)'), /ST-S006/);
   await assert.rejects(insert('INSERT INTO journal VALUES (6)'), /ST-S002/);
-  await assert.rejects(insert('SELECT FROM accounts'), /ST-S001/);
+  await insert('SELECT FROM accounts');
+  await assert.rejects(insert('SELECT FROM accounts WHERE tenant_id = 6'), /ST-S002/);
+  const keyless = "INSERT INTO notes (tenant_id, command) VALUES (1, 'SELECT FROM accounts')";
+  await assert.rejects(shop.sql(`SET strata.require_key = on; ${keyless}`), /ST-S001/);
   assert.equal(await shop.sql('SET strata.scatter = on; SELECT max(tenant_id) FROM notes'), '1');
   await useEverything(2);
   const id = await insert('SELECT');
