@@ -1,12 +1,13 @@
 /**
- * The page protocol: how a compute's page shim asks the pageserver for pages as they were at an LSN. TCP, little-endian.
+ * The page protocol, with which a compute's shim requests pages at an LSN from the pageserver. It runs over TCP, and
+ * integers are little-endian.
  *
- *   hello, client → server                        answer, server → client
+ *   hello, client → server                        reply, server → client
  *   offset  size  field                           offset  size  field
  *        0     4  magic 0x50525453, "STRP"             0     4  status: 0 welcome, 1 refused
  *        4     2  version range                        4     4  message length
- *        6     2  token length n                       8     ·  message, UTF-8: why it was refused, or the server's features
- *        8     n  token, UTF-8
+ *        6     2  token length n                       8     ·  message, UTF-8: the reason for a refusal, or
+ *        8     n  token, UTF-8                                  the server's features
  *      8+n    32  timeline id, hex
  *
  *   request                                       response
@@ -29,9 +30,10 @@
  * The feature `repairing` says that a request for this timeline waits for a layer, whose download or rebuild is making
  * progress. A client that has timed out connects again, and keeps waiting if it finds this feature.
  *
- * Responses come in the order of their requests; a client may send the next request before. A block at or past the relation's size at that LSN
- * is a page of zeroes. An error is about its request only. Tablespace 0, which no relation has, is that of SLRUs (transaction statuses and the like): the database is
- * the SLRU's number, the relation that of the segment. The same bytes are in C in compute/shim/format.h.
+ * Requests may be pipelined, and responses arrive in request order. A block at or past the relation's size at the LSN
+ * is a page of zeros. An error affects only its own request. Tablespace 0, which no relation has, addresses SLRUs such
+ * as transaction statuses: the database is the SLRU's number, and the relation is the segment's number.
+ * compute/shim/format.h has the same format in C.
  */
 import { connect, type Socket } from 'node:net';
 import { StrataError } from '../base/errors.ts';

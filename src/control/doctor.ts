@@ -49,7 +49,8 @@ export async function examine(parts: DoctorParts, repair: boolean): Promise<read
   const projects = new Map(metadata.all(db.selectFrom('projects').selectAll()).map((row) => [row.id, row]));
   const branches = metadata.all(db.selectFrom('branches').selectAll());
   const nameOf = (row: BranchRow): string =>
-    `${row.kept_for === null ? 'branch ' : ''}${labelOf(metadata, row)} of project ${projects.get(row.project_id)!.name}`;
+    `${row.kept_for === null ? 'branch ' : ''}${labelOf(metadata, row)} ` +
+    `of project ${projects.get(row.project_id)!.name}`;
   return [
     ...examineDisk(parts.context),
     ...examineMemory(parts),
@@ -76,7 +77,7 @@ export async function examine(parts: DoctorParts, repair: boolean): Promise<read
 export function unexamined(parts: DoctorParts): string[] {
   const { metadata } = parts.context;
   const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;
-  return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} of project ${projectOf(row)}`);
+  return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} ` + `of project ${projectOf(row)}`);
 }
 
 function examineDisk({ disk }: ControlContext): readonly Finding[] {

@@ -326,8 +326,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Fsyncs `directory` and the parent of each directory in `way`. The fsyncs run concurrently, so one disk flush may cover
-   * them all.
+   * Fsyncs `directory` and the parent of each directory in `way`. The fsyncs run concurrently, so one disk flush may
+   * cover them all.
    */
   async #makeDurable(directory: string, way: readonly string[]): Promise<void> {
     const above = new Set(way.map((at) => dirname(at)));
@@ -338,7 +338,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Makes deletions durable: removes `directory` and its parents while they are empty, then fsyncs the first that remains.
+   * Makes deletions durable: removes `directory` and its parents while they are empty, then fsyncs the first that
+   * remains.
    */
   async #syncOrRemoveDirectory(directory: string): Promise<void> {
     for (let at = directory; ; at = dirname(at)) {
@@ -359,8 +360,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Yields the names below `directory` that begin with `prefix` and sort after `after`, in byte order. `directory` is '' or
-   * ends in '/'.
+   * Yields the names below `directory` that begin with `prefix` and sort after `after`, in byte order. `directory` is
+   * '' or ends in '/'.
    */
   async *#walk(directory: string, prefix: string, after: string): AsyncGenerator<string> {
     const entries = await readdir(join(this.#root, directory), { withFileTypes: true }).catch(ignoreAbsent);

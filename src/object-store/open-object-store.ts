@@ -6,8 +6,8 @@
  *     &checksums=crc32|md5|none&conditional-puts=true|false
  *
  * The URL contains no credentials. They come from the environment, an AWS profile or the machine's role. The S3 client
- * is loaded only when needed. Both kinds of store retry according to the `retry` option. `withDetectedFeatures` detects a
- * server's features once and records them in the URL for everything that opens the store later.
+ * is loaded only when needed. Both kinds of store retry according to the `retry` option. `withDetectedFeatures` detects
+ * a server's features once and records them in the URL for everything that opens the store later.
  */
 import { fileURLToPath } from 'node:url';
 import { FileSystemStore } from './file-system-store.ts';

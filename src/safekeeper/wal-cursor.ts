@@ -163,8 +163,8 @@ export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: T
 
 /**
  * Returns the earliest record boundary on this disk. A replacement log can begin there, because no earlier WAL is
- * needed from a safekeeper's disk (retained-wal.ts). The boundary must be followed by a complete record or by the end of
- * the committed WAL, so that corruption cannot produce a false boundary.
+ * needed from a safekeeper's disk (retained-wal.ts). The boundary must be followed by a complete record or by the end
+ * of the committed WAL, so that corruption cannot produce a false boundary.
  */
 export async function resumePoint(
   timeline: Pick<Timeline, 'kept' | 'identity' | 'commitLsn' | 'directory'>,

@@ -159,8 +159,8 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * Offloads committed WAL to the object store and removes it from the disk. Like safekeeper/retained-wal.ts, it removes
-   * only WAL below the persisted commit LSN.
+   * Offloads committed WAL to the object store and removes it from the disk. Like safekeeper/retained-wal.ts, it
+   * removes only WAL below the persisted commit LSN.
    */
   removeOld(random: Random): void {
     const acceptor = this.#acceptor;

@@ -1,7 +1,7 @@
 /**
  * Decides which clients the gateway admits. A compute admits clients only while the control plane has given it an
- * admission rule (`AdmissionRule`), so a stale route cannot reach a compute that is disabled, deleted or replaced. The rules
- * stay in force while the control plane is down.
+ * admission rule (`AdmissionRule`), so a stale route cannot reach a compute that is disabled, deleted or replaced. The
+ * rules stay in force while the control plane is down.
  */
 import type { ComputeLifecycle } from '../../api/agent.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';

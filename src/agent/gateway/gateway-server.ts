@@ -1,6 +1,7 @@
 /**
- * The gateway's listener. It accepts connections from proxies, and checks their tickets (api/gateway/gateway-protocol.ts). A
- * peer without a ticket gets no TLS handshake, and is disconnected after 33 bytes or a few seconds.
+ * The gateway's listener. It accepts connections from proxies, and checks their tickets
+ * (api/gateway/gateway-protocol.ts). A peer without a ticket gets no TLS handshake, and is disconnected after 33 bytes
+ * or a few seconds.
  */
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { CONNECTION_KIND, GATEWAY_KEEP_ALIVE_MS, TICKET_BYTES } from '../../api/gateway/gateway-protocol.ts';

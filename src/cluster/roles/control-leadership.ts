@@ -1,6 +1,6 @@
 /**
- * Leader election for control planes (control/metadata/leadership.ts). A control plane stays a standby, with no open port,
- * while another one leads.
+ * Leader election for control planes (control/metadata/leadership.ts). A control plane stays a standby, with no open
+ * port, while another one leads.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, toStrataError } from '../../base/errors.ts';

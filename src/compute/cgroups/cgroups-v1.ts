@@ -1,6 +1,7 @@
 /**
- * Control groups of version 1 (Documentation/admin-guide/cgroup-v1/ of Linux), where processors, their accounts and memory may each have a hierarchy. A compute's groups lie directly below those
- * that the platform runs in, which are not changed, and whose limits hold for it too.
+ * Cgroup v1 (Documentation/admin-guide/cgroup-v1/ in Linux), where cpu, cpuacct and memory may each have a separate
+ * hierarchy. A compute's cgroups are direct children of the platform's. The platform's cgroups are not modified, and
+ * their limits apply to the computes too.
  *
  * Only the shim limits memory. At the kernel's limit, processes are killed or wait beyond any cancel while their writes
  * fail. A compute that holds more than its size when it is sampled counts as having waited since the last sample.

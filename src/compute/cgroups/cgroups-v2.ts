@@ -1,11 +1,13 @@
 /**
- * Control groups of version 2 (Documentation/admin-guide/cgroup-v2.rst of Linux).
+ * Cgroup v2 (Documentation/admin-guide/cgroup-v2.rst in Linux).
  * memory.max is the greatest size. Below that size, memory.high throttles a compute until the autoscaler has grown it.
  *
- * Groups are made in one place only, and no group is changed that others use:
- *   - in the platform's own group, when no process is in it but the platform's. A group with processes cannot divide what it has, so these go into a group beside the computes'. That is the place
- *     that a service of systemd with `Delegate=` has, a `systemd-run --scope`, or a container.
- *   - for root, else, in a group at the top that has the platform's name, where the system has processor and memory divided there already, and nobody has limited what the platform takes.
+ * Strata creates its cgroups in one place, and never modifies a cgroup that other processes use:
+ * - Inside the platform's own cgroup, if it contains only the platform's processes. This is the case for a systemd
+ *   service with `Delegate=`, a `systemd-run --scope`, or a container. A cgroup with processes cannot enable
+ *   controllers for its children, so the platform's processes move to a sibling of the computes' cgroups.
+ * - Otherwise, for root, in a top-level cgroup named after the platform. This requires that the system has already
+ *   enabled the cpu and memory controllers there, and that the platform's own cgroup has no limits.
  */
 import { existsSync } from 'node:fs';
 import { mkdir, readFile, writeFile } from 'node:fs/promises';

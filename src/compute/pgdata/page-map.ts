@@ -158,7 +158,8 @@ export interface PageMapOptions {
   readonly baseId?: string | undefined;
   /**
    * If true, the shim creates each relation file on first use, and only the directories must exist
-   * (`createRelationDirectories`). Otherwise, all files must exist before Postgres starts (`createSparseRelationFiles`).
+   * (`createRelationDirectories`). Otherwise, all files must exist before Postgres starts
+   * (`createSparseRelationFiles`).
    */
   readonly filesOnFirstUse?: boolean;
   /**

@@ -293,8 +293,8 @@ export class Catalog {
   }
 
   /**
-   * After a change of `PRIVILEGES_REVISION`, marks every branch's catalog as unread, so that its next start applies the new
-   * privileges. Call it before any compute starts.
+   * After a change of `PRIVILEGES_REVISION`, marks every branch's catalog as unread, so that its next start applies the
+   * new privileges. Call it before any compute starts.
    */
   invalidateOldRevision(): void {
     const { metadata } = this.#context;

@@ -93,7 +93,10 @@ function isSetting(name: string): boolean {
 /** A hot standby stops replaying WAL if any of these settings is lower than on its primary. */
 const STANDBY_MINIMUM_SETTINGS = ['max_connections', 'max_locks_per_transaction', 'max_worker_processes'];
 
-/** Returns a read replica's settings, with the `STANDBY_MINIMUM_SETTINGS` settings raised to at least those of the primary (`writer`). */
+/**
+ * Returns a read replica's settings, with the `STANDBY_MINIMUM_SETTINGS` settings raised to at least those of the
+ * primary (`writer`).
+ */
 export function withStandbyMinimums(settings: PgSettings, writer: PgSettings): PgSettings {
   const room = STANDBY_MINIMUM_SETTINGS.filter((name) => Number(writer[name] ?? 0) > Number(settings[name] ?? 0));
   return { ...settings, ...Object.fromEntries(room.map((name) => [name, writer[name]!])) };

@@ -1,7 +1,7 @@
 /**
- * The control plane's part in routing clients into a cluster (api/gateway/routes.ts). It pushes routes to the proxies and
- * admission rules to the agents, and wakes endpoints for the proxies. While it changes a compute, it pauses admission
- * at the agent's gateway.
+ * The control plane's part in routing clients into a cluster (api/gateway/routes.ts). It pushes routes to the proxies
+ * and admission rules to the agents, and wakes endpoints for the proxies. While it changes a compute, it pauses
+ * admission at the agent's gateway.
  */
 import type { CertificateSource } from '../../api/certificates.ts';
 import type {

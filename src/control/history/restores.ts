@@ -249,7 +249,8 @@ export class Restores {
       // would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    metadata.update('branches', backup.id, { timeline_id: '' }); // Timeline IDs must be unique at every step of the swap.
+    // Timeline IDs must be unique at every step of the swap.
+    metadata.update('branches', backup.id, { timeline_id: '' });
     metadata.update('branches', branch.id, {
       ...historyOf(backup),
       disabled_subscriptions: backup.disabled_subscriptions,

@@ -1,4 +1,7 @@
-/** Keeps the sequence ranges of two branches disjoint when one is merged into the other (branches/disjoint-sequences.ts). */
+/**
+ * Keeps the sequence ranges of two branches disjoint when one is merged into the other
+ * (branches/disjoint-sequences.ts).
+ */
 import type { Branches } from '../branches/branches.ts';
 import { allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import type { MergedPair } from '../branches/merge-records.ts';

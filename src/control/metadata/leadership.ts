@@ -1,7 +1,7 @@
 /**
  * Leader election between control planes. The leader is the one whose session holds the advisory lock of the metadata
- * database (postgres-session-thread.ts). It runs a heartbeat statement each second, and a standby watches that session in
- * pg_stat_activity.
+ * database (postgres-session-thread.ts). It runs a heartbeat statement each second, and a standby watches that session
+ * in pg_stat_activity.
  *
  * Safety does not depend on timing. Only the session with the lock can write, and a leader that has lost its session
  * continues only if `state_holder` still names it.

@@ -1,7 +1,7 @@
 /**
- * The Postgres backend of the metadata database (control/metadata/metadata-database.ts). The control plane's transactions are
- * synchronous, so its thread blocks on each response. A worker thread (postgres-session-thread.ts) owns the session and
- * reconnects after server restarts.
+ * The Postgres backend of the metadata database (control/metadata/metadata-database.ts). The control plane's
+ * transactions are synchronous, so its thread blocks on each response. A worker thread (postgres-session-thread.ts)
+ * owns the session and reconnects after server restarts.
  */
 import { DatabaseSync, type SQLInputValue } from 'node:sqlite';
 import { MessageChannel, receiveMessageOnPort, Worker } from 'node:worker_threads';

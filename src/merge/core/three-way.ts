@@ -60,8 +60,8 @@ export const SUMMED_AS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
- * A placeholder for a base cell whose value is unknown after a cherry-pick (earlier-cherry-picks.ts). No rule can compute a
- * side's change from it.
+ * A placeholder for a base cell whose value is unknown after a cherry-pick (earlier-cherry-picks.ts). No rule can
+ * compute a side's change from it.
  */
 export const AS_PICKED = '(as it was picked)';
 

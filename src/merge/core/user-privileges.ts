@@ -114,7 +114,8 @@ export interface MergeRole {
   /** Acts as the merge role again, with a search path that has only built-in objects. */
   actAsMergeRole(): Promise<void>;
   /**
-   * Like `actAsMergeRole()`, for schema changes. A statement that would run a user function fails with `FUNCTION_REFUSED`.
+   * Like `actAsMergeRole()`, for schema changes. A statement that would run a user function fails with
+   * `FUNCTION_REFUSED`.
    */
   actAsMergeRoleWithoutFunctions(): Promise<void>;
   /**
@@ -123,8 +124,8 @@ export interface MergeRole {
    */
   actAsGrantor(statement: string): Promise<void>;
   /**
-   * Makes statements that would run a user function fail, as `actAsMergeRoleWithoutFunctions()` does, but keeps the search path. Call
-   * it after `actAsMergeRole()`.
+   * Makes statements that would run a user function fail, as `actAsMergeRoleWithoutFunctions()` does, but keeps the
+   * search path. Call it after `actAsMergeRole()`.
    */
   refuseFunctions(): Promise<void>;
   /**

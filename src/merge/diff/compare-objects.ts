@@ -1,7 +1,7 @@
 /**
  * Compares the schemas of two clusters' databases object by object, including tables, columns and grants. Renamed
- * objects first get their new name on both sides (apply-renames.ts). A renamed table therefore counts as the same table,
- * and a view on it counts as unchanged.
+ * objects first get their new name on both sides (apply-renames.ts). A renamed table therefore counts as the same
+ * table, and a view on it counts as unchanged.
  *
  * Both sides must be private copies, because the comparison writes to them.
  */

@@ -13,7 +13,7 @@ import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } 
 export interface UnmergedChanges {
   /** The notes for a merge that stopped at a conflict, which an unmerged object may have caused. */
   readonly notesAfterConflict: readonly string[];
-  /** Call it when all `statements` have run in the target. It may add conflicts. */
+  /** Returns the final notes, and may add conflicts. Call it after all `statements` have run in the target. */
   notesAfter(statements: readonly string[], conflicts: Conflicts): Promise<string[]>;
 }
 

@@ -25,8 +25,8 @@ interface Mismatch {
 /** Cluster-wide kinds of objects, which the verified statements do not change. */
 const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
 /**
- * Matches the temporary role that owns what the merge creates (user-privileges.ts). Its name is random, and a conflict's
- * ID must be stable.
+ * Matches the temporary role that owns what the merge creates (user-privileges.ts). Its name is random, and a
+ * conflict's ID must be stable.
  */
 const MERGE_ROLE = /strata_merge_[0-9a-f]{16}/g;
 

@@ -2,9 +2,9 @@
  * Takes one backup of the running platform. Each branch is captured at some point after the backup began, and the
  * metadata is captured last.
  *
- * - Step 1: copy the metadata (control/metadata/metadata-copy.ts). For each branch in it, and for its ancestors, upload all
- *   acknowledged commits to the object store and capture the newest index. That index lists the layers of the branch's
- *   whole history, up to the end of a WAL record.
+ * - Step 1: copy the metadata (control/metadata/metadata-copy.ts). For each branch in it, and for its ancestors, upload
+ *   all acknowledged commits to the object store and capture the newest index. That index lists the layers of the
+ *   branch's whole history, up to the end of a WAL record.
  * - Step 2: copy the layers that the backup directory lacks, and verify them against the length and CRC32 in the index.
  * - Step 3: repeat from step 1 until every branch in the metadata is captured. Only then is the backup consistent:
  *   branches created meanwhile are included, and deleted ones are left out.

@@ -95,7 +95,8 @@ export class LayerSection implements StoredValues {
 
   /**
    * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Also yields undefined for
-   * each key block read. Blocks with no entry after `floor` are skipped. Key blocks are cached only if `isRetained` is set.
+   * each key block read. Blocks with no entry after `floor` are skipped. Key blocks are cached only if `isRetained` is
+   * set.
    */
   *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
     const { firstKeys, newestLsns } = this.#index;

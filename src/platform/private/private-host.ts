@@ -11,7 +11,9 @@ import type { BrokerHost, Database } from '../../library/broker/session.ts';
 import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { readSecrets, runDirectoryOf } from '../../orchestration/host/platform-directory.ts';
 
-/** The role with which a diff reads rows. It must be an owner that is not a superuser (merge/core/user-privileges.ts). */
+/**
+ * The role with which a diff reads rows. It must be an owner that is not a superuser (merge/core/user-privileges.ts).
+ */
 const DIFF_ROLE = 'strata_diff';
 /** Planning this query loads the catalogs that most queries need. */
 const WARMING_QUERY = 'SELECT count(*) FROM pg_catalog.pg_description WHERE objoid = 0 AND objsubid = 1';

@@ -1,5 +1,6 @@
 /**
- * One ticket for an agent's gateway, and the tunnel or spliced connection that it opens (api/gateway/gateway-protocol.ts).
+ * One ticket for an agent's gateway, and the tunnel or spliced connection that it opens
+ * (api/gateway/gateway-protocol.ts).
  */
 import { connect, type Socket } from 'node:net';
 import {

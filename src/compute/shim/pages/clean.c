@@ -60,8 +60,8 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
 		/*
-		 * An unlogged index can get an entry while it is being built. Like all unlogged relations, it is never evicted and
-		 * does not count towards the limit.
+		 * An unlogged index can get an entry while it is being built. Like all unlogged relations, it is never evicted
+		 * and does not count towards the limit.
 		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;

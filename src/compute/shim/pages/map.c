@@ -449,7 +449,8 @@ static const char *load_map(const char *path)
 		return "it is empty";
 	}
 	/*
-	 * Reserve disk space for the whole map, as `map_reserve` does for one entry. A growing map excludes the page states.
+	 * Reserve disk space for the whole map, as `map_reserve` does for one entry. A growing map excludes the page
+	 * states.
 	 */
 	struct map_header header;
 	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;

@@ -577,8 +577,8 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
 		/*
-		 * Fetch a whole chunk only if the run of missing pages is short and the chunk is densely cached. That also happens
-		 * when a scan meets the scattered pages of earlier reads.
+		 * Fetch a whole chunk only if the run of missing pages is short and the chunk is densely cached. That also
+		 * happens when a scan meets the scattered pages of earlier reads.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {

@@ -1,6 +1,6 @@
 /*
- * Lets SQL functions send requests ("questions") to the platform (compute/admin/platform-requests.ts). A function reads a
- * virtual file: the name after PREFIX is the request, and the contents are the response. Only superuser functions may
+ * Lets SQL functions send requests ("questions") to the platform (compute/admin/platform-requests.ts). A function reads
+ * a virtual file: the name after PREFIX is the request, and the contents are the response. Only superuser functions may
  * read arbitrary paths.
  *
  * Each request opens a connection to the socket STRATA_QUESTIONS and sends one line. The response ends when the

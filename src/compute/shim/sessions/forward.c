@@ -136,7 +136,8 @@ static void on_message(void *argument)
 	}
 	expects_refusal = false;
 	/*
-	 * Cancel any exception handler before its first statement. If no handler catches the error, Postgres drops the cancel.
+	 * Cancel any exception handler before its first statement. If no handler catches the error, Postgres drops the
+	 * cancel.
 	 */
 	if (refusal.code != 0 && geterrcode() == refusal.code)
 		InterruptPending = QueryCancelPending = true;
@@ -247,7 +248,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		note_statement(planned, query, CreateCommandTag(planned));
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	is_setting = false;
-	/* A transaction cannot move to the primary after SET TRANSACTION SNAPSHOT has imported a snapshot of this server. */
+	/*
+	 * A transaction cannot move to the primary after SET TRANSACTION SNAPSHOT has imported a snapshot of this server.
+	 */
 	if (!had_snapshot && FirstSnapshotSet)
 		transaction.is_immovable = true;
 }

@@ -247,8 +247,8 @@ void pins_open(void)
 	next_access = object_access_hook;
 	object_access_hook = on_access;
 	/*
-	 * Check for reasons to pin the client if the database has login event triggers, because they ran before the hooks were
-	 * installed.
+	 * Check for reasons to pin the client if the database has login event triggers, because they ran before the hooks
+	 * were installed.
 	 */
 	if (&MyDatabaseHasLoginEventTriggers != NULL && MyDatabaseHasLoginEventTriggers)
 		stale = BIT(PIN_TEMPORARY) | BIT(PIN_PREPARE) | BIT(PIN_LISTEN);

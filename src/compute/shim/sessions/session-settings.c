@@ -186,8 +186,8 @@ bool settings_save(struct bytes *to)
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/*
-		 * A library's superuser-only setting cannot be saved. In a backend that has not loaded the library, it would become a
-		 * placeholder, which every role can read.
+		 * A library's superuser-only setting cannot be saved. In a backend that has not loaded the library, it would
+		 * become a placeholder, which every role can read.
 		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
@@ -222,8 +222,8 @@ static void apply(const char *entry)
 	Oid role;
 	memcpy(&role, entry + 2, sizeof role);
 	/*
-	 * If this backend has loaded a library that rejects a placeholder's value, the value is dropped, as it would be when
-	 * the library loads.
+	 * If this backend has loaded a library that rejects a placeholder's value, the value is dropped, as it would be
+	 * when the library loads.
 	 */
 	int level = entry[0] == DEFINED ? ERROR : WARNING;
 	if (entry[0] == NAME_ONLY)
@@ -255,8 +255,8 @@ static void remove_placeholders(config_generic **settings, size_t count)
 	if (!is_15)
 		return;
 	/*
-	 * Reserving a prefix makes Postgres remove the placeholders under it, with a warning for each. No valid name has the
-	 * prefix "-".
+	 * Reserving a prefix makes Postgres remove the placeholders under it, with a warning for each. No valid name has
+	 * the prefix "-".
 	 */
 	int client_level = client_min_messages, log_level = log_min_messages;
 	client_min_messages = log_min_messages = ERROR;
@@ -300,7 +300,9 @@ void settings_restore(const char *saved, size_t length)
 	if (first == end)
 		return;
 	begin_own_transaction();
-	/* Restore the settings as the superuser, because some values name objects that only the role that set them can see. */
+	/*
+	 * Restore the settings as the superuser, because some values name objects that only the role that set them can see.
+	 */
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);

@@ -154,8 +154,8 @@ static bool has_home_data(void)
 static void reject(const char *format, Oid relation, const char *hint)
 {
 	/*
-	 * The router may have chosen the access mode under an earlier schema. COPY reaches this point without the executor's
-	 * schema check.
+	 * The router may have chosen the access mode under an earlier schema. COPY reaches this point without the
+	 * executor's schema check.
 	 */
 	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
@@ -179,7 +179,8 @@ static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 	if (is_of_foreign_key || has_home_data())
 		return;
 	/*
-	 * An extension's table may be read on any shard, because each shard has the rows that the extension's script inserted.
+	 * An extension's table may be read on any shard, because each shard has the rows that the extension's script
+	 * inserted.
 	 */
 	if (class == UNSHARDED || (class == OF_EXTENSION && writes))
 		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",

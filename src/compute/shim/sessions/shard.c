@@ -51,8 +51,8 @@ struct fence {
 	_Atomic uint8_t states[BUCKETS];
 	_Atomic uint32_t slot_count, owned_end;
 	/*
-	 * Each slot has u16 first bucket, u16 end bucket, and u32 process ID, whose top bit marks a single read. An idle slot
-	 * is 0.
+	 * Each slot has u16 first bucket, u16 end bucket, and u32 process ID, whose top bit marks a single read. An idle
+	 * slot is 0.
 	 */
 	_Atomic uint64_t slots[SLOTS];
 };

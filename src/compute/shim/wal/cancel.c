@@ -74,8 +74,8 @@ static void pass_on(void)
 		set_timer(0);
 	}
 	/*
-	 * From Postgres 19 on, the handler receives the signal's sender. A deferred cancel has none, and Postgres reports the
-	 * sender only for termination.
+	 * From Postgres 19 on, the handler receives the signal's sender. A deferred cancel has none, and Postgres reports
+	 * the sender only for termination.
 	 */
 	if ((postgres_action.sa_flags & SA_SIGINFO) != 0)
 		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);

@@ -32,7 +32,6 @@
 #include "../pages/pages.h"
 #include "../sessions/channel.h"
 #include "../sessions/hooks.h"
-#include "../sessions/hooks.h"
 #include "wal.h"
 
 /*
