@@ -1,7 +1,7 @@
 /**
  * Checks the layout of the repository: the direction of imports between directories (see layout.ts), import cycles,
- * directory sizes, meaningless names, default exports, links between Markdown pages, and the tables that select tests.
- * Prints each violation, and exits with code 1 if there is any. Tests may import anything.
+ * directory sizes, line widths, meaningless names, default exports, links between Markdown pages, and the tables that
+ * select tests. Prints each violation, and exits with code 1 if there is any. Tests may import anything.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
@@ -17,6 +17,7 @@ interface Import {
   readonly target: string;
 }
 
+const MAX_COLUMNS = 120;
 const EMPTY_NAMES = new Set(['utils', 'util', 'helpers', 'common', 'types', 'misc', 'index.ts']);
 /** Matches static and dynamic relative imports, including type-only imports. */
 const IMPORT = /(?:^(?:import|export|\})[^'"\n]*(?:from )?|\bimport\()'(\.[^']+\.tsx?)'/g;
@@ -38,6 +39,7 @@ const violations = [
   ...modules.flatMap(defaultExports),
   ...forbidden,
   ...crowdedDirectories(),
+  ...longLines(),
   ...tableViolations(testFiles),
   ...quickSuiteViolations(testFiles),
   // Report cycles only if there is no forbidden import, because one such import can close dozens of cycles.
@@ -87,6 +89,21 @@ function whyForbidden(path: string, target: string): string | undefined {
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');
   return below !== undefined || order.includes(name!) ? name! : '.';
+}
+
+/** The formatters do not wrap comments and strings. In tests, a pattern or a sample may be longer, but no comment. */
+function longLines(): string[] {
+  const files = globSync('{src,bench,test,tools}/**/*.{ts,tsx,c,h,css}', {
+    exclude: ['**/node_modules', 'src/console/build'],
+  });
+  return files.flatMap((path) => {
+    const isTest = /^test\/|\.(test|test-data|contract)\.ts$/.test(path);
+    const isTooLong = (text: string): boolean =>
+      text.replaceAll('\t', '    ').length > MAX_COLUMNS && (!isTest || /^\s*(\/\/|\/?\*)/.test(text));
+    return readFileSync(path, 'utf8')
+      .split('\n')
+      .flatMap((text, index) => (isTooLong(text) ? [`${path}:${index + 1}: over ${MAX_COLUMNS} columns`] : []));
+  });
 }
 
 function crowdedDirectories(): string[] {
