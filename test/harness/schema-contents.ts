@@ -73,7 +73,7 @@ const BTREES = `SELECT c.oid, c.oid::regclass::text AS name FROM pg_class c
   WHERE nspname ~ '^(s\\d|public$)' AND relkind = 'i' AND indisvalid
     AND relam = (SELECT oid FROM pg_am WHERE amname = 'btree')`;
 
-/** What amcheck finds in the indexes of those schemas and `public`, including missing rows. It changes nothing. */
+/** Runs amcheck on the indexes of the test schemas and `public`, and returns its findings, including missing rows. */
 export async function corruptIndexesOf(client: Client): Promise<string[]> {
   const found: string[] = [];
   await client.query(

@@ -47,7 +47,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   const log = createLog({ name: 'test', level: 'error' });
   const timelines = await Timelines.open(directory, { replay: replayPoke, log });
   assert.equal(timelines.broken.size, 0);
-  for (const { directory: directory, index } of timelines.all()) {
+  for (const { directory, index } of timelines.all()) {
     const named = index.layers.map((layer) => layerFileName(layer));
     assert.deepEqual(readdirSync(directory).sort(), [...named, 'index'].sort());
   }

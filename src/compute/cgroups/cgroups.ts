@@ -72,8 +72,8 @@ export class Cgroups {
   }
 
   /**
-   * Changes the size of a running Postgres, and moves it to its cgroup if it started without one. Undefined: as large
-   * as the machine. Resolves to whether it has a cgroup.
+   * Changes the size of a running Postgres, and moves it to its cgroup if it started without one. An undefined size
+   * means unlimited. Resolves to whether the compute now has a cgroup.
    */
   async hold(group: string, postmasterPid: number, sizeCu?: number, greatestCu?: number): Promise<boolean> {
     await this.#enforce(group, async () => {
