@@ -27,7 +27,7 @@ export interface TreeRun<Branch> {
   readonly stepCount: number;
   readonly seconds: number;
   readonly depth: number;
-  /** The branches that were not pruned, children before their parents. */
+  /** The branches that the benchmark did not delete, children before their parents. */
   readonly left: readonly Branch[];
 }
 

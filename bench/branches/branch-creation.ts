@@ -7,7 +7,7 @@ import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 import type { Contenders } from '../harness/contenders.ts';
 import type { BenchedPlatform } from '../harness/strata.ts';
 
-/** Number of final branches that are created sequentially and timed. The earlier ones are created concurrently. */
+/** Number of branches that are created sequentially and timed, after the other branches were created concurrently. */
 const MEASURED = 200;
 const AT_A_TIME = 8;
 

@@ -19,7 +19,8 @@ interface Sample {
 }
 
 /**
- * Alternates between a small and a large project, with the small one as the baseline. Each round upgrades a new branch.
+ * Times major upgrades alternately in a small and a large project, with the small one as the baseline. Each round
+ * upgrades a new branch.
  */
 export async function majorUpgrade({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.3 : 1));
@@ -51,7 +52,7 @@ export async function majorUpgrade({ quick }: { readonly quick: boolean }): Prom
   }
 }
 
-/** Resolves to the project's ID. */
+/** Resolves to the ID of the benchmark's project. */
 async function createProject(platform: TestPlatform, gigabytes: number): Promise<string> {
   const created = await apiOf(platform).request('POST /projects', { body: { project: { pg_version: FROM } } });
   const run = (sql: string) => platform.psql(sql, created.connection_uris[0]!.connection_uri);

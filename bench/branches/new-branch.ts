@@ -18,7 +18,10 @@ const SCAN = 'SELECT count(abalance) FROM pgbench_accounts';
 const UNVACUUMED_SCAN = 'SELECT count(abalance) FROM unvacuumed';
 const INDEX_SCAN = 'SET enable_seqscan = off; SELECT count(aid) FROM pgbench_accounts';
 const READS = ['-S', '-c', '8', '-j', '2'];
-/** Pause between single page reads, so that they sample the whole scan and take little CPU from it. */
+/**
+ * Pause between the timed single page reads, so that they sample the whole concurrent table scan and take little CPU
+ * from it.
+ */
 const SINGLE_READ_PAUSE_MS = 1;
 
 export async function newBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
@@ -203,7 +206,7 @@ function megabytes(bytes: number): string {
   return `${(bytes / 1e6).toFixed(bytes < 1e7 ? 1 : 0)} MB`;
 }
 
-/** Disables TLS, which would add the same cost to both sides and so flatter the ratios. */
+/** Disables TLS, which would add the same cost to the branch and its baseline, and so flatter the ratios. */
 function withoutTls(connectionString: string): string {
   const url = new URL(connectionString);
   url.searchParams.set('sslmode', 'disable');

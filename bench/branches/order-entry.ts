@@ -9,7 +9,7 @@ const ITEMS = 10_000;
 /** Number of orders that take about 1 MB, with their lines, customers and indexes. */
 const ORDERS_PER_MB = 640;
 const ORDERS_PER_CUSTOMER = 4;
-/** Fraction of the orders, with their lines, that the evaluating query reads. */
+/** Fraction of the orders, with their lines, that is read by the query that checks a benchmark step's result. */
 const EVALUATED_SHARE = 0.01;
 
 /** The changes that a branch should contain: its own and those of its ancestors. */

@@ -34,7 +34,8 @@ const endpointId = created.endpoints[0]!.id;
 const project = `/projects/${created.project.id}`;
 let tableCount = 0;
 try {
-  await cluster.kill('control'); // Restart the control plane, because the first one has a long heartbeat timeout.
+  // Restart the control plane, because it was first started with a long heartbeat timeout.
+  await cluster.kill('control');
   await cluster.start('control');
   cluster.addStandby();
   await (await cluster.launch('control-2')).printed(/standing by/);
@@ -199,5 +200,5 @@ async function owner(): Promise<string> {
 async function suspend(): Promise<void> {
   await cluster.api('POST', `${project}/endpoints/${endpointId}/suspend`, {});
   await waitUntil(() => cluster.postmasterCount(endpointId) === 0, 'the compute has stopped');
-  await sleep(300); // Give the agent time to save its cache.
+  await sleep(300); // Give the compute agent time to save the suspended compute's cache.
 }

@@ -21,7 +21,7 @@ export async function computeCache({ quick }: { readonly quick: boolean }): Prom
       await load(platform.connectionString, scale);
       await platform.caughtUp();
       await platform.suspend();
-      // The small cache was over its limit, so the suspend has already discarded it.
+      // The small compute cache was over its size limit, so the suspend has already discarded it.
       if (share === 1) platform.forgetCache();
       await platform.value(platform.connectionString, 'SELECT count(abalance) FROM pgbench_accounts');
       for (const [name, args] of Object.entries(LOADS)) {

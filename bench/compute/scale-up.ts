@@ -44,7 +44,8 @@ async function largerSize(platform: TestPlatform, endpoints: string, count: numb
   if (refusal === undefined) {
     const times: number[] = [];
     for (let n = 0; n < count; n++) {
-      times.push(await elapsedMs(() => limit(1, 1))); // The API responds once the kernel has applied the limit.
+      // The resize request returns once the kernel has applied the compute's new limit.
+      times.push(await elapsedMs(() => limit(1, 1)));
       await limit(0.25, 0.25);
     }
     await limit(0.25, 1);

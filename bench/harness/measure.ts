@@ -10,10 +10,10 @@ const TICKS_PER_SECOND = 100;
 export interface Row {
   readonly question: string;
   readonly unit: string;
-  /** The result of plain Postgres in the same run, or undefined if it has no equivalent. */
+  /** The same measurement for plain Postgres in the same run, or undefined if plain Postgres has no equivalent. */
   readonly vanilla: number | undefined;
   readonly strata: number;
-  /** True when larger is better. */
+  /** True if a larger value of the measurement is better. */
   readonly isRate: boolean;
   readonly note?: string;
 }

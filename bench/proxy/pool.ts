@@ -106,7 +106,7 @@ async function manyClients(uri: string, transactions: number): Promise<Row> {
   try {
     const log = ['-l', '--log-prefix', join(directory, 'log')];
     await run('pgbench', ['-n', '-S', '-c', String(MANY), '-j', '2', '-t', String(transactions), ...log, uri], {
-      maxBuffer: 1 << 28, // Each client that waits long prints a notice.
+      maxBuffer: 1 << 28, // Each pooled client that waits long for a server connection prints a notice.
     });
     // pgbench log columns: client, transaction, latency in microseconds, script, time.
     const lines = readdirSync(directory).flatMap((name) =>

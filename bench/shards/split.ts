@@ -28,10 +28,11 @@ const GROUPS = [
 
 interface Sample {
   readonly ms: number;
-  /** How long statements on the moving buckets were blocked. */
+  /** How long a shard split blocked the statements on the buckets that it moved. */
   readonly pauseMs: number;
   /**
-   * For each group, each client's longest transaction during the change, and during an equally long period before it.
+   * For each workload, each client's longest transaction during the shard layout change, and during an equally long
+   * period before it.
    */
   readonly longest: readonly { readonly during: number[]; readonly before: number[] }[];
 }
@@ -62,7 +63,7 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
   }
 }
 
-/** Alternates between two idle projects. The baseline has a tenth of the data. */
+/** Times shard splits alternately in two idle projects. The baseline project has a tenth of the data. */
 export async function shardSizes({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = gigabytesOf(quick);
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
@@ -87,7 +88,7 @@ export async function shardSizes({ quick }: { readonly quick: boolean }): Promis
   }
 }
 
-/** Measures an undo, which copies rows and so takes time in proportion to their number. */
+/** Measures undoing a shard split, which copies rows and so takes time in proportion to their number. */
 export async function shardUndo({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
   try {
@@ -186,7 +187,7 @@ async function underLoad(
   const fromMs = Date.now();
   const timed = change().then(({ pause_ms: pauseMs }) => ({ ms: Date.now() - fromMs, pauseMs }));
   const [{ ms, pauseMs }, ...logs] = await Promise.all([timed, ...loads]);
-  // Extend the window past the change, because a new shard is slow until it has fetched its first pages.
+  // Keep measuring after the shard layout change, because a new shard is slow until it has fetched its first pages.
   const [toMs, earlierMs] = [fromMs + ms + 500, fromMs - Math.min(ms + 500, WARM_UP_MS / 2)];
   const longest = (log: number[][], from: number, to: number): number[] => {
     const byClient: number[] = [];

@@ -10,7 +10,10 @@ import type { Contenders } from '../harness/contenders.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
 import type { Vanilla } from '../harness/vanilla.ts';
 
-/** Alternations per round. On a virtual machine, consecutive runs of the same system differ by a tenth. */
+/**
+ * How often each round alternates between Strata and plain Postgres. On a virtual machine, consecutive runs of the same
+ * system differ by a tenth.
+ */
 const TURNS = 5;
 const TURN_SECONDS = 3;
 /** Pause before reading CPU times, so that exited backends are counted in their parent and the last WAL is ingested. */

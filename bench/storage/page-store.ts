@@ -33,7 +33,7 @@ export interface RecordedCluster {
   readonly table: RecordedTable;
   /** A table whose pages each took about ten WAL records. Present only if the workload requested it. */
   readonly tenRecords: RecordedTable | undefined;
-  /** Closes the store, and opens it again with these limits. */
+  /** Closes the pageserver's store, and opens it again with the given limits. */
   readonly reopen: (limits: Partial<StoreLimits>) => Promise<{ store: Timelines; timeline: Timeline }>;
 }
 
