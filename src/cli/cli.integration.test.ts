@@ -84,7 +84,10 @@ class Terminal {
   }
 }
 
-/** A terminal with a control plane behind a real HTTP server. The CLI finds the server through the data directory. */
+/**
+ * A test terminal for the CLI, with a control plane behind a real HTTP server. The CLI finds the server through the
+ * data directory.
+ */
 class RunningTerminal extends Terminal implements AsyncDisposable {
   readonly world = new World();
   readonly server: FastifyInstance = createApiServer({

@@ -138,7 +138,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
     prepare(program, isJson ? { ...context, printError: () => {} } : context);
     return program;
   };
-  // Load every command whose name appears on the command line. A match may be only an option's value.
+  // Load every command whose name appears on the command line, even though the word may be only an option's value.
   const named = COMMANDS.filter(({ name }) => ours.includes(name) || ours.includes(SHORT_NAMES[name] ?? name));
   try {
     let program = await build(named);

@@ -60,7 +60,7 @@ interface NodeOptions extends RoleOptions {
   readonly cacheSize?: number;
 }
 
-/** A role also uses up to two ports after its own. */
+/** A cluster role also listens on up to two ports after its configured port. */
 const PORT_MAX = 65_533;
 /** Default delay before an unreachable safekeeper is replaced. It is longer than a host reboot takes. */
 const DEFAULT_REPLACE_AFTER_SECONDS = 600;

@@ -35,7 +35,7 @@ const HEALTH_LABELS: Readonly<Record<Health, string>> = {
 /** Reads how far ingest, upload and offload lag behind each branch's WAL. */
 export type WalLagTool = (platform: RunningPlatform) => Promise<WalLags>;
 
-/** Without `readWalLags`, the status omits WAL lag. */
+/** Without the `readWalLags` callback, `strata status` omits WAL lag. */
 export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Command {
   return platformCommand('status', 'show the state of the platform, its addresses and its services', 'status').action(
     async (options: CommonOptions) => {
@@ -180,7 +180,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   );
 }
 
-/** Returns null while the platform is starting, and for releases before 0.4.0, which lack the route. */
+/** Returns null while the platform is starting, and for releases before 0.4.0, which lack this API route. */
 async function readVersion(api: PlatformClient): Promise<string | null> {
   try {
     return (await api.request('GET /version')).version;

@@ -74,7 +74,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
           upgrade_method: options.upgradeMethod,
           expires_at: expiresAt(options, context),
           ...(options.schemaOnly ? { init_source: 'schema-only' } : {}),
-          // A platform before 0.4.0 would silently ignore the current name.
+          // A platform before 0.4.0 would silently ignore this request field under its current name.
           ...(options.disjointSequences ? { disjoint_sequences: true, ids_apart: true } : {}),
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],

@@ -154,7 +154,8 @@ async function namesFor(
 ): Promise<CatalogNames<FileChange> | undefined> {
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
-  // Without a point-in-time compute, the names of dropped files can only come from the other branch, if it is active.
+  // Without a point-in-time compute, the table names of dropped relation files can only come from the other compared
+  // branch, if it is active.
   const others =
     own !== undefined && mayWake
       ? await namesOf(context, scope, branch, gone, true, fromLsn)

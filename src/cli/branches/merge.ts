@@ -202,7 +202,8 @@ async function merge(
 ): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
   const resolve = Object.fromEntries(options.resolve.map(parseResolution));
-  // An undo uses a rules file only if it is named explicitly: a rule such as `theirs` would discard later writes.
+  // Undoing a merge uses a rules file only if it is named explicitly: a rule such as `theirs` would discard later
+  // writes.
   const { rulesFile: named = 'undo' in more ? false : undefined } = options;
   const file =
     named === false || 'fast_forward' in more ? undefined : readRulesFile(context.directory ?? process.cwd(), named);

@@ -3,11 +3,11 @@
 export interface CommandHelp {
   /** Paragraphs wrapped at 80 columns. In the CLI reference, an indented paragraph becomes a code block. */
   readonly notes?: string;
-  /** Complete shell command lines. */
+  /** Complete shell command lines, shown as examples in a command's help. */
   readonly examples: readonly string[];
 }
 
-/** A string is a single example, without the leading `strata`. */
+/** Help examples given as a string are a single command line, without the leading `strata`. */
 export function helpText(help: string | CommandHelp): string {
   const { notes, examples }: CommandHelp = typeof help === 'string' ? { examples: [`strata ${help}`] } : help;
   const title = examples.length === 1 ? 'Example:' : 'Examples:';

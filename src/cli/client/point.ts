@@ -13,7 +13,7 @@ export interface RequestedPoint {
   /** The LSN or timestamp in the API's format. */
   readonly value: string;
   /**
-   * The time as parsed, with its time zone. Text output always echoes it, so that the user can check the
+   * The user's time as it was parsed, with its time zone. Text output always echoes it, so that the user can check the
    * interpretation.
    */
   readonly shownTime?: string;

@@ -7,11 +7,14 @@ export function exitWhenReaderStops(): void {
   process.stdout.on('error', onError);
 }
 
-/** Resolves early when the reader stops, instead of exiting, so that the caller can clean up. */
+/**
+ * Resolves early when the reader of standard output closes the pipe, instead of exiting, so that the caller can clean
+ * up.
+ */
 export async function pipeToStandardOutput(source: AsyncIterable<Uint8Array>): Promise<void> {
   // Ignore the error event, because the callback of write() gets the same error.
   process.stdout.off('error', onError).on('error', () => {});
-  // pipeline() would end process.stdout itself.
+  // Avoid `pipeline()`, which would close `process.stdout` when the input ends.
   const output = new Writable({ write: (chunk: Buffer, _, callback) => void process.stdout.write(chunk, callback) });
   await pipeline(source, output).catch(throwUnlessBrokenPipe);
 }

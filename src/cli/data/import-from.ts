@@ -89,7 +89,7 @@ async function copy(
   };
   signal.throwIfAborted();
   const restored = await withClient(target.uri, (client) => {
-    // Closing the connection aborts the statement in progress.
+    // Closing the import's Postgres connection aborts the statement in progress.
     signal.addEventListener('abort', () => void client.end(), { once: true });
     return restore(client, readScript(script()), (table, tableCount) => advance({ table, tableCount }));
   }).catch((error: unknown) => {

@@ -20,7 +20,7 @@ import type { SelectedPlatform } from '../client/platform.ts';
 import type { RestoreError } from '../../pg-tools/restore-errors.ts';
 
 export interface Target {
-  /** The project, with `pg_version` set to that of the target branch. */
+  /** The project to import into, with `pg_version` set to that of the target branch. */
   readonly project: Project;
   readonly isNew: boolean;
   readonly uri: string;
@@ -131,11 +131,11 @@ export async function assertEmpty(target: Target, options: ImportOptions): Promi
 
 export interface TargetDatabase {
   readonly encoding: string;
-  /** Human-readable differences from the source database. */
+  /** Human-readable differences between the import's target database and its source database. */
   readonly notes: readonly string[];
   /** Properties of the source database that could not be applied. */
   readonly refused: readonly RestoreError[];
-  /** Applies the remaining database properties. Call it after the restore has finished. */
+  /** Applies the source database's properties that were deferred. Call it after the dump has been restored. */
   finish(): Promise<void>;
 }
 

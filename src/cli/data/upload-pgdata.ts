@@ -13,7 +13,7 @@ import type { ByteProgress } from '../client/progress.ts';
 
 const PART_BYTES = 2 * 1024 * 1024;
 const PART_ENTRIES = 1_000;
-/** Logs, TLS keys and the user's own files stay on this machine. */
+/** Logs, TLS keys and the user's own files in the Postgres data directory are not uploaded. */
 const NEEDED =
   /^(base|global|pg_(?!log$)[a-z_]+|PG_VERSION|postgresql(\.auto)?\.conf|backup_label|tablespace_map|\w+\.signal)$/;
 
@@ -88,7 +88,7 @@ async function* partsOf(
   yield part;
 }
 
-/** Follows symbolic links. A directory has no size, and precedes its entries. */
+/** Lists files recursively, following symbolic links. A directory has no size, and precedes its entries. */
 function* walk(root: string, parent: string, segments: readonly string[]): Generator<{ path: string; size?: number }> {
   for (const name of readdirSync(join(root, parent))) {
     if ((parent === '' && !NEEDED.test(name)) || (parent === 'pg_wal' && !segments.includes(name))) continue;

@@ -48,14 +48,15 @@ export function connectionStringCommand(context: CliContext): Command {
   command.option('--at <point>', `connect read-only to a past state of the branch: ${POINT_FORMS}`);
   return withTarget(command).action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
     const point = options.at === undefined ? undefined : parsePoint(options.at, context);
-    // Use the shared host for a point in time. An endpoint's own address routes to the current state before the proxy
-    // can read the startup options, which TLS encrypts.
+    // A point-in-time connection uses the host that all endpoints share. An endpoint's own address routes to the
+    // current state before the proxy can read the startup options, which TLS encrypts.
     const scope = await openProject(context, options);
     const sharedHost = async (): Promise<string> =>
       scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
     const host = options.host ?? (point === undefined ? undefined : await sharedHost());
     const present = await connectionUri(scope, wanted, { ...options, host });
-    const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? ''); // A space would end the startup option.
+    // Avoid spaces in the value, because a space separates Postgres startup options.
+    const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? '');
     const uri =
       point === undefined ? present : present.replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);
     if (point?.shownTime !== undefined) context.printError(`as of ${point.shownTime}`);

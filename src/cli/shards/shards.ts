@@ -50,7 +50,7 @@ function checkCommand(context: CliContext): Command {
     .action(async (wanted: string | undefined, options: CheckOptions) => {
       const declaration = declarationOf(options);
       const uri = await connectionUri(await openProject(context, options), wanted, options);
-      // The parser takes time to load, so it is not imported for other commands or for the help.
+      // The SQL parser takes time to load, so it is not imported for other commands or for the help.
       const { checkShards } = await import('../../sharding/check.ts');
       const check = await withClient(uri, (client) => checkShards(client, declaration, options.statement));
       show(context, options, check, () => checkText(check, options.statement.length > 0));

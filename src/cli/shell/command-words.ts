@@ -9,7 +9,7 @@ export interface CommandText {
   readonly name: string;
   /** The raw argument text, up to the end of the command. */
   readonly written: string;
-  /** The rest of the line: another command, or SQL. */
+  /** The rest of the line after a backslash command: another command, or SQL. */
   readonly rest: string;
 }
 

@@ -51,7 +51,7 @@ export class PromptedLines implements SourceLines {
     if (this.#waiting === undefined) return false;
     this.#output.write('^C');
     this.#waiting.draft.clear();
-    // Clear the typed text and submit an empty line.
+    // Discard the text typed at the prompt, and submit an empty line.
     this.#reader?.write(null, { ctrl: true, name: 'e' });
     this.#reader?.write(null, { ctrl: true, name: 'u' });
     this.#reader?.write('\n');

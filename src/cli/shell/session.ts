@@ -58,7 +58,10 @@ export class ShellSession {
   target: ConnectionTarget;
   /** True once the server has closed the connection. */
   isLost = false;
-  /** The current input. `name` prefixes error messages, and `lines` also supplies the data for COPY FROM STDIN. */
+  /**
+   * The shell's current input, a script or standard input. `name` prefixes error messages, and `lines` also supplies
+   * the data for COPY FROM STDIN.
+   */
   source: { readonly name?: string; readonly lines: SourceLines };
   #client: Client | undefined;
   #isRunning = false;

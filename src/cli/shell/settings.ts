@@ -72,6 +72,6 @@ export function setOption(session: ShellSession, given: string, value: string | 
     if (format === undefined) throw unsupportedError(`\\pset format ${value}`);
     return set({ format }, `Output format is ${format}.`);
   }
-  if (name === 'pager') return true; // Ignored: this shell has no pager.
+  if (name === 'pager') return true; // The pager option is ignored, because this shell has no pager.
   throw unsupportedError(`\\pset ${name}`);
 }

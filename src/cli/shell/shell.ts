@@ -80,7 +80,8 @@ function targetOf(given: ShellArguments, environment: NodeJS.ProcessEnv): Connec
 }
 
 function prepare(session: ShellSession, given: ShellArguments): void {
-  session.variables.set('QUIET', 'on'); // Suppress the confirmation message of each option.
+  // Suppress the confirmation that `\pset` prints, for output options given on the command line.
+  session.variables.set('QUIET', 'on');
   for (const [name, value] of given.printOptions) setOption(session, name, value);
   session.variables.delete('QUIET');
   for (const text of given.variables) {

@@ -85,12 +85,15 @@ function formatRecords(table: Table, style: TableStyle): readonly string[] {
   const rows = table.rows.map((row) => row.map(splitLines));
   const hasLongNames = names.some((name) => name.length > 1);
   const nameWidth = Math.max(...names.map(widthOf));
-  // With border 2, the table must be at least as wide as the longest record header.
+  // In expanded output with psql's `border 2`, the table must be at least as wide as the longest `[ RECORD n ]` header.
   const numberWidth = border === 2 && !tuplesOnly ? `+-[ RECORD ${rows.length} ]-+`.length : 0;
   const leastWidth = numberWidth - nameWidth - '|  |  |'.length;
   const valueWidth = rows.reduce((most, row) => Math.max(most, ...row.map(widthOf)), Math.max(0, leastWidth));
   const line = `${'-'.repeat(nameWidth)}-+-${'-'.repeat(valueWidth)}`;
-  /** Builds the header line of a record. The record number may make it longer than the other lines. */
+  /**
+   * Builds the `[ RECORD n ]` header line of expanded output. The record number may make it longer than the other
+   * lines.
+   */
   const rule = (record?: number): string => {
     if (border === 0) return (record === undefined ? '' : `* Record ${record}`).padEnd(nameWidth + valueWidth);
     const number = record === undefined ? '' : `[ RECORD ${record} ]`;
