@@ -470,7 +470,7 @@ test('read-only endpoints can be created, listed with their lag, addressed by ID
   await terminal.fails(1, [made.id], 'endpoints', 'delete', made.id);
 });
 
-test('branches changes covers one or two branches, with file numbers if they are suspended', async () => {
+test('branches changes covers one or two branches, and shows file numbers if suspended', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const timelineOf = async (name: string): Promise<string> =>
@@ -601,7 +601,7 @@ test('logs prints readable lines for a process, an endpoint or a branch', async 
   await terminal.fails(2, ['--lines', '"x"'], 'logs', '--lines', 'x');
 });
 
-test('doctor fixes what it can, and reports other problems with a next step', async () => {
+test('strata doctor fixes what it can, and reports other problems with a next step', async () => {
   await using terminal = await RunningTerminal.open();
   const { storage, control } = terminal.world;
   terminal.writePlatformFile({ pid: process.pid, httpPort: terminal.httpPort, safekeepers: [] });
@@ -874,7 +874,7 @@ test('every command has help with an example, and usage errors point to the help
   assert.equal((await terminal.run()).code, 2);
 });
 
-test('a point parses as an LSN or as a time with an explicit UTC offset', () => {
+test('a point in history parses as an LSN or as a time with an explicit UTC offset', () => {
   const point = (text: string) => parsePoint(text, { now: () => Date.UTC(2026, 11, 18) });
   assert.deepEqual(point('0/16b3748'), { kind: 'lsn', value: '0/16b3748' });
   assert.deepEqual(point(" '0/16B3748'\u00a0"), { kind: 'lsn', value: '0/16B3748' });
@@ -886,7 +886,7 @@ test('a point parses as an LSN or as a time with an explicit UTC offset', () => 
   for (const wrong of ['', '0/', '123', '2026-01']) assert.throws(() => point(wrong), /--at .* LSN/, wrong);
 });
 
-test('a connection string becomes libpq variables, replacing those for another server', () => {
+test('a connection string becomes libpq variables, overriding inherited ones', () => {
   const retained = { HOME: '/home/me', PGTZ: 'UTC', PGAPPNAME: 'shown' };
   const uri = 'postgresql://a%20b:p%40@[::1]:5/d%2Fb?sslmode=require&options=endpoint%3Dep-x';
   const others = { PGHOSTADDR: '192.0.2.1', PGSERVICE: 'production', PGSSLROOTCERT: '/ca.crt', PGREQUIREPEER: 'me' };
@@ -902,7 +902,7 @@ test('a connection string becomes libpq variables, replacing those for another s
   });
 });
 
-test('tables are aligned, and sizes and times are human-readable', () => {
+test('CLI output tables are aligned, and sizes and times are human-readable', () => {
   assert.equal(formatTable(['A', 'BB'], [['xxx', 'y']]), 'A    BB\nxxx  y');
   assert.deepEqual([512, 1234, 45_600_000, 999_999].map(formatBytes), ['512 B', '1.21 kB', '43.5 MB', '977 kB']);
   assert.equal(formatDuration(999), 'less than a second');

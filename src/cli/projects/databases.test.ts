@@ -7,7 +7,7 @@ import { rolesCommand } from './roles.ts';
 import { schemaDiffCommand } from '../branches/schema-diff.ts';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
 
-test('database and role commands list, create, rename and delete, and schema-diff compares', async () => {
+test('databases and roles can be managed from the CLI, and schema-diff compares schemas', async () => {
   await using served = await ServedWorld.open();
   const { world, context } = served;
   const run = async (words: readonly string[], ask?: Ask): Promise<string> => {
