@@ -39,7 +39,7 @@ interface RequestOptions {
 }
 
 class BrowserClient extends ApiClient<RequestOptions> {
-  /** For a response that is not JSON, or is streamed. */
+  /** For an API response that is not JSON, or is streamed. */
   async open<Name extends RouteName>(
     name: Name,
     ...[input]: RequestArguments<Name, RequestOptions>
@@ -89,8 +89,8 @@ export function useApi<Name extends JsonRouteName & `GET ${string}`>(
 
 const RECONNECT_MS = 2_000;
 /**
- * Maximum fraction of time spent on refetching. With many branches, responses are large and would overload the
- * platform.
+ * Maximum fraction of time that the console spends refetching API data. With many branches, responses are large and
+ * would overload the platform.
  */
 const REFETCH_TIME_FRACTION = 0.2;
 

@@ -18,7 +18,7 @@ export interface ActionProps {
   readonly branches: readonly Branch[];
   /** The time selected on the time axis, or undefined for now. */
   readonly momentMs: number | undefined;
-  /** The exact LSN of the selected time. */
+  /** The exact LSN of the time selected in the branch's history. */
   readonly lsn?: string | undefined;
   /** Name of the branch to restore from, if one is preselected. */
   readonly sourceName?: string;

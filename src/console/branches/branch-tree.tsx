@@ -13,9 +13,9 @@ import { describeMerge, layOutMerges, type MergeArrow } from './merge-layout.ts'
 import { ancestorsOf, foldable, layOutTree, type TreeRow } from './tree-layout.ts';
 
 const ROW_PX = 36;
-/** An arrow ends at the edge of its target's line. */
+/** In the branch tree, a merge arrow ends at the edge of the target branch's line. */
 const HALF_LINE_PX = 3;
-/** The length of an arrow whose source has no row. */
+/** The length of a merge arrow whose source branch is not shown in the branch tree. */
 const STUB_PX = 15;
 const HOUR_MS = 3_600_000;
 const LIFE = 'life';

@@ -33,7 +33,7 @@ export function LsnField({ branch, momentMs, lsn, onChange, onError }: LsnFieldP
       query: { lsn: written },
     });
     const commitMs = Date.parse(point.last_commit_at ?? branch.parent_timestamp ?? branch.created_at);
-    // Add a millisecond, so that the selected time includes that commit.
+    // Add a millisecond, so that the selected time includes the commit at the typed LSN.
     return onChange(commitMs + 1, point.lsn);
   };
   const commit = () => {

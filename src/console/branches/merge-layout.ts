@@ -14,7 +14,7 @@ export interface MergeArrow {
   readonly targetRow: number;
 }
 
-/** The visible part of the timeline. `end` is the row after the last one. */
+/** The visible part of the branch tree and its time axis. `end` is the row after the last visible one. */
 export interface TimelineWindow {
   readonly first: number;
   readonly end: number;

@@ -37,7 +37,8 @@ export function layOutTree(
   const endpointOf = new Map(
     [...byUse, ...endpoints.filter(isActive)].map((endpoint) => [endpoint.branch_id, endpoint]),
   );
-  // Extend each line to the branch's last merge, although a merge does not wake its source.
+  // Extend each branch's drawn line to its last merge. That can be after its last activity, because a merge does not
+  // wake its source.
   const mergedMs = new Map(
     merges
       .toReversed()

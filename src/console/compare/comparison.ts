@@ -20,7 +20,10 @@ export type Base =
   | { readonly kind: 'branch'; readonly branch: Branch }
   | { readonly kind: 'moment'; readonly momentMs: number };
 
-/** Returns a cache key for the base, which stays the same when the branch's other fields change. */
+/**
+ * Returns a cache key for the branch or time to compare with. The key stays the same when the branch's other fields
+ * change.
+ */
 export function keyOf(base: Base): string | number {
   return base.kind === 'branch' ? base.branch.id : base.momentMs;
 }

@@ -4,7 +4,7 @@
  */
 import { statementsOf } from '../sql/statements.ts';
 
-/** Which kinds of statements to apply. */
+/** Which kinds of row-changing SQL statements to apply when restoring rows. */
 export interface Wanted {
   readonly INSERT: boolean;
   readonly UPDATE: boolean;

@@ -46,8 +46,8 @@ export function rowsOf({ rows }: TableDifference, branchName: string, baseName: 
 }
 
 /**
- * Restores a table's rows from the base in one transaction. Nothing is applied if the same rows were changed
- * concurrently.
+ * Restores a table's rows from the compared branch or past state, in one transaction. Nothing is applied if the same
+ * rows were changed concurrently.
  */
 export async function restoreRows(
   projectId: string,

@@ -39,7 +39,7 @@ production:
   url: "${uri}"`,
   JDBC: (uri: string) => {
     const { host, port, user, password, database, options } = partsOf(uri);
-    // The endpoint comes first, so that it survives if a shell cuts the string at "&".
+    // The endpoint option comes first in the query string, so that it survives if a shell cuts the URL at "&".
     const query = new URLSearchParams({ ...(options === '' ? {} : { options, sslmode: 'require' }), user, password });
     const search = query.toString().replaceAll('+', '%20');
     return `jdbc:postgresql://${host}:${port}/${encodeURIComponent(database)}?${search}`;

@@ -34,9 +34,9 @@ interface ConflictProps {
   readonly conflict: ConflictAnswer;
   readonly tableName: string;
   readonly resolution: Settlement | undefined;
-  /** True if the resolution comes from the side chosen for all remaining conflicts. */
+  /** True if this merge conflict is resolved by the side that the user chose for all remaining conflicts. */
   readonly isPreferred: boolean;
-  /** True if no preview has applied the resolution yet. */
+  /** True if no merge preview has applied this conflict's resolution yet. */
   readonly isPending: boolean;
   readonly onResolve: (resolution: Settlement | null) => void;
 }

@@ -1,4 +1,4 @@
-/** The open and the resolved conflicts of a preview, and the ways to resolve many at once. */
+/** The open and the resolved conflicts of a merge preview, and the ways to resolve many at once. */
 import { useRef, useState } from 'preact/hooks';
 import { COLUMN_RULES, type MergeRule, type MergeSide } from '../../api/row-comparison.ts';
 import type { ConflictAnswer, MergeAnswer } from '../../api/v2/merges.ts';

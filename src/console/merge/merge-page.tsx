@@ -60,7 +60,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
             : `Select the branch that receives the changes of ${source.name}.`}
         </Empty>
       ) : (
-        // After a restore, the source's LSNs belong to another history, so the review starts again.
+        // After the source branch is restored, its LSNs belong to another history, so the merge review starts again.
         <MergeReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
           review={{ projectId: project.id, source, target, isUndo }}

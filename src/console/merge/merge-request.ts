@@ -4,7 +4,7 @@ import type { Branch } from '../../api/v2/branches.ts';
 import type { MergeAnswer, MergeOptions } from '../../api/v2/merges.ts';
 import { api } from '../api.ts';
 
-/** Maximum number of rows listed per table. */
+/** Maximum number of rows that a merge preview lists per table. */
 const LISTED_ROWS = 50;
 const CHANGE_IN_ERROR = /has changed between \S+ and \S+ \((.+)\), so /s;
 
@@ -12,11 +12,14 @@ export interface Review {
   readonly projectId: string;
   readonly source: Branch;
   readonly target: Branch;
-  /** True if the review is for undoing the last merge of the source into the target. */
+  /** True if the user is reviewing an undo of the last merge of the source into the target. */
   readonly isUndo: boolean;
 }
 
-/** The options of a review. Unlike the resolutions of single conflicts, the platform does not store them. */
+/**
+ * The merge options chosen on the review page. Unlike the resolutions of single conflicts, the platform does not store
+ * them.
+ */
 export interface Choices {
   /** The database to merge, or undefined for all databases. */
   readonly database?: string | undefined;

@@ -20,27 +20,28 @@ interface Decisions {
 }
 
 interface Loaded {
-  /** The decisions sent with the latest request. */
+  /** The reviewer's conflict resolutions that were sent with the latest merge preview request. */
   readonly decisions?: Decisions;
   readonly error?: unknown;
   readonly isSourceChanged?: boolean;
-  /** The decisions and response of the latest successful request. */
+  /** The conflict resolutions and the response of the latest successful merge preview request. */
   readonly last?: { readonly decisions: Decisions; readonly answer: MergeAnswer } | undefined;
 }
 
 export interface Preview {
   readonly choices: Choices;
-  /** The preview's result. While a new preview loads, or after it fails, this is the previous result. */
+  /** The merge preview's result. While a new preview loads, or after it fails, this is the previous result. */
   readonly answer: MergeAnswer | undefined;
   readonly error: unknown;
   /**
-   * The error of a failed merge attempt. It remains until the next decision, unless a change of the source explains it.
+   * The error of a failed merge attempt. It is shown until the reviewer's next conflict decision, unless a change of
+   * the source branch explains it.
    */
   readonly failure: unknown;
   readonly isLoading: boolean;
-  /** The resolutions that `answer` does not reflect yet, keyed by conflict ID. */
+  /** The conflict resolutions that the latest merge preview (`answer`) does not reflect yet, keyed by conflict ID. */
   readonly pending: Readonly<Record<string, Resolution>>;
-  /** Set when the source changed between two previews, until the reviewer acknowledges it. */
+  /** Set when the source branch changed between two merge previews, until the reviewer acknowledges it. */
   readonly sourceChange: SourceChange | undefined;
   readonly choose: (choices: Choices) => void;
   readonly resolve: (conflictId: string, resolution: Resolution) => void;

@@ -16,17 +16,17 @@ export const PERIOD_MS: Readonly<Record<Period, number>> = {
   week: 7 * 24 * 3_600_000,
 };
 
-/** Minimum number of steps that a chart spans: six minutes in the one-hour view. */
+/** Minimum number of sample intervals that a chart spans: six minutes in the one-hour view. */
 const STEPS_MIN = 36;
 
-/** A process's sample lacks the fields that only endpoints have. */
+/** A metrics sample of a service process lacks the fields that only endpoints have. */
 export type Sample = ProcessSample & Partial<EndpointSample>;
 export type SampleField = Exclude<keyof Sample, 'at'>;
 
 export interface Samples {
   readonly period: Period;
   readonly stepMs: number;
-  /** End of the period, by the platform's clock. */
+  /** End of the charted period, by the platform's clock. */
   readonly toMs: number;
   /** Samples by process name. An endpoint's samples use the empty name. */
   readonly series: ReadonlyMap<string, readonly Sample[]>;

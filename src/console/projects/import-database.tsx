@@ -28,7 +28,7 @@ async function sendDump(id: string, file: File): Promise<void> {
       });
     }
   } catch (error) {
-    // A conflict response means that the import was cancelled or has ended.
+    // An HTTP 409 response to an upload means that the import was cancelled or has ended.
     if (error instanceof ApiError && error.status === CONFLICT) return;
     await api.request('DELETE /database_imports/:import', { import: id }).catch(() => {});
     throw new Error(`Could not upload ${file.name}: ${String(error)}`, { cause: error });

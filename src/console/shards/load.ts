@@ -1,7 +1,10 @@
 /** Transactions per second, from successive readings of each shard's counter. */
 import type { ShardSummary } from '../../api/v2/shards.ts';
 
-/** Postgres updates the counter about once a second, so a shorter interval gives no useful rate. */
+/**
+ * Postgres updates its transaction counter about once a second, so a shorter interval between readings gives no useful
+ * rate.
+ */
 const MIN_INTERVAL_MS = 2_000;
 
 export interface Load {
@@ -11,7 +14,7 @@ export interface Load {
   readonly perSecond?: number;
 }
 
-/** Load by shard name. */
+/** Each shard's transaction rate, keyed by shard name. */
 export type Loads = Readonly<Record<string, Load>>;
 
 export function nextLoads(

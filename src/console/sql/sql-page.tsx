@@ -61,7 +61,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [wantsScatter, setWantsScatter] = useState(false);
   const past = useRef<PastBranch>();
   const removePast = () => {
-    void past.current?.remove().catch(() => {}); // If the deletion fails, the branch expires anyway.
+    void past.current?.remove().catch(() => {}); // If deleting the temporary branch fails, it expires anyway.
     past.current = undefined;
   };
   useEffect(() => removePast, []);
