@@ -29,17 +29,17 @@ function shown(view: Partial<typeof VIEW>): string[] {
   );
 }
 
-test('the tree nests children, lists the default branch first, and puts orphans at the root', () => {
+test('the branch tree nests children, default branch first, with parentless ones at the root', () => {
   assert.deepEqual(shown({}), ['m', '-x1', '-bb2', '--ccc1', 'lost']);
 });
 
-test('collapsing hides descendants, but a search shows its matches and their ancestors', () => {
+test('a collapsed branch hides its descendants, but a search shows matches and their ancestors', () => {
   assert.deepEqual(shown({ folded: new Set(['bb']) }), ['m', '-x1', '-bb2', 'lost']);
   assert.deepEqual(shown({ folded: new Set(['m']), search: 'CCC' }), ['m', '-bb1', '--ccc1']);
   assert.deepEqual(shown({ search: 'nothing' }), []);
 });
 
-test("a branch's line runs from its branch point to now, or to its last activity", () => {
+test('a branch is drawn from its branch point to now, or to its last activity', () => {
   const size = { autoscaling_limit_min_cu: 1, autoscaling_limit_max_cu: 1 };
   const shape = {
     id: 'ep',
@@ -60,7 +60,7 @@ test("a branch's line runs from its branch point to now, or to its last activity
   assert.deepEqual(lifeOf('idle', '2026-12-01T00:00:00Z'), ['2026-12-01', '2026-12-17']);
 });
 
-test('a chain of ten thousand nested branches is laid out', () => {
+test('the branch tree can lay out a chain of ten thousand nested branches', () => {
   const deep = Array.from({ length: 10_000 }, (_, n) => branch(`b${n}`, n === 0 ? undefined : `b${n - 1}`));
   assert.equal(layOutTree(deep, [], VIEW).at(-1)!.depth, 9_999);
 });

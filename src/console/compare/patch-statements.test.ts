@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { chooseStatements } from './patch-statements.ts';
 
-test("chooseStatements keeps a patch's settings and only the selected statement kinds", () => {
+test("chooseStatements keeps a SQL patch's SET statements and the selected kinds of change", () => {
   const insert =
     'INSERT INTO "public"."a" ("note") OVERRIDING SYSTEM VALUE ' + `VALUES\n  ('one; DELETE FROM b'),\n  (NULL);`;
   const update = `UPDATE "public"."a" SET "note" = 'x' WHERE "id" = '1';`;

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { cellOf, differingColumns, parseRow, splitAtDifference } from './differences.ts';
 
-test('a value is split around the whole words that differ', () => {
+test('a conflicting value is split around the whole words that differ from another version', () => {
   assert.deepEqual(splitAtDifference('price > 100 AND ok', 'price > 150 AND ok'), ['price > ', '100', ' AND ok']);
   assert.deepEqual(splitAtDifference('a a a', 'a a'), ['a a', ' a', '']);
   assert.deepEqual(splitAtDifference('a a', 'a a a'), ['a a', '', '']);
@@ -15,7 +15,7 @@ test('only a JSON object of strings and nulls is parsed as a row', () => {
   for (const text of ['{1,2}', '{"a":1}', 'text', '', null, undefined]) assert.equal(parseRow(text), undefined);
 });
 
-test('a missing column has no cell, even if it is named like an inherited property', () => {
+test('a row has no cell for a missing column, even one named like an Object property', () => {
   const row = parseRow('{"id":"1","valueOf":null}');
   assert.deepEqual(
     ['id', 'valueOf', 'constructor'].map((column) => cellOf(row, column)),
@@ -23,7 +23,7 @@ test('a missing column has no cell, even if it is named like an inherited proper
   );
 });
 
-test('a column differs if any version has another value or lacks it', () => {
+test('a column of a conflict differs if any version of the row has another value or lacks it', () => {
   const rows: Record<string, string | null>[] = [
     { id: '1', name: 'a', note: null },
     { id: '1', name: 'a', note: '' },

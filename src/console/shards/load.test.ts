@@ -10,11 +10,11 @@ function ratesOf(...readings: (readonly [atMs: number, transactions?: number])[]
   });
 }
 
-test('a rate needs two readings, and ignores a reading that follows too soon', () => {
+test("a shard's transaction rate needs two counter readings that are far enough apart", () => {
   assert.deepEqual(ratesOf([0, 100], [5000, 150], [5100, 190], [10_000, 250]), [undefined, 10, 10, 20]);
 });
 
-test('a counter reset or a suspended compute restarts the rate measurement', () => {
+test("a counter reset or a suspended compute restarts a shard's transaction rate measurement", () => {
   assert.deepEqual(ratesOf([0, 100], [5000, 5], [10_000, 10]), [undefined, undefined, 1]);
   assert.deepEqual(ratesOf([0, 100], [5000], [10_000, 200]), [undefined, undefined, undefined]);
 });

@@ -24,7 +24,7 @@ test('tab-separated output has one line per row', () => {
   );
 });
 
-test('text that a spreadsheet would evaluate gets an apostrophe, also in the header', () => {
+test('exported text that looks like a spreadsheet formula gets an apostrophe, also in headers', () => {
   for (const text of ['=1+1', '@SUM(A1)', '+1+1', '-1+1', '-A1', '-', ' =1', '＝1', '-Infinity']) {
     assert.equal(toCsv([text], [[text]]), `'${text}\n'${text}\n`);
     assert.equal(toTabs([text], [[text]]), `'${text}\n'${text}`);
@@ -35,7 +35,7 @@ test('text that a spreadsheet would evaluate gets an apostrophe, also in the hea
   assert.equal(toTabs([], [row]), `\n' =1\t' =1\t'=A("x")\t"""=1"""\t'-1 =1\ta;=1`);
 });
 
-test('negative numbers are not escaped as formulas', () => {
+test('negative numbers in exported results are not escaped as spreadsheet formulas', () => {
   const row = ['-1', '-0.50', '-1.5e-07', '-1e+100', '-$1.00'];
   assert.equal(toCsv([], [row]), `\n${row.join(',')}\n`);
   assert.equal(toTabs([], [row]), `\n${row.join('\t')}`);
