@@ -56,7 +56,7 @@ export interface Platform {
   stop(): Promise<void>;
 }
 
-/** The metadata database, and the object store that it names. */
+/** The metadata database, and the object store whose location it records. */
 interface OpenedMetadata {
   readonly metadata: Metadata;
   readonly settings: Settings;
@@ -118,7 +118,8 @@ async function bringUp(
 
   const agent = await startAgent(agentConfig(foundation), cleanup);
   walRepair.onRebuilt((timelineId) => agent.computes.endReplicas(timelineId));
-  // Free disk space again, because the storage services may have used up what startup released from the reserve.
+  // Free disk space again, because the storage services may have used up the space that startup freed from the
+  // emergency reserve.
   host.disk.reserve.makeRoom();
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort compute starts before the control plane stops, because the control plane waits for them.

@@ -11,7 +11,7 @@ interface Addresses {
   readonly consoleUrl: string;
 }
 
-/** What reads the output. `program` is a pipe or a file. For `log`, no secret may be printed. */
+/** What reads the output of `strata start`. `program` is a pipe or a file. For `log`, no secret may be printed. */
 export type Reader = 'terminal' | 'program' | 'log';
 
 export function findReader(environment: NodeJS.ProcessEnv): Reader {

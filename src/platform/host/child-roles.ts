@@ -48,7 +48,7 @@ export class ChildRoles {
     this.#options = options;
   }
 
-  /** The services in the order in which they became ready, including stopped ones. */
+  /** The child services in the order in which they became ready, including stopped ones. */
   get started(): readonly ChildService[] {
     return this.#started;
   }

@@ -45,11 +45,14 @@ export interface ChildServiceOptions {
 
 const READY_STALL_MS = 60_000;
 const STOP_TIMEOUT_MS = 10_000;
-/** The interval times `MAX_UNANSWERED_PINGS` is long enough for a service that is merely busy to respond. */
+/** The ping interval times `MAX_UNANSWERED_PINGS` is long enough for a service that is merely busy to respond. */
 const PING_INTERVAL_MS = 5_000;
 const METRICS_TIMEOUT_MS = 2_000;
 const MAX_UNANSWERED_PINGS = 6;
-/** Delay after a service reports SIGTERM. By then, the platform has seen its own signal if it got one. */
+/**
+ * Delay before restarting a service that reports a SIGTERM. By then, the supervisor has seen its own SIGTERM if the
+ * whole platform is stopping.
+ */
 const SIGTERM_GRACE_MS = 1_000;
 const RESTART_DELAY_MIN_MS = 50;
 const RESTART_DELAY_MAX_MS = 5_000;

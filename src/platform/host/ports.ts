@@ -92,6 +92,6 @@ function readStoredPorts(path: string): readonly (number | undefined)[] {
       Number.isInteger(port) && (port as number) > 0 ? (port as number) : undefined,
     );
   } catch {
-    return []; // The file is missing or unreadable, so new ports are chosen.
+    return []; // `ports.json` is missing or unreadable, so new ports are chosen.
   }
 }

@@ -106,7 +106,7 @@ export async function prepareHost(
     () => {},
     () => {}, // Ignore a failure here, because the caller awaits `shim`.
   );
-  cleanup.add(() => shimSettled); // Finish compiling before the directory's lock is released.
+  cleanup.add(() => shimSettled); // Finish compiling the shim before the data directory's lock is released.
   const secrets = loadOrCreateSecrets(directory, undefined, options.kind);
   const sharedMemoryDir = makeSharedMemoryDir(directory.path, secrets.platformSecret);
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));

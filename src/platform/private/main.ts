@@ -26,8 +26,8 @@ import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../../or
 import type { PrivatePlatform } from './private-platform.ts';
 
 /**
- * How long the platform outlives its last connection. This bridges the gap between test files that run in separate
- * processes.
+ * How long the private test platform outlives its last connection. This bridges the gap between test files that run in
+ * separate processes.
  */
 const LINGER_MS = 2_000;
 const LOCK_POLL_MS = 50;

@@ -1,6 +1,6 @@
 /**
- * Broker hooks for a private platform. They connect with the platform's own password, because no API route creates a
- * superuser.
+ * Hooks for the broker that leases test databases on a private test platform. They connect with the platform's own
+ * password, because no API route creates a superuser.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -60,8 +60,8 @@ async function warm({ url }: Database): Promise<void> {
 }
 
 /**
- * Throws if the setup left a connection open. That can mean a missing `await` or `COMMIT`, and the template would be
- * incomplete in every later run.
+ * Throws if the user's setup function for a test template left a connection open. That can mean a missing `await` or
+ * `COMMIT`, and the template would be incomplete in every later run.
  */
 async function assertDisconnected(admin: Client): Promise<void> {
   const deadlineMs = performance.now() + DISCONNECT_WAIT_MS;

@@ -1,4 +1,7 @@
-/** A platform for tests, on free loopback ports, with one project and one broker for each Postgres version. */
+/**
+ * A platform for tests, on free loopback ports. Each Postgres version has one project, and one broker that leases test
+ * databases.
+ */
 import { readFileSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
 import { join } from 'node:path';
