@@ -55,7 +55,7 @@ function world(silent: readonly number[], lostIds: readonly string[], more: Part
   return { told, lostSafekeepers };
 }
 
-test('abandoning must name exactly the unreachable safekeepers, and requires lost WAL', async () => {
+test('abandoning safekeepers requires lost WAL, and must name exactly the unreachable ones', async () => {
   const refused = async (
     silent: readonly number[],
     ids: readonly number[],
@@ -82,7 +82,7 @@ test('abandoning must name exactly the unreachable safekeepers, and requires los
   await refused([1, 2], [1, 2], ['a'], 'conflict', /safekeeper membership change is in progress/, { change });
 });
 
-test('a rebuild only reports the loss until the operator accepts it', async () => {
+test('a WAL rebuild only reports the data loss until the operator accepts it', async () => {
   const { told, lostSafekeepers } = world([1, 2], ['b']);
   const planned = await rebuildWithout(lostSafekeepers, [1, 2], false);
   assert.deepEqual([planned.isDone, planned.failed, told], [false, [], []]);

@@ -9,7 +9,7 @@ const ADDRESSES = {
   consoleUrl: 'http://127.0.0.1:55480/#sign-in=code',
 };
 
-test('only a terminal gets the sign-in link, and a log gets no password', () => {
+test('startup output shows the sign-in link only on a terminal, and no password in a log', () => {
   const printed = (reader: Reader) => readyOutput(ADDRESSES, reader, false);
   assert.equal(printed('terminal').stderr, `open the console in a browser: ${ADDRESSES.consoleUrl}`);
   assert.equal(printed('program').stdout, `${ADDRESSES.connectionString}\n${ADDRESSES.apiUrl}\nready`);
@@ -18,7 +18,7 @@ test('only a terminal gets the sign-in link, and a log gets no password', () => 
   assert.doesNotMatch(readyOutput(ADDRESSES, 'log', true).stdout, /p%40ss/);
 });
 
-test('standard output counts as a log if it is the journal or STRATA_HIDE_SECRETS is set', () => {
+test("stdout is treated as a log if it is systemd's journal or STRATA_HIDE_SECRETS is set", () => {
   const { dev, ino } = fstatSync(1, { bigint: true });
   assert.equal(findReader({ JOURNAL_STREAM: `${dev}:${ino}` }), 'log');
   assert.notEqual(findReader({ JOURNAL_STREAM: `${dev}:${ino + 1n}` }), 'log');

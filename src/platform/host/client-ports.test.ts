@@ -6,7 +6,7 @@ import { listen } from '../../base/net/rpc.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { choosePooledPort } from './client-ports.ts';
 
-test('an occupied pooled port is an error if chosen explicitly, and otherwise skipped', async (context) => {
+test('a busy connection pool port is an error if chosen explicitly, and is otherwise skipped', async (context) => {
   const pgPort = await freePort();
   const choose = async (ports: Partial<StartOptions>): Promise<readonly [number | undefined, string]> => {
     let said = '';

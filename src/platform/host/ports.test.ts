@@ -8,7 +8,7 @@ import { freePort } from '../../base/net/free-port.ts';
 import { listen } from '../../base/net/rpc.ts';
 import { storeSafekeeperPort, servicePorts } from './ports.ts';
 
-test('service ports are stable, and are replaced only if in use or the file is unreadable', async (context) => {
+test('service ports survive restarts, unless they are taken or ports.json is unreadable', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-ports-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const first = await servicePorts(directory, '127.0.0.1', 1);
