@@ -18,7 +18,9 @@ export interface Relay {
 }
 
 export const MOMENTS = { none: 0, beforeMarkedStatement: 1, beforeCommit: 2, afterCommit: 3 } as const;
-/** The text that marks the statement for `beforeMarkedStatement`. */
+/**
+ * The relay cuts the session before a SQL statement that contains this text, if `beforeMarkedStatement` is selected.
+ */
 export const MARK = 'cut here';
 
 const SOCKET = '.s.PGSQL.5432';

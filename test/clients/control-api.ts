@@ -32,7 +32,7 @@ export class Api implements AsyncDisposable {
   readonly world = new World();
   ready = true;
   readonly consumption = this.countConsumption();
-  /** The metrics that the next history sample records. */
+  /** The metrics that the next sample of the monitoring history records. */
   metrics: readonly Metric[] = [];
   readonly history = new MetricHistory({
     path: join(this.world.dataDirectory, 'metrics.db'),
@@ -47,7 +47,7 @@ export class Api implements AsyncDisposable {
   /** The routes for which a request has succeeded. */
   readonly answeredRoutes = new Set<string>();
 
-  /** `counts` enables the consumption routes. */
+  /** `counts` enables the API routes that report resource consumption. */
   constructor({ counts = false } = {}) {
     this.server = createApiServer({
       nodes: {
@@ -86,7 +86,7 @@ export class Api implements AsyncDisposable {
     });
   }
 
-  /** Opens the consumption database. Call it again after restarting the fake control plane. */
+  /** Opens the database of resource consumption records. Call it again after restarting the fake control plane. */
   countConsumption(): Consumption {
     return Consumption.open(join(this.world.dataDirectory, 'consumption.db'), this.world.control.context);
   }

@@ -37,7 +37,7 @@ export function lintChart(values: Values): void {
   helm(['lint', '--strict'], values);
 }
 
-/** The objects of a release in the namespace `db`. Throws Helm's output if it rejects the values. */
+/** The Kubernetes objects of a Helm release in the namespace `db`. Throws Helm's output if it rejects the values. */
 export function renderChart(values: Values, release = 'strata'): Manifest[] {
   return parseAllDocuments(helm(['template', release], values)).flatMap((document) => {
     if (document.errors[0] !== undefined) throw document.errors[0];

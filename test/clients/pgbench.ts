@@ -4,7 +4,7 @@
  */
 import { type Client, DatabaseError } from 'pg';
 
-/** Opens a session. */
+/** Opens a Postgres session for one load client. */
 export type Connect = () => Promise<Client>;
 
 export interface LoadOptions {

@@ -10,7 +10,10 @@ import { TreePlatform } from './tree-platform.ts';
 import { RandomTree } from './tree-steps.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-/** Number of full rounds. The short round omits some steps, including those that restart the pageserver. */
+/**
+ * Number of full rounds of the random branch test. Its short round omits some steps, including those that restart the
+ * pageserver.
+ */
 const FULL_ROUNDS = rounds(0, 3);
 
 let world: TreePlatform;

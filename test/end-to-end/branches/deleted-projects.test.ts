@@ -88,7 +88,8 @@ test('a deleted project is recovered intact, and is purged after the recovery pe
 
   const before = spaceOf(timelineIds);
   assert(before > 1_000_000, `${before} bytes`);
-  assert.equal((await platform.api('DELETE', path)).status, 200); // The recovery period is now one second.
+  // The period in which a deleted project can be recovered is now one second.
+  assert.equal((await platform.api('DELETE', path)).status, 200);
   await waitUntil(async () => (await platform.api('GET', `${path}/storage`)).status === 404, 'its time is over');
   const isFree = (): boolean => {
     try {

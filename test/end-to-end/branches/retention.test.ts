@@ -139,7 +139,8 @@ describe('history retention', () => {
         error.message.includes(main.oldest_lsn) &&
         /of branch main at \S+ is no longer kept: oldest .*state of 20\d\d-/.test(error.message),
     );
-    // The compute started before the collected history, and still reads uncached pages at its start LSN.
+    // The compute's start LSN lies in history that was garbage collected, yet it still reads uncached pages at that
+    // LSN.
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected);
     assert.match(await platform.psql('SELECT count(*) FROM pg_proc, pg_attribute LIMIT 1'), /^\d+$/);
     assert.equal(

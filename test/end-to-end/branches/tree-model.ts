@@ -22,7 +22,7 @@ export interface Contents {
   readonly tables: Table[];
   /** Prepared transactions, at most one per table. Each uses the table's name as its global identifier. */
   prepared: Pending[];
-  /** The tables of the database `copy`, if that exists. */
+  /** The model's tables in the database `copy`, if the test has created that database. */
   copy: Table[] | undefined;
   lastSequenceValue: number;
 }
@@ -115,7 +115,7 @@ export function beginTransaction(random: Random, original: Table): { sql: string
   return { sql: statements.join(';'), pending: { table: table.name, rows: table.rows } };
 }
 
-/** Randomly ends a pending transaction in the model, and returns `COMMIT` or `ROLLBACK`. */
+/** Randomly commits or aborts an open transaction in the in-memory model, and returns `COMMIT` or `ROLLBACK`. */
 export function endTransaction(random: Random, contents: Contents, pending: Pending): string {
   if (random(3) === 0) return 'ROLLBACK';
   contents.tables.find(({ name }) => name === pending.table)!.rows = pending.rows;

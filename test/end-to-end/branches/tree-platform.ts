@@ -167,7 +167,7 @@ export class TreePlatform {
     for (const directory of this.baseDirectories()) rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
   }
 
-  /** Computes that start during `work` use no base. */
+  /** Computes that start during `work` use no base (the cache of pages that computes share). */
   async withoutBases<T>(work: () => Promise<T>): Promise<T> {
     const file = join(this.#scratch, 'no-bases');
     writeFileSync(file, '');

@@ -36,13 +36,13 @@ type Step = (branch: Branch) => Promise<void>;
 const BRANCHES_MAX = 6;
 /** Every copy of the database gets this OID, so its relations reuse the file names of the previous copy. */
 const COPY_OID = 77777;
-/** A base size limit that is smaller than what one check reads. */
+/** A size limit for bases (shared page caches) that is smaller than what one check of the tables reads. */
 const BASE_LIMIT_PAGES = 256;
 
 export class RandomTree {
   /** A log of the steps taken, for the failure message. */
   readonly history: string[] = [];
-  /** Table pages that the final checks read from bases. */
+  /** Number of table pages that the final checks read from bases (shared page caches). */
   sharedPages = 0;
   readonly #world: TreePlatform;
   readonly #random: Random;
@@ -70,7 +70,7 @@ export class RandomTree {
       for (const table of tables) await client.query(changeRows(this.#random, table));
       await client.query('VACUUM plain0');
     });
-    // Drop the cache, because the first base predates these tables.
+    // Drop the compute's cache, because the base (shared page cache) that it first used predates these tables.
     await this.#suspend(root, 'drop cache');
     this.#world.deleteBases();
     await this.#check(root);
@@ -107,7 +107,7 @@ export class RandomTree {
     }
   }
 
-  /** How often a short round and a full round run each step. */
+  /** How often each step of the random branch test runs in a short round and in a full round. */
   readonly #steps: Readonly<Record<string, readonly [short: number, full: number, step: Step]>> = {
     write: [3, 5, (branch) => this.#write(branch, (table) => [changeRows(this.#random, table)])],
     transaction: [1, 2, (branch) => this.#transaction(branch)],
@@ -274,7 +274,10 @@ export class RandomTree {
     await this.#pruneTree();
   }
 
-  /** Chooses a past point, after giving the branch a newer base that a compute at that point must not use. */
+  /**
+   * Chooses a past point of the branch, after creating a newer base (shared page cache) that a compute at that point
+   * must not use.
+   */
   async #pointBeforeNewBase(): Promise<Point> {
     if (this.#points.length === 0) await this.#transaction(pick(this.#random, this.#branches));
     const point = pick(this.#random, this.#points);
@@ -298,7 +301,7 @@ export class RandomTree {
     await this.#world.session(branch.primary, (client) => this.#checkLogged(client, contents.tables), { lsn });
   }
 
-  /** Adds a read replica, which keeps replaying the later steps of its branch. */
+  /** Adds a read replica, which keeps replaying the changes that later test steps make on its branch. */
   async #addReplica(branch: Branch): Promise<void> {
     if (branch.replica !== undefined) await this.#world.suspend(branch.replica, 'keep cache');
     branch.replica ??= await this.#world.createReplica(branch.id);
@@ -356,14 +359,14 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** Forces eviction by having two computes read more than their bases may hold. */
+  /** Forces eviction from bases (shared page caches), by having two computes read more than the bases may hold. */
   async #evict(branch: Branch): Promise<void> {
     const readers = [...new Set([branch, pick(this.#random, this.#branches)])];
     for (const reader of readers) await this.#suspend(reader, 'drop cache');
     this.#world.deleteBases();
     for (const reader of readers) await this.#session(reader, async () => {});
     const bases = this.#world.baseDirectories().filter((directory) => existsSync(join(directory, DESCRIPTION_FILE)));
-    // Keep reapplying the limit, because the disk budget resets it every second.
+    // Keep reapplying the cache size limit, because the host's disk budget resets it every second.
     const limit = (): void => bases.forEach((directory) => limitBase(directory, BASE_LIMIT_PAGES));
     const limiting = setInterval(limit, 20);
     limit();

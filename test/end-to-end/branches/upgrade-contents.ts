@@ -69,7 +69,10 @@ export const CATALOG_REWRITES: readonly string[] = [
 export const UNCOMMITTED = `BEGIN; DELETE FROM events WHERE day = 3; SELECT FROM locked WHERE id IN (1, 2, 3) FOR SHARE;
   SAVEPOINT inner_update; UPDATE locked SET n = -1 WHERE id IN (1, 2, 3)`;
 
-/** Changes inherited pages of each kind, and then freezes them, which reads the old multixacts. */
+/**
+ * Changes each kind of page written before the major upgrade, and then freezes the rows, which reads the old
+ * multixacts.
+ */
 export const FURTHER_WRITES: readonly string[] = [
   `${insertIndexed(1000)}; DELETE FROM indexed WHERE id % 7 = 0; UPDATE indexed SET n = n + 1 WHERE id % 11 = 0;
    UPDATE documents SET body = body || 'more', home.zip = id WHERE id % 3 = 0;

@@ -27,7 +27,10 @@ import {
   upgradeStock,
 } from './upgrade-oracles.ts';
 
-/** Target versions by source version. The last target is upgraded in place, and the others as new branches. */
+/**
+ * Major versions to upgrade to, by source version. The last target is upgraded in place, and the others as new
+ * branches.
+ */
 const TARGETS = new Map([
   [15, [16, 19, 17, 18]],
   [16, [17, 18]],

@@ -42,7 +42,7 @@ export async function upgradeStock(old: VanillaPostgres, major: number): Promise
   return server;
 }
 
-/** Runs the messages in one session, and returns the rows of the last. */
+/** Sends the SQL strings in one session, and returns the rows of the last. */
 export async function runAll(connect: Connect, messages: readonly string[]): Promise<unknown[][]> {
   const client = await connect();
   try {

@@ -46,7 +46,8 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
     const { server: link, metadata, log } = pair;
-    // A no-op WAL sealer is enough, because the contract tests start no replica.
+    // The hook that prepares a branch's WAL for a read replica can be a no-op, because the contract tests start no
+    // replica.
     const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
     const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);

@@ -332,7 +332,7 @@ void describe('a cluster', { skip: noMinio }, () => {
       await cluster.kill('safekeeper-3');
       await startWithEmptyDisk('safekeeper-3');
       await membersAre('1,2,4');
-      await cluster.kill('safekeeper-1'); // Every quorum now needs the new member.
+      await cluster.kill('safekeeper-1'); // Every quorum now needs the newly added safekeeper.
       await committing();
       await shows(dev, 'TABLE asleep', '7');
       await cluster.start('safekeeper-1');

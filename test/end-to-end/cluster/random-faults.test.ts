@@ -22,7 +22,10 @@ import { type Fault, randomFault, SAFEKEEPERS } from './faults.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const PATIENCE_MS = 90_000;
 const PROXIES = ['proxy-1', 'proxy-2'];
-/** Fraction of faults that last. The others end within a second or two, before the cluster has reacted. */
+/**
+ * Fraction of injected faults that are long-lasting. The others end within a second or two, before the cluster has
+ * reacted.
+ */
 const LASTING_SHARE = 0.4;
 /** Duration of a lasting fault, which is longer than it takes to declare a node down. */
 const OUTAGE_MS = 7000;
@@ -96,7 +99,7 @@ class Run {
     await eventually(`the cluster is whole after ${when}`, async () => {
       for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
       if (![...cluster.processes.values()].every(({ output }) => /^ready$|standing by/m.test(output))) return false;
-      // A deposed leader has to exit and return as the standby.
+      // A deposed control plane leader has to exit and return as the standby.
       if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
@@ -141,7 +144,7 @@ class Run {
     return randomFault({ cluster, pick, active, endpointId: this.#endpointId, moveProject });
   }
 
-  /** Sends a request to the leader, trying the other control plane after a failure. */
+  /** Sends a request to the leading control plane, trying the other control plane after a failure. */
   async #askLeader<T>(ask: () => Promise<T>, timeoutMs = 2000): Promise<T> {
     const cluster = this.#cluster;
     try {
@@ -192,7 +195,8 @@ test(
       await prepare(() => run.connect());
       await cluster.sql(main, `CREATE EXTENSION amcheck; CREATE TABLE probes (); ${AMCHECK}`);
       cluster.addStandby();
-      await cluster.kill('control'); // Restart the control plane, because the first one has a long heartbeat timeout.
+      // Restart the control plane, because it was first started with a long heartbeat timeout.
+      await cluster.kill('control');
       await cluster.launch('control-2');
       writers = startWriters(() => run.connectWriter(), run.history, generator(SEED));
       await run.repair('the start');

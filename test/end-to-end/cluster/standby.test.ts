@@ -33,7 +33,8 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
   after(() => cluster.destroy());
 
   /**
-   * Fails the leader. The active endpoint must keep its Postgres and its commits, and a suspended endpoint must wake.
+   * Fails the leading control plane. The active endpoint must keep its Postgres and its commits, and a suspended
+   * endpoint must wake.
    */
   async function failOver(context: TestContext, lose: (name: string) => unknown, restore?: (name: string) => unknown) {
     const name = `b${++branchCount}`;
@@ -47,7 +48,8 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     try {
       const startMs = performance.now();
       await lose(old);
-      assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1'); // The proxy holds the client during the failover.
+      // The proxy keeps the connecting client waiting during the control plane's failover.
+      assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1');
       context.diagnostic(`${Math.round(performance.now() - startMs)} ms to the next wake`);
       await cluster.processes.get(standby)!.printed(/^ready$/m);
       [cluster.leader, standby] = [standby, old];

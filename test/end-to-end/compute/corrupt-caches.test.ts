@@ -67,7 +67,8 @@ suite('a corrupt cache', () => {
   }
 
   test('a corrupt base that branches and replicas share is replaced', async () => {
-    // A new base can be placed up to 8 MB of WAL back, and the table must already exist at that LSN.
+    // A new base (shared page cache) can be at an LSN up to 8 MB of WAL in the past, and the table must already exist
+    // at that LSN.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
     await dropCaches();
@@ -202,7 +203,7 @@ suite('a corrupt cache', () => {
   });
 });
 
-/** Changes the bytes in place, because running computes have the file open. */
+/** Corrupts the cache file in place, because running computes have it open. */
 function change(path: string, corrupt: (bytes: Buffer) => void): void {
   const bytes = readFileSync(path);
   corrupt(bytes);

@@ -12,7 +12,7 @@ import { TestPlatform } from '../../harness/platform.ts';
 const OUT_OF_MEMORY = { code: '53200', hint: /^The compute has reached its memory limit of 1024 MB\. / };
 const KEPT_MB = 600;
 
-/** Not a constant, which the planner would copy. */
+/** Generate the large value at run time, because the planner would copy a constant. */
 const text = (kilobytes: number, zero = '0 * pg_backend_pid()'): string =>
   `repeat(repeat('x', 1000), ${kilobytes} + ${zero})`;
 const collect = (megabytes: number): string =>

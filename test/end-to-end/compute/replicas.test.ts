@@ -203,7 +203,8 @@ describe('read-only endpoints', () => {
     await waitUntil(async () => (await valueOf(admin, sleeps)) === 'true', 'the query has its snapshot');
     await platform.psql('DELETE FROM fleeting WHERE n > 1');
     await waitUntil(async () => {
-      await platform.psql('VACUUM fleeting'); // An autovacuum ANALYZE may still see the rows, so retry.
+      // The snapshot of an autovacuum ANALYZE may still keep the dead rows from being removed, so retry.
+      await platform.psql('VACUUM fleeting');
       return (await platform.psql(`SELECT pg_relation_size('fleeting')`)) === '8192';
     }, 'they are removed');
     await platform.psql('INSERT INTO fleeting VALUES (2)');

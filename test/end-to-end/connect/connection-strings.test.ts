@@ -75,7 +75,7 @@ describe('a pasted connection string', () => {
       pooled.push((await platform.cli(['connection-string', name, '--pooled'])).stdout.trim());
     assert.deepEqual(await read('sh', ['-c', `${process.execPath} read.js ${pooled.join(' ')}`]), everywhere(BRANCHES));
     const named = (await platform.cli(['connection-string', 'dev', '--pooled', '--host', 'localhost'])).stdout.trim();
-    // Only the pool recognizes `strata.pool`.
+    // The setting `strata.pool` shows that the connection is pooled, because only the pool recognizes it.
     for (const uri of [...pooled, named]) await platform.psql('SHOW strata.pool', uri);
     await assert.rejects(platform.psql('SHOW strata.pool', uris.get('dev')), /unrecognized configuration parameter/);
   });

@@ -44,7 +44,7 @@ export class GatewayNetwork implements AsyncDisposable {
   );
   readonly agents: TestAgent[] = [];
   readonly proxies: ClusterProxy[] = [];
-  /** The endpoints whose role logins the gateways have read. */
+  /** The endpoints for which the gateways have read roles' login credentials. */
   readonly logins: string[] = [];
   /** The agent that runs all computes. */
   placement = 'agent-1';
@@ -69,7 +69,7 @@ export class GatewayNetwork implements AsyncDisposable {
     return network;
   }
 
-  /** Joins every role to the control plane. */
+  /** Connects every proxy and agent to the control plane. */
   async link(): Promise<void> {
     const join = async (scope: 'agent' | 'proxy', methods: Readonly<Record<string, RpcMethod>>, params: object) => {
       const token = { token: await this.issuer.token({ scope }), roots: this.issuer.trust.roots };
@@ -85,7 +85,8 @@ export class GatewayNetwork implements AsyncDisposable {
       proxy.linked(await join('proxy', proxy.methods, { name: `proxy-${index + 1}`, rpcPort: proxy.rpcPort }));
     }
     await this.gateways.settled();
-    await this.gateways.settled(); // Wait for the route updates that the joins have caused.
+    // Wait for the route updates caused by the proxies and agents connecting to the control plane.
+    await this.gateways.settled();
   }
 
   /** Simulates a crash and restart of the control plane, which is then connected to no proxy or agent. */
@@ -195,7 +196,8 @@ export class GatewayNetwork implements AsyncDisposable {
       ...{ host: HOST, port: 0, rpcHost: HOST, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('proxy', name)),
       libraryDirs: [this.postgres.socketDir],
-      refusedRoles: ['postgres'], // The proxy's list omits Strata's role, so only the gateway rejects it.
+      // The proxy's list of forbidden roles omits Strata's own role, so only the gateway rejects it.
+      refusedRoles: ['postgres'],
     });
     this.#cleanup.add(() => proxy.close());
     this.proxies.push(proxy);

@@ -188,7 +188,8 @@ describe('agent gateways', () => {
     const { endpoint } = control.endpoints.records.create(control.projects.get(projectId), branch, options);
     await new Autoscaler(control.context, control.endpoints).poll();
     const reached = async (): Promise<Set<string>> => {
-      await network.admin.query('ALTER ROLE alice LOGIN'); // Altering the role makes the gateways read its login again.
+      // Altering the role makes the gateways read its login credentials again.
+      await network.admin.query('ALTER ROLE alice LOGIN');
       network.logins.length = 0;
       for (let count = 0; count < 2; count++) {
         await network.connect({ ...named(endpoint.id), ssl: { rejectUnauthorized: false } });

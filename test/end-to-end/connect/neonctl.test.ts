@@ -38,7 +38,7 @@ describe('neonctl', () => {
     await neonctl.text('env pull');
     const env = parseEnv(readFileSync(join(neonctl.directory, '.env.local'), 'utf8'));
     assert.equal(await ask(env['DATABASE_URL_UNPOOLED']!, 'SELECT n FROM items'), '1');
-    // Only the pool recognizes `strata.pool`.
+    // The setting `strata.pool` shows that the connection is pooled, because only the pool recognizes it.
     assert.match(await ask(env['DATABASE_URL']!, 'SHOW strata.pool'), /^free/);
   });
 

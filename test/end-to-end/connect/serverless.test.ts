@@ -96,7 +96,8 @@ describe('the serverless driver', () => {
       const { rows, fields, command, rowCount } = await direct.query(statement);
       await direct.query('ROLLBACK');
       const answer = await sql.query(statement);
-      // Clone to drop the prototypes, because the driver has its own copies of the classes.
+      // Clone the results to drop their prototypes, because the serverless driver has its own copies of node-postgres'
+      // classes.
       assert.deepEqual(
         structuredClone({
           rows: answer.rows,

@@ -24,7 +24,7 @@ suite('a wake', () => {
   });
   after(() => platform.destroy());
 
-  /** Returns `isKept` of each start so far, oldest first. */
+  /** Returns whether each compute start so far reused the kept cache, oldest first. */
   function starts(): boolean[] {
     return readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8')
       .split('\n')

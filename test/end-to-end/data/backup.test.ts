@@ -167,7 +167,7 @@ test('a backup under writes is complete and incremental, and starts a second pla
     "SELECT pg_logical_slot_get_binary_changes('news', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')";
   await assert.rejects(copy.psql(changes), { code: '55000', message: /replication slot "news"/ });
 
-  // The original and the copy continue independently, also across a crash.
+  // The original platform and the one started from its backup continue independently, also across a crash.
   await copy.psql("INSERT INTO ledger VALUES (99, 1, 'of the copy')");
   await copy.killEverything();
   await copy.start();

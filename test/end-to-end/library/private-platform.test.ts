@@ -130,7 +130,7 @@ test('commits, notifications, roles and settings are visible only within their l
   const listen = async (url: string): Promise<{ heard: Promise<{ payload: string }[]> }> => {
     const client = new Client(url);
     await client.connect();
-    // The lease must still exist while the test's `after` hook runs.
+    // The leased database must still exist while the test's `after` hook runs.
     t.after(() => client.query('SELECT pg_sleep(0.1)').finally(() => client.end()));
     await client.query('LISTEN news');
     return { heard: once(client, 'notification') };

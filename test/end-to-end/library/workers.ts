@@ -7,8 +7,8 @@ import type { TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 /**
- * Time allowed for all template requests to arrive before the setup ends. A request after the failure would start
- * another build.
+ * Time allowed for all workers to request the test template before its setup fails. A request after the failure would
+ * start another build.
  */
 const ARRIVAL_MS = 2_000;
 
@@ -25,8 +25,8 @@ export async function tell(worker: ChildProcess, message: string): Promise<strin
 }
 
 /**
- * Starts eight processes that each request one template twice. The first setup throws, and the second must run only
- * once.
+ * Starts eight processes that each request one test template twice. Its first setup function throws, and the second
+ * must run only once.
  */
 export async function assertBuiltOnce(
   t: TestContext,

@@ -262,7 +262,7 @@ describe('change tracking', () => {
     const endpoint = endpoints.find((each) => each.branch_id === id)!.id;
     await platform.cli(['endpoints', 'suspend', endpoint]);
     const numbers = await platform.cliJson<Side>(['branches', 'changes', 'side', '--no-wake']);
-    // The active parent supplies the names of the tables that existed at the branch point.
+    // The parent branch's running compute supplies the names of the tables that existed at the branch point.
     assert.deepEqual(names(numbers), ['public.quiet']);
     assert(numbers.tables.some(({ name, notes }) => /^file \d+$/.test(name) && notes.includes('new')));
     const after = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);

@@ -1,5 +1,6 @@
 /**
- * Finds the rounds in which the oracle itself discards written values, because a migration drops their table or column.
+ * Finds the rounds of the random merge test in which the expected result also loses written values, because a migration
+ * drops their table or column.
  */
 import type { Client } from 'pg';
 

@@ -35,7 +35,8 @@ test('renumbered rows keep their identity in later merges, until the source has 
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // A value written to a new column would also stay with the old ID, so it conflicts.
+  // A value that the source writes to a new column would stay with the row's ID from before renumbering, so it
+  // conflicts.
   const back = { into: 'posting', preview: true };
   await branches.run(
     'posting',

@@ -99,7 +99,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     client.query('ALTER DATABASE billing SET commit_delay = 100000; ALTER DATABASE billing SET commit_siblings = 0'),
   );
   await branches.create('killed');
-  // The quick suite runs only the steps around the commit decision.
+  // The quick test suite kills the merge only at the steps around its decision to commit.
   for (const { when, reached, isMerged, stallsAt } of testsAll ? KILLS : KILLS.slice(2, 5)) {
     for (const database of DATABASES) {
       await branches.run(
@@ -114,7 +114,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     if (stallsAt !== undefined)
       state.exec(`CREATE TRIGGER stall BEFORE ${stallsAt} ON started_merges BEGIN ${FOR_EVER}; END`);
     const merging = branches.merge('killed');
-    // Some steps are so short that they may be missed.
+    // Some steps of the merge are so short that the test may miss them when it kills the platform.
     await Promise.race([reached({ admin: admin!, billing: billing!, state }), merging]);
     await platform.killEverything();
     state.exec('DROP TRIGGER IF EXISTS stall');

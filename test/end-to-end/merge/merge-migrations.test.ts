@@ -51,7 +51,7 @@ before(async () => {
 });
 after(() => platform.destroy());
 
-/** A batch of rounds, one per schema. Rounds that fail are removed from it. */
+/** A batch of random merge test rounds, one per schema. Rounds that fail are removed from it. */
 class Batch {
   schemas: readonly Migrations[];
   readonly #tally: Tally;
