@@ -33,7 +33,7 @@ async function scan(client: Client, table: string): Promise<[rows: number, dirti
   return [plan['Actual Rows'], plan['Shared Dirtied Blocks']];
 }
 
-test('a branch scans unvacuumed tables without dirtying pages, and resolves open transactions', async () => {
+test('a branch reads unvacuumed tables without dirtying pages, and hides uncommitted rows', async () => {
   const [parent, open] = [await platform.connect(), await platform.connect()];
   const tables = ['inserted', 'updated', 'rolled_back', 'still_open', 'prepared'];
   for (const table of tables) {
@@ -73,7 +73,7 @@ test('a branch scans unvacuumed tables without dirtying pages, and resolves open
   await platform.cli(['branches', 'delete', 'reader', '--now']);
 });
 
-test('every branch of a random tree matches its model and a compute that uses no base', async (context) => {
+test('each branch of a random tree matches a model, with and without shared cached pages', async (context) => {
   context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
   const tree = new RandomTree(world, randomFrom(SEED));
   try {

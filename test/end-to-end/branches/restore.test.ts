@@ -40,7 +40,7 @@ describe('restore in place', () => {
   const orders = (uri?: string) => platform.psql('SELECT count(*), sum(id) FROM orders', uri);
   const branches = () => platform.cliJson<Branch[]>(['branches', 'list']);
 
-  test('the same connection string sees the restored rows, and restoring the backup undoes it', async () => {
+  test('an in-place restore keeps the connection string, and restoring its backup undoes it', async () => {
     const uri = platform.connectionString;
     const pooled = (await platform.cli(['connection-string', '--pooled'])).stdout.trim();
     await platform.psql('CREATE TABLE orders AS SELECT id FROM generate_series(1, 1000) AS id');

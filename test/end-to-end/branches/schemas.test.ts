@@ -135,7 +135,7 @@ describe('schema dumps and diffs', () => {
     );
   });
 
-  test('an object diff works against the branch point, another branch and an unrelated one', async () => {
+  test('a schema diff compares with the branch point, another branch or an unrelated branch', async () => {
     const uri = (name: string): Promise<string> =>
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])

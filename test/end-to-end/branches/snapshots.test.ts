@@ -11,7 +11,7 @@ after(async () => {
   await platform.destroy();
 });
 
-test('a snapshot survives later changes and a crash, and can be inspected and finalized', async () => {
+test('a snapshot survives a crash, and its restore can be inspected and then finalized', async () => {
   const main = (await platform.cli(['connection-string'])).stdout.trim();
   await platform.psql('CREATE TABLE kept AS SELECT n FROM generate_series(1, 1000) n');
   await platform.cli(['snapshots', 'create', '--name', 'v1']);

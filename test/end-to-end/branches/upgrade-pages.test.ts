@@ -169,12 +169,12 @@ function describePages(from: PgVersion, to: PgVersion): void {
     });
     after(() => platform?.destroy());
 
-    test('pages are correct when read with cold caches', async () => {
+    test('pages spanning a major upgrade are correct when read with cold caches', async () => {
       await restartWithout(platform, 'computes');
       await assertRight();
     });
 
-    test('pages are correct after compaction', async () => {
+    test('pages spanning a major upgrade are correct after compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
       // The compaction must include the first records of the new major version, so that its images build on those of
@@ -188,7 +188,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
       await assertRight();
     });
 
-    test('pages are correct when only the object store has them', async () => {
+    test('pages spanning a major upgrade are correct when read from the object store', async () => {
       await withPageserver((pageserver) => pageserver.flush(timelineId, { isStored: true }));
       await restartWithout(platform, 'computes', 'pageserver');
       await assertRight();

@@ -66,12 +66,12 @@ for (const [name, version, skip] of [
   });
 }
 
-test('the preview names the roles that can no longer be managed, or no longer manage others', async () => {
+test('the upgrade preview names roles that become unmanageable or stop managing others', async () => {
   const { stderr } = await platform.cli(['branches', 'upgrade', 'main', '--to', '17', '--preview']);
   assert.match(stderr, /its members \(deployer in stratadb_owner, deputy in second\)[^]*not project owners \(lead\)/);
 });
 
-test('a member of the owner group without CREATEROLE gains no ADMIN option', async () => {
+test('an upgrade gives no ADMIN option to an owner group member without CREATEROLE', async () => {
   await platform.psql('CREATE ROLE reader; GRANT strata_owner TO reader; GRANT reader TO CURRENT_USER');
   await platform.cli(['branches', 'create', 'readers', '--pg-version', '17', '--upgrade-method', 'dump']);
   const uri = await uriOf('readers');

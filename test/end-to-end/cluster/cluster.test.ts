@@ -207,7 +207,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
   });
 
-  test('computes keep serving while the control plane is down, and are adopted afterwards', async () => {
+  test('computes keep serving without the control plane, which takes them over on return', async () => {
     const startedAt = await cluster.sql(main, START_TIME);
     await underLoad(async (committing) => {
       await cluster.kill('control');
@@ -340,7 +340,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await stateOf('safekeeper-3'), undefined);
   });
 
-  test("a replaced safekeeper that returns at its successor's address is not counted", { skip: isShort }, () =>
+  test("a replaced safekeeper that returns at its successor's address does not count as it", { skip: isShort }, () =>
     underLoad(async () => {
       await startWithLostDisk('safekeeper-3');
       await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
@@ -356,7 +356,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     }),
   );
 
-  test('no safekeeper is replaced while two have the wrong disk, and the right disks work', { skip: isShort }, () =>
+  test('two safekeepers with the wrong disks are not replaced, and work with their own', { skip: isShort }, () =>
     underLoad(async () => {
       const hosts = ['safekeeper-1', 'safekeeper-2'];
       const { version } = await safekeepers();

@@ -168,7 +168,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     );
   }
 
-  test('generations continue above those in the bucket if the metadata has lower ones', { skip: isShort }, () =>
+  test("pageserver generations continue above those in S3 if the metadata's are lower", { skip: isShort }, () =>
     underLoad(async () => {
       await cluster.kill('control');
       await cluster.sql(

@@ -34,7 +34,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
   });
   after(() => cluster.destroy());
 
-  test('both proxies follow splits and undos, and shards run on different hosts', async () => {
+  test('both proxies follow shard splits and their undos, and shards run on different hosts', async () => {
     ledger.start();
     for (const action of ['s1/split', 's2/split', 's3/undo', 's1/split']) {
       await ledger.progress(20);
@@ -49,7 +49,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2', 'agent-3']));
   });
 
-  test('a proxy that was idle during a split and an undo does not use its old layout', async () => {
+  test('a proxy that was idle during a shard split and its undo does not use its old layout', async () => {
     const idle = await cluster.connect(urls[1]!);
     for (const [index, action] of ['s2/split', 's5/undo'].entries()) {
       await change(action);
@@ -66,7 +66,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     await idle.end();
   });
 
-  test('DDL through one proxy changes the routes of the other at once', async () => {
+  test('DDL through one proxy at once changes how the other routes statements to shards', async () => {
     await cluster.sql(urls[0]!, 'CREATE TABLE notes (tenant_id bigint NOT NULL, owner bigint NOT NULL)');
     const other = await cluster.connect(urls[1]!);
     const insert = async (tenant: number): Promise<unknown> =>

@@ -68,7 +68,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     return output;
   }
 
-  test('a standby does not depose an idle leader, even if the database drops all sessions', async () => {
+  test('a standby control plane leaves an idle leader alone, even if its DB sessions drop', async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -78,7 +78,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     assert((await cluster.nodes()).every(({ state }) => state === 'up'));
   });
 
-  test('a standby takes over from a killed leader, and rejects keys that it had revoked', async (context) => {
+  test('a standby control plane replaces a killed leader, and rejects revoked API keys', async (context) => {
     const revoked = cluster.apiKey;
     const [key] = await cluster.api<{ id: number }[]>('GET', '/api_keys');
     await cluster.api('DELETE', `/api_keys/${key!.id}`);
@@ -86,11 +86,11 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
   });
 
-  test('a standby takes over when the leader stops', async (context) => {
+  test('a standby control plane takes over when the leader stops', async (context) => {
     await failOver(context, async (name) => assert.equal(await cluster.stop(name), 0));
   });
 
-  test('a standby takes over from a hung leader, which exits when it resumes', async (context) => {
+  test('a standby control plane replaces a hung leader, which exits when it resumes', async (context) => {
     const output = await failOver(
       context,
       (name) => cluster.signal(name, 'SIGSTOP'),
@@ -100,7 +100,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     assert.doesNotMatch(output, /^ +at /m);
   });
 
-  test("a standby takes over when the leader's host is partitioned", { skip: noNamespaces }, async (context) => {
+  test("a standby control plane takes over when the leader's host is partitioned", { skip: noNamespaces }, async (context) => {
     await failOver(
       context,
       (name) => cluster.hosts.get(name).setCut(true),
@@ -108,7 +108,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby replaces a leader that reaches only its database', { skip: noNamespaces }, async (context) => {
+  test('a standby control plane replaces a leader that reaches only the metadata database', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -30,7 +30,7 @@ interface Scrubbed {
   readonly branches: readonly { readonly compared: number }[];
 }
 
-void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
+void describe('administration and data tools used against a multi-host cluster', { skip: noMinio || isShort }, () => {
   let cluster: TestCluster;
   let shop: ProjectCreated;
   let main: string;
@@ -88,7 +88,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     assert.match(await inShop('scrub', '--repair'), /(\d+) problems? found, \1 repaired/);
   });
 
-  test('scrub deletes only orphans while a project moves', async () => {
+  test('scrub deletes only orphan objects while a project moves between pageservers', async () => {
     Object.assign(process.env, cluster.objectStoreCredentials);
     const store = await openObjectStore(cluster.objectStoreUrl());
     const names = async () => {
@@ -197,7 +197,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     await assert.rejects(cluster.cli(['stop', ...dataDir]), /role of a cluster: stop it with systemctl/);
   });
 
-  test('an upload cannot escape its directory, and is removed when the control plane stops', async () => {
+  test('an import upload stays in its directory, and is removed when the control plane stops', async () => {
     const { id, data_directory: empty } = await cluster.api<Upload>('POST', '/uploads');
     const entries = [{ path: '../outside', data: '' }];
     await assert.rejects(cluster.api('PATCH', `/uploads/${id}`, { entries }), /400 .*use a relative path/);

@@ -34,7 +34,7 @@ function buildNextRelease(directory: string): NodeJS.ProcessEnv {
 }
 
 test(
-  'a cluster is upgraded one role at a time, and can roll back until it is finalized',
+  'a cluster is upgraded role by role, and can roll back until the upgrade is finalized',
   { skip: noMinio || (!hasNamespaces && unlessAll) },
   async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-next-'));

@@ -9,7 +9,7 @@ import { startWithSmallCache } from './small-cache.ts';
 const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
 suite('the cache of a compute', () => {
-  test('new tables and indexes are evicted to stay within the limit, but not unlogged ones', async () => {
+  test('a full compute cache evicts new tables and indexes, but not unlogged ones', async () => {
     const rows =
       'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +
       'FROM generate_series(1, 30000) n';

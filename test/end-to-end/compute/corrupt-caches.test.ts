@@ -66,7 +66,7 @@ suite('a corrupt cache', () => {
     assert.equal(await platform.psql(NOTES), notes);
   }
 
-  test('a corrupt base that branches and replicas share is replaced', async () => {
+  test('a corrupt page cache that branches and replicas share is replaced', async () => {
     // A new base (shared page cache) can be at an LSN up to 8 MB of WAL in the past, and the table must already exist
     // at that LSN.
     const admin = await platform.connectAdmin(basename(cacheDir));
@@ -114,7 +114,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('a cache with a changed, added or missing file is rebuilt, keeping unlogged tables', async () => {
+  test('a kept cache with a changed, added or missing file is rebuilt with its unlogged tables', async () => {
     await fillScratch();
     const table = await pathOf('note');
     const corruptions: ((instance: string) => void)[] = [
@@ -177,7 +177,7 @@ suite('a corrupt cache', () => {
     assert(Number(await platform.psql("SELECT nextval('numbers')")) > last);
   });
 
-  test("only the unlogged tables of an earlier release's cache are reused", async () => {
+  test('a kept cache from an earlier Strata release is reused only for its unlogged tables', async () => {
     await platform.psql('TRUNCATE scratch');
     await dropCaches(); // After a cold start, the unlogged table's indexes begin as copies of their init forks.
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');

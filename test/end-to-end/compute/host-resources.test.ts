@@ -71,7 +71,7 @@ suite('a host with little memory and disk space', () => {
     await session.end();
   });
 
-  test('a wake is queued until a session ends, and dropped if its client disconnects', async () => {
+  test('a wake without free memory waits for a session to end, or for its client to leave', async () => {
     const sessions = [await platform.connect(a.uri), await platform.connect(c.uri)];
     const impatient = new Client({ connectionString: withoutVerification(b.uri) });
     const refused = assert.rejects(impatient.connect());
@@ -92,13 +92,13 @@ suite('a host with little memory and disk space', () => {
     assert.match((await platform.cli(['status'])).stdout, /^memory +\d+ MB of 400 MB reserved, .* early suspends/m);
   });
 
-  test('a merge succeeds although it needs three computes at once', async () => {
+  test('a merge succeeds although it needs three computes and the host has memory for two', async () => {
     await platform.cli(['branches', 'merge', 'a', '--into', 'b']);
     assert.equal(await platform.psql('TABLE t ORDER BY n', b.uri), '1\n2');
     await waitUntil(() => platform.postmasters().length <= 2, 'the computes are within the limit again');
   });
 
-  test('after a restart, the least recently used caches are removed until the rest fit', async () => {
+  test('after a restart, the least recently used compute caches are removed to fit the disk', async () => {
     for (const { uri, id } of [b, c]) {
       await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 1', uri);
       await platform.cli(['endpoints', 'suspend', id]);

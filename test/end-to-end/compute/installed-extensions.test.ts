@@ -81,7 +81,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     }
   }
 
-  test('errors name the install command, and an open session can then use the extension', async () => {
+  test('errors name the extension install command, after which open sessions can use it', async () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });
@@ -94,7 +94,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertListMatchesPostgres();
   });
 
-  test('a merge adds the extension and both kinds of index', async () => {
+  test('a merge adds the pgvector extension and both kinds of vector index', async () => {
     const uri = await createBranch('feature');
     await platform.psql('CREATE EXTENSION vector', uri);
     for (const table of METHODS) await platform.psql(`CREATE TABLE ${table} (id int PRIMARY KEY, v vector(3))`, uri);
@@ -108,7 +108,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(600);
   });
 
-  test('a missing build for a major version is reported by list, install and upgrade', async () => {
+  test('list, install and upgrade report an extension missing for a major version', async () => {
     const missing = /there is no build of vector for Postgres 19 \(only for 15, /;
     assert.match(await strata('extensions', '--pg-version', '19'), missing);
     assert.match(packagesEnvironment(19)['STRATA_PACKAGES']!, missing);
@@ -128,7 +128,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(1000, uri);
   });
 
-  test('a branch inherits the indexes, and a merge combines the rows of both sides', async () => {
+  test('a branch inherits vector indexes, and a merge combines the rows of both sides', async () => {
     const uri = await createBranch('child');
     await assertSearches(1000, uri);
     await insert(1101, 1200, uri);
@@ -139,14 +139,14 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     assert.equal(await platform.psql('SELECT v FROM hnsw WHERE id = 1'), '[2,2,2]');
   });
 
-  test('a restore returns the indexes to an earlier state', async () => {
+  test('a restore returns vector indexes to an earlier state', async () => {
     const lsn = await platform.psql('SELECT pg_current_wal_flush_lsn()');
     await platform.psql('DELETE FROM hnsw WHERE id > 100; DROP INDEX ivfflat_v_idx');
     await strata('branches', 'restore', 'main', '--at', lsn);
     await assertSearches(1200);
   });
 
-  test('a cold start after a crash reads the indexes from storage', async () => {
+  test('a cold start after a crash reads vector indexes from storage', async () => {
     await insert(1301, 1500);
     await platform.killEverything();
     await platform.start();

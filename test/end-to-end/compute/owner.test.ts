@@ -101,7 +101,7 @@ test("an event trigger never runs as a superuser, in extension scripts or Strata
   await admin.end();
 });
 
-test("statements elevated for an owner use the owner's search path, and run no owner code", async () => {
+test('statements run as superuser for an owner use its search path, and run no owner code', async () => {
   await platform.psql('CREATE DATABASE traps');
   await withClient(async (client) => {
     const ran: (string | undefined)[] = [];
@@ -147,7 +147,7 @@ test("statements elevated for an owner use the owner's search path, and run no o
   }, uriOf('traps'));
 });
 
-test('only their owner can alter or transfer event triggers and publications', async () => {
+test('event triggers and publications can be altered or transferred only by their owner', async () => {
   await platform.psql('CREATE DATABASE given');
   await withClient(async (client) => {
     await client.query(`

@@ -80,7 +80,7 @@ describe('state that is not in the WAL', () => {
     return (await platform.cli(['connection-string', branch])).stdout.trim();
   }
 
-  test('a churned table grows no more than in plain Postgres when killed after each round', async () => {
+  test('a heavily updated table bloats no more than in plain Postgres, despite repeated kills', async () => {
     await using vanilla = new VanillaPostgres(17);
     await vanilla.initdb();
     await vanilla.start();

@@ -20,7 +20,7 @@ const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
 const ROWS = [10, 10, 10, 10, 10, 10, 10, 10, 10, 3000];
 const CATCH_UP_MS = 120_000;
 
-describe('a subscription', () => {
+describe('a logical replication subscription on a branch', () => {
   let platform: TestPlatform;
   let publisher: VanillaPostgres;
   let source: Client;
@@ -225,7 +225,7 @@ describe('a subscription', () => {
     assert.deepEqual((await client.query(progress)).rows, [{ subenabled: false, is_kept: true }]);
   });
 
-  test('an import disables subscriptions only once', async () => {
+  test('an import disables subscriptions once, and later starts leave them alone', async () => {
     const target = join(directoryForExports(), 'data');
     await platform.cli(['export', 'main', '--pgdata', target]);
     const elsewhere = new VanillaPostgres(version, target);

@@ -35,7 +35,7 @@ test('the first start with a build that lacks a symbol fails with the reason and
   await assert.rejects(start, /this Postgres is not supported: it does not export fmgr_nbuiltins: use an unmodified/);
 });
 
-test('a client gets the reason of a failed probe, and its data is intact with a supported build', async (t) => {
+test('a client is told why a Postgres build is unsupported, and a supported one has its data', async (t) => {
   install(original);
   const platform = await TestPlatform.start({ args });
   t.after(() => platform.destroy());

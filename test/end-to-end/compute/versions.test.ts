@@ -84,7 +84,7 @@ describe('projects on non-default major versions', () => {
     assert.match(stdout, /CREATE PUBLICATION q FOR ALL TABLES EXCEPT \(.*hidden\), ALL SEQUENCES/);
   });
 
-  test('startup does not wait for a template that only new projects need', async () => {
+  test('startup does not wait for a template cluster that only new projects need', async () => {
     await platform.stop();
     await platform.start(['--pg-version', '16']);
     assert.doesNotMatch(platform.output, /initialising/);

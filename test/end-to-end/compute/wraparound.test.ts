@@ -91,7 +91,7 @@ async function useXidsUpTo(client: Client, xid: number): Promise<void> {
     END LOOP; END $$`);
 }
 
-describe('many transaction ids', () => {
+describe('branches that have used many transaction IDs', () => {
   let platform: TestPlatform;
   const restartFromNothing = async (connectionString: string): Promise<Client> => {
     for (const { pid, dataDir } of platform.postmasters()) {

@@ -91,7 +91,7 @@ describe('client access control', () => {
     await allow([]);
   });
 
-  test('a pooled client is still served when another client of its pool is disallowed', async () => {
+  test('a pooled client is still served when allowed_ips rejects another client of its pool', async () => {
     const allowed = await enter(ways[3]!, '127.0.0.9');
     const other = await enter(ways[3]!);
     await allow(['127.0.0.9']);

@@ -127,7 +127,7 @@ describe('a pasted connection string', () => {
     }
   });
 
-  test('a string cut at "&" by a shell keeps its endpoint and point in time', async () => {
+  test('a connection string cut at "&" by a shell keeps its endpoint and point in time', async () => {
     const printed = async (...flags: string[]): Promise<string> =>
       (await platform.cli(['connection-string', 'dev', ...flags])).stdout.trim();
     const cut = (uri: string): string => uri.split('&')[0]!;
@@ -141,7 +141,7 @@ describe('a pasted connection string', () => {
     }
   });
 
-  test('a string without an endpoint reaches the current default branch on every path', async () => {
+  test('a connection string without an endpoint always reaches the current default branch', async () => {
     const pooled = new URL((await platform.cli(['connection-string', '--pooled'])).stdout.trim());
     pooled.hostname = 'localhost';
     const query = 'SELECT name FROM branch';

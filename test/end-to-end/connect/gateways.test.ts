@@ -90,7 +90,7 @@ describe('agent gateways', () => {
     network.tlsClients = 'all';
   });
 
-  test('channel binding works for spliced, tunnelled and pooled clients', { skip: noCondaPostgres }, async () => {
+  test('channel binding works for TLS passthrough, tunnelled and pooled clients', { skip: noCondaPostgres }, async () => {
     const base = `hostaddr=${HOST} port=${network.proxies[1]!.port} user=alice sslmode=require channel_binding=require`;
     for (const way of [
       `host=${endpointId}.${DOMAIN}`,
@@ -161,7 +161,7 @@ describe('agent gateways', () => {
     assert.equal(await value(await waking, 'SELECT 1'), 1);
   });
 
-  test('allowed_ips, disabling and the default branch apply to the next client', async () => {
+  test('changed allowed_ips, endpoint disabling and default branch apply to the next client', async () => {
     const { control } = network.world;
     const change = async (work: () => unknown): Promise<void> => {
       work();

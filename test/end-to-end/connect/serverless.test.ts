@@ -212,7 +212,7 @@ describe('the serverless driver', () => {
     assert.match(await (await fetch(`${origin}/sql`)).text(), /not supported for \/sql: use POST/);
   });
 
-  test('every HTTP error is JSON with a code, on both ports', async () => {
+  test('every SQL-over-HTTP error is JSON with a code, on the Postgres and API ports', async () => {
     const head = 'host: localhost\r\nconnection: close';
     const upgrade = 'host: localhost\r\nconnection: upgrade\r\nupgrade: websocket';
     const requests = [
@@ -519,7 +519,7 @@ describe('the serverless driver', () => {
     await assert.rejects(neon.neon(as('prepared_6', 'm2\u{1f600}'))`SELECT 1`, { code: '28P01' });
   });
 
-  test('a password with too many iterations is rejected instead of hashed', async () => {
+  test('a password with too many SCRAM iterations is rejected instead of hashed', async () => {
     const key = Buffer.alloc(32).toString('base64');
     await platform.psql(`CREATE ROLE costly LOGIN PASSWORD 'SCRAM-SHA-256$1000001:c2FsdA==$${key}:${key}'`);
     const uri = changed({ username: 'costly' });
@@ -529,7 +529,7 @@ describe('the serverless driver', () => {
     await assert.rejects(client.connect(), /1000001 iterations/);
   });
 
-  test('the API port serves HTTP and WebSocket SQL for the endpoint in the string', async () => {
+  test("the API port serves HTTP and WebSocket SQL for the connection string's endpoint", async () => {
     const api = `127.0.0.1:${platform.httpPort}`;
     // With a second endpoint, the connection string must select one.
     await platform.cli(['branches', 'create', '--name', 'other']);

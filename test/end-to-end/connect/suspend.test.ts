@@ -132,7 +132,7 @@ describe('suspend and wake', () => {
   });
 });
 
-describe('with a suspend timeout of a second', () => {
+describe('endpoints whose suspend timeout is one second', () => {
   /** Longer than the suspend timeout plus two activity checks. */
   const SILENCE_MS = 6_000;
   let platform: TestPlatform;
@@ -213,7 +213,7 @@ describe('with a suspend timeout of a second', () => {
     await platform.psql('ALTER ROLE CURRENT_USER RESET idle_session_timeout');
   });
 
-  test('a forced suspend, restart or stop sends an error on which pools reconnect', async () => {
+  test('a forced suspend, restart or stop sends an error that makes client pools reconnect', async () => {
     const pool = new Pool({ connectionString: withoutVerification(platform.connectionString), max: 3 });
     const codes: (string | undefined)[] = [];
     pool.on('error', (error) => codes.push((error as { code?: string }).code));

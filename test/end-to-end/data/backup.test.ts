@@ -188,7 +188,7 @@ test('a backup under writes is complete and incremental, and starts a second pla
   assert(existsSync(join(directory, 'backup.json')));
 });
 
-test('backups stay complete under branch churn and when the platform is killed during one', async () => {
+test('backups stay complete while branches come and go, or if the platform is killed', async () => {
   const directory = join(folder, 'busy');
   let isOver = false;
   const churn = (async () => {

@@ -273,7 +273,7 @@ describe('dumps and their source servers', () => {
     await assert.rejects(client.query('DELETE FROM app.shops'), /violates foreign key/);
   });
 
-  test('a script that would lose rows fails with the cause', async () => {
+  test('importing a SQL script that would lose rows fails with the cause', async () => {
     await dump('small.sql', [], undefined, 'small');
     await dump('data.sql', ['--data-only'], undefined, 'small');
     const cutAt = (mark: string) => (text: string) => text.slice(0, text.lastIndexOf(mark));

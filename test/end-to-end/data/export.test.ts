@@ -196,7 +196,7 @@ describe('strata export', () => {
     assert.equal(rows[0].me, 'Grand Duke');
   });
 
-  test('an export rejects an unusable target or point, and leaves nothing behind', async () => {
+  test('an export rejects an unusable directory or point in history, and leaves nothing', async () => {
     const project = (await platform.cliJson<{ id: string; name: string }[]>(['projects', 'list']))[0]!;
     const attempt = (...args: string[]) => platform.cli(['export', '--project', project.id, ...args]);
     mkdirSync(join(directory, 'full'));

@@ -98,7 +98,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       imported = await platform.cliJson(['import', '--pgdata', server.dataDir, '--name', `from-${version}`]);
     });
 
-    test("no imported object is owned by Strata's role, even in a closed database", async () => {
+    test("no imported object is owned by Strata's role, even in a no-connections database", async () => {
       assert.doesNotMatch(imported.notes.join('\n'), /still owned/);
       await assertNothingIsLeft(imported.connection_uri);
       const closed = imported.connection_uri.replace('/shop', '/closed');
@@ -134,7 +134,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       await assertOwnerRevokes(uri);
     });
 
-    test('lets the owner reassign a foreign-data wrapper and the language of an extension', async () => {
+    test('the owner can reassign an imported foreign-data wrapper and extension language', async () => {
       const reassign = `REASSIGN OWNED BY postgres TO CURRENT_USER;
         SELECT pg_get_userbyid(fdwowner) = current_user, fdwacl::text ~ 'postgres',
           has_foreign_data_wrapper_privilege('app', oid, 'USAGE')
@@ -145,13 +145,13 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(reassign), 't|f|t\ndialect\njargon\nf');
     });
 
-    test('keeps its objects in an upgrade by dump and restore', { skip: version === 19 }, async () => {
+    test('an imported cluster keeps its objects in an upgrade by dump and restore', { skip: version === 19 }, async () => {
       const uri = await createBranch('dumped', '--pg-version', '18', '--upgrade-method', 'dump');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);
     });
 
-    test('keeps its objects and grants in a schema-only copy', async () => {
+    test('an imported cluster keeps its objects and grants in a schema-only copy', async () => {
       const uri = await createBranch('empty', '--schema-only');
       await assertNothingIsLeft(uri);
       const use = `INSERT INTO piled VALUES ('a'); SELECT w::text, total(1) FROM piled GROUP BY 1;
@@ -163,7 +163,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(privileges, uri), 't|t');
     });
 
-    test("runs no user's function as a superuser in a copy", async () => {
+    test("copying an imported cluster runs no user's function as a superuser", async () => {
       const replace = `CREATE OR REPLACE FUNCTION validate(text[], oid) RETURNS void LANGUAGE plpgsql AS 'BEGIN END'`;
       await platform.psql(replace, imported.connection_uri);
       await assert.rejects(

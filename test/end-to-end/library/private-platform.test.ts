@@ -56,14 +56,14 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test("eight processes share one platform and one build, and all get a failed setup's error", async (t) => {
+test("eight processes share one platform and template build, and all get its setup's error", async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
   assert.match((await runCommand(['branches', 'list', '--data-dir', dataDir], process.env)).stdout, /test-template-/);
 });
 
-test('a killed process loses its leases, and another process takes over its build', async (t) => {
+test('a killed test process loses its leased databases, and another finishes its template', async (t) => {
   const [first, second] = await Promise.all([startWorker(t, { dataDir }), startWorker(t, { dataDir })]);
   assert.equal(await tell(first, 'interrupted'), 'building');
   const waiting = tell(second, 'interrupted');
@@ -74,7 +74,7 @@ test('a killed process loses its leases, and another process takes over its buil
   await waitUntil(hasNoLeases, 'the leases are deleted');
 });
 
-test('a template is rebuilt when its files change, and is read-only once built', async () => {
+test('a test template is rebuilt when its input files change, and is read-only once built', async () => {
   const migrations = join(root, '(migrations)');
   mkdirSync(migrations);
   const urls: string[] = [];
@@ -90,7 +90,7 @@ test('a template is rebuilt when its files change, and is read-only once built',
   await assert.rejects(strata.template({ poolSize: -1 }), /from 0 to 64, not -1/);
 });
 
-test('a build is discarded if a file changes during its setup', async () => {
+test('a test template is discarded if an input file changes during its setup', async () => {
   const file = join(root, 'edited.sql');
   const edits = ['2'];
   const load = (url: string): Promise<unknown> => {
@@ -104,7 +104,7 @@ test('a build is discarded if a file changes during its setup', async () => {
   }
 });
 
-test('a setup that leaves a connection open builds no template', { skip: unlessAll }, async () => {
+test('a setup function that leaves a connection open builds no test template', { skip: unlessAll }, async () => {
   const uncommitted = async (url: string): Promise<void> => {
     const client = new Client(url).on('error', () => {});
     await client.connect();
@@ -114,7 +114,7 @@ test('a setup that leaves a connection open builds no template', { skip: unlessA
   assert.doesNotMatch((await branchNames()).join(), /test-build/);
 });
 
-test('a setup that does not await its last statement still builds a complete template', async () => {
+test('a setup function that does not await its last statement still builds a full template', async () => {
   const unawaited = async (url: string): Promise<void> => {
     const client = new Client(url);
     await client.connect();
@@ -124,7 +124,7 @@ test('a setup that does not await its last statement still builds a complete tem
   assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE late')), [1]);
 });
 
-test('commits, notifications, roles and settings are visible only within their lease', async (t) => {
+test('commits, notifications, roles and settings stay within their leased test database', async (t) => {
   const seeded = await strata.template({ setup });
   const [own, other] = await Promise.all([leaseForTest(t, seeded), leaseForTest(t, seeded)]);
   const listen = async (url: string): Promise<{ heard: Promise<{ payload: string }[]> }> => {
@@ -146,7 +146,7 @@ test('commits, notifications, roles and settings are visible only within their l
   assert.deepEqual(await withLease(seeded, ({ url }) => column(url, state)), ['1 4MB']);
 });
 
-test('the owner is a superuser whose event triggers fire, and a diff lists committed rows', async () => {
+test("a test database's owner is a superuser with event triggers, and diff lists its commits", async () => {
   const db = await (await strata.template({ setup })).lease();
   assert.deepEqual(await column(db.url, 'SHOW fsync'), ['off']);
   await column(
@@ -172,7 +172,7 @@ test('the owner is a superuser whose event triggers fire, and a diff lists commi
   await assert.rejects(db.keep(), /has been released/);
 });
 
-test('new leases wait for pending deletions, so that computes do not accumulate', { skip: unlessAll }, async () => {
+test('leasing a test database waits for pending deletions, so computes do not accumulate', { skip: unlessAll }, async () => {
   const seeded = await strata.template({ setup });
   const work = async (): Promise<void> => {
     for (let round = 0; round < 20; round++) {
@@ -219,7 +219,7 @@ test('a failed test prints its rows and a connection string that works after a r
   strata = await startStrata({ dataDir });
 });
 
-test('after a platform crash, templates remain and leases are deleted', async () => {
+test('after a platform crash, test templates remain and leased databases are deleted', async () => {
   const seeded = await strata.template({ setup });
   await column((await seeded.lease()).url, 'DELETE FROM notes');
   processTree().forEach(kill);
@@ -239,7 +239,7 @@ test('one platform serves several Postgres versions', { skip: unlessAll }, async
   assert.equal((await db.diff()).tables[0]!.deleted, 1);
 });
 
-test('no process remains after the last runner is killed', async (t) => {
+test('no process of the test platform remains after the last test runner is killed', async (t) => {
   const runner = await startWorker(t, { dataDir });
   assert.match(await tell(runner, 'contested'), /^built by/);
   await strata.close();

@@ -47,10 +47,10 @@ function script(code: string): string[] {
   return ['--input-type=module', '-e', imports + code];
 }
 
-test("eight processes share one project and one build, and all get a failed setup's error", (t) =>
+test("eight processes share one project and template build, and all get its setup's error", (t) =>
   assertBuiltOnce(t, access, async () => (await branches('')).map(({ name }) => name)));
 
-test('the leases of killed processes expire, and the next run frees their space', async () => {
+test('databases leased by killed processes expire, and the next run frees their space', async () => {
   const leases = await branches('test-lease-');
   assert.equal(leases.filter((lease) => lease.expires_at !== undefined).length, 8);
   const { id, project_id: projectId } = leases[0]!;
@@ -66,7 +66,7 @@ test('the leases of killed processes expire, and the next run frees their space'
   assert((await branches('adopted'))[0]?.recovery, 'a renamed branch stays recoverable');
 });
 
-test('a stalled build is taken over, and both builders then use the same template', async (t) => {
+test('a stalled template build is taken over, and both processes then use the same template', async (t) => {
   const [stalled, next] = await Promise.all([startWorker(t, access), startWorker(t, access)]);
   assert.equal(await tell(stalled, 'stalled'), 'building');
   stalled.kill('SIGSTOP');
@@ -78,7 +78,7 @@ test('a stalled build is taken over, and both builders then use the same templat
   assert.deepEqual(await branches('test-build-'), []);
 });
 
-test('shared-platform leases copy a named project, commit durably, and have no superuser', async (t) => {
+test('databases leased from a shared platform copy a project, are durable, and lack superusers', async (t) => {
   // Fake this process's clock, to check that expiry follows the platform's clock.
   t.mock.timers.enable({ apis: ['Date'], now: 0 });
   const strata = await connectStrata({ ...access, project: 'first' });

@@ -195,7 +195,7 @@ test("a recreated column gets its new values, and an undo restores a dropped col
   assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
 });
 
-test('a detached partition keeps its values, and a serial key can become a bigint identity', async () => {
+test("a merge keeps a detached partition's values, and can turn a serial key into an identity", async () => {
   await sides(
     'detached',
     `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part
@@ -238,7 +238,7 @@ test('a merge request with an unknown or misplaced field is rejected', async () 
   assert.equal(await branches.run('main', 'TABLE asked'), '');
 });
 
-test("an undo reports a conflict if it cannot restore a dropped type attribute's values", async () => {
+test("a merge undo reports a conflict if it cannot restore a dropped type attribute's values", async () => {
   await sides(
     'attribute',
     'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots ' +
@@ -289,7 +289,7 @@ test('a merge carries column collations, and keeps column grants beside table gr
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
-test('a replaced column with converted values conflicts, and ex-generated values are merged', async () => {
+test('a merge conflicts on a column replaced by conversion, and copies once-generated values', async () => {
   await sides(
     'converted',
     'CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); ' +
@@ -352,7 +352,7 @@ test('rows inserted or deleted after a merge do not prevent undoing its column c
   assert.equal(await branches.run('main', `SELECT id, n, at < '2021-01-01' FROM defaults ORDER BY id`), '1|1|t\n3|5|f');
 });
 
-test('a preview lists the rows that it writes and the conflicts that are already resolved', async () => {
+test('a merge preview lists the rows to write and the conflicts that are already resolved', async () => {
   await sides(
     'listed',
     `CREATE TABLE stock (id int PRIMARY KEY, name text, count int); CREATE TABLE moves (n int); INSERT INTO moves

@@ -114,7 +114,7 @@ test('a cherry-pick becomes the merge base for the rows that it picked', async (
   await branches.delete('picking');
 });
 
-test('a cherry-pick is the base only for the cells it changed, and rules do not guess others', async () => {
+test('a cherry-pick is the merge base only for the cells that it changed', async () => {
   await branches.run(
     'main',
     'CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells ' +
@@ -254,7 +254,7 @@ test(
   },
 );
 
-test('branches merge after their branch point and last merge have left retention', async (context) => {
+test('branches merge after their branch point and last merge fall out of the retention period', async (context) => {
   if (disk === undefined) return context.skip('there is no C compiler');
   await branches.run('main', 'CREATE TABLE aged (id int PRIMARY KEY)');
   for (const each of ['aging', 'unmerged']) await branches.create(each);

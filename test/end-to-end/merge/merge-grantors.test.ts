@@ -14,7 +14,7 @@ after(() => platform?.destroy());
 
 const rolledBack = (branch: string, sql: string) => branches.run(branch, `BEGIN; ${sql}; ROLLBACK`);
 
-test('the memberships of a new role keep their grantors', async () => {
+test("a merge keeps the grantors of a new role's memberships", async () => {
   await platform.psql(`CREATE TABLE wages (); CREATE ROLE leaver; CREATE ROLE temp; CREATE ROLE guest; CREATE ROLE lead;
     GRANT lead TO CURRENT_USER`);
   await branches.create('roles');
@@ -44,7 +44,7 @@ test('the memberships of a new role keep their grantors', async () => {
   assert.equal(await rolledBack('main', `ALTER ROLE audit LOGIN; REVOKE payroll, audit FROM guest; ${reads}`), 'f');
 });
 
-test("the owner grants and revokes an object's privileges, even if an older role has a grant option", async () => {
+test("a merge grants and revokes as the object's owner, even if another role has grant option", async () => {
   const objects = ['TABLE app."a ON b"', 'SEQUENCE app.s', 'FUNCTION app.f(int, text)', 'TYPE app.e', 'SCHEMA app'];
   const onEach = (statement: (object: string) => string): string => objects.map(statement).join('; ');
   await platform.psql(`CREATE ROLE older; CREATE ROLE app; CREATE ROLE reader; CREATE ROLE former;

@@ -6,7 +6,7 @@ import { kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('renumbered rows keep their identity in later merges, until the source has the new IDs', async () => {
+test('rows renumbered by a merge keep their identity in later merges, until the source has them', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
