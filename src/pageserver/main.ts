@@ -183,7 +183,8 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     });
     receiver.start();
     const looked = checkStore(config, timelines, remote);
-    // Start eviction only after checking the store, because the local disk may have the only copy of a lost object.
+    // Start evicting layers only after checking that the object store has lost nothing, because the local disk may have
+    // the only copy of a layer.
     let isClosing = false;
     void looked.then((isDone) => (isDone && !isClosing ? eviction?.start() : undefined));
     const flushTimer = setInterval(() => timelines.flushAged(), FLUSH_CHECK_MS);
@@ -247,7 +248,10 @@ async function openTimelines(
   return { timelines, remote };
 }
 
-/** Resolves to whether layers may be evicted. In a cluster, each attachment checks its own project. */
+/**
+ * Resolves to whether layers may be evicted, after checking the object store for lost objects. In a cluster, that check
+ * runs per project instead, when the project is attached.
+ */
 async function checkStore(
   config: PageserverConfig,
   timelines: Timelines,

@@ -52,7 +52,7 @@ import type { Key, RelationFork } from '../key.ts';
 /** Receives keys in ascending order. `put` must copy the image, because its memory is reused. */
 export interface ImportSink {
   put(key: Key, image: Uint8Array): void;
-  /** Awaited periodically, so that the sink can flush what it has received. */
+  /** Awaited periodically during an import, so that the receiver of the imported keys can flush them. */
   drain(): Promise<void>;
 }
 
@@ -63,7 +63,7 @@ export interface ImportOptions {
   /** Set for a major upgrade (upgrade.ts): the timeline whose history the directory continues. */
   readonly ancestor?: {
     readonly clock: ClockState;
-    /** Returns true if the pages of this relation file are inherited from the ancestor. */
+    /** Returns true if, in a major upgrade, this relation file's pages are inherited from the ancestor timeline. */
     readonly hasFile: (path: string) => boolean;
   };
 }
@@ -97,8 +97,8 @@ export async function importDataDirectory(
 }
 
 /**
- * Builds the first chunk of the WAL index. An import has no times before its checkpoint. An upgrade counts as a commit,
- * so that earlier times resolve to the ancestor.
+ * Builds the first chunk of the WAL index, which maps commit times to LSNs. An import has no times before its
+ * checkpoint. A major upgrade counts as a commit, so that earlier times resolve to the ancestor timeline.
  */
 function firstChunk({ controlFile, recordStartLsn, lsn }: StoppedCluster, clock: ClockState | undefined): Buffer {
   const record = { starts: [recordStartLsn], ends: [lsn] };
@@ -238,7 +238,7 @@ function putTwoPhase(dataDir: string, nextXid: number, sink: ImportSink): void {
     .filter((name) => /^(?:[0-9A-F]{8}){1,2}$/.test(name))
     .map((name) => {
       const low = parseInt(name.slice(-8), 16);
-      // Up to Postgres 16, the file name does not include the epoch.
+      // Up to Postgres 16, the name of a pg_twophase file does not include the xid epoch.
       const full = name.length === 16 ? parseInt(name.slice(0, 8), 16) * 2 ** 32 + low : fullXid(low, nextXid);
       return { name, full };
     })

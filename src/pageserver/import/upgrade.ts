@@ -27,7 +27,7 @@ export interface UpgradeDirectories {
 }
 
 export interface ReplacedState {
-  /** The ancestor's keys that an upgrade replaces, in ascending order. */
+  /** The ancestor timeline's keys that a major upgrade replaces, in ascending order. */
   readonly keys: readonly Key[];
   readonly clock: ClockState;
 }
@@ -62,7 +62,10 @@ export async function importUpgrade(
   for (const key of keys.slice(next)) target.remove(key);
 }
 
-/** A file can be inherited only if pg_upgrade preserved both its name and its contents, so both are checked. */
+/**
+ * A major upgrade can inherit a relation file from the ancestor timeline only if pg_upgrade preserved both its name and
+ * its contents, so both are checked.
+ */
 function isLinked({ oldDirectory, newDirectory }: UpgradeDirectories, path: string): boolean {
   const file = statSync(join(newDirectory, path), { bigint: true });
   if (file.nlink === 1n) return false;

@@ -18,7 +18,7 @@ import type { DerivedChange, VisibilityClear } from '../redo/derived.ts';
 export type Change =
   /** Clears bits in the relation's visibility map, on those map pages that exist. */
   | { readonly kind: 'clear-visibility'; readonly relation: RelationKey; readonly clears: readonly VisibilityClear[] }
-  /** Sets a heap block's free space to the estimate derived from the record. */
+  /** Sets a heap block's entry in the free space map to an estimate derived from the WAL record. */
   | {
       readonly kind: 'free-space';
       readonly relation: RelationKey;

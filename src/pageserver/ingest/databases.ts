@@ -92,7 +92,10 @@ async function* copiedPages(
   }
 }
 
-/** Applies the copy record itself: creates the forks, which makes the prepared pages visible. */
+/**
+ * Applies the WAL record of a FILE_COPY database creation: creates the forks, which makes the previously copied pages
+ * visible.
+ */
 export function copyDatabase(
   writer: TimelineWriter,
   sizes: ForkSizes,

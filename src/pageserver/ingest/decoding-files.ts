@@ -25,7 +25,7 @@ import { type Change, NO_CHANGES } from './change.ts';
 
 const REWRITE_HEADER_BYTES = 40;
 const MAPPING_BYTES = 36;
-/** The timeline ID stored with rewrite mappings, which a branch shares with its ancestors. */
+/** The timeline ID stored with logical decoding's rewrite mapping files, which a branch shares with its ancestors. */
 const NO_TIMELINE = '0'.repeat(32);
 
 export function fileMessageChanges(record: WalRecord): readonly Change[] {
@@ -64,8 +64,8 @@ function keyOf(path: string, offset: number): Key {
 }
 
 /**
- * Returns the decoding files for a basebackup at `lsn`. A timeline without its own slots gets only the list of warm
- * pages.
+ * Returns the logical decoding files for a basebackup at `lsn`. A timeline without its own replication slots gets only
+ * the list of pages to prewarm.
  */
 export function decodingFilesAt(reader: Pick<TimelineReader, 'scan'>, timelineId: string, lsn: Lsn): BasebackupFile[] {
   const pieces = reader.scan(prefixRange(KEY_KIND.decodingFile), lsn).map(([, value]) => decodeFile(value));

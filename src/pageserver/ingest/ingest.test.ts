@@ -43,7 +43,7 @@ function open(checkPoint: CheckPoint): void {
   lsn = START + 40;
 }
 
-/** Ingests the next record and returns its end LSN. */
+/** Ingests the next WAL record and returns its end LSN. */
 function take(make: Omit<RecordToMake, 'lsn'>): Lsn {
   const record = makeRecord({ ...make, lsn });
   ingest.ingest(record);
@@ -66,7 +66,10 @@ function writePages(byte: number, blocks: readonly number[], fork = FORK_MAIN): 
   });
 }
 
-/** Returns the fill byte of each of the first `count` blocks at an LSN, read from the middle of the page. */
+/**
+ * Returns the byte with which the test filled each of the first `count` blocks, read at an LSN from the middle of the
+ * page.
+ */
 function fillOf(count: number, at = timeline.lastRecordLsn, fork = FORK_MAIN): number[] {
   const pages = timeline.getPages({ ...REL, fork }, 0, count, at);
   return Array.from({ length: count }, (_, blk) => pages[blk * BLOCK_SIZE + 4096]!);

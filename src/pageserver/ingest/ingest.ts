@@ -86,8 +86,8 @@ export class Ingest {
   }
 
   /**
-   * The part of the WAL index that is not stored in the timeline yet, for searches near its head. The next record
-   * mutates it, so use it immediately.
+   * The part of the WAL index (record boundaries and commit times) that is still only in memory, for searches near the
+   * timeline's head. The next record mutates it, so use it immediately.
    */
   get indexTail(): WalIndexChunk | undefined {
     return this.#index.tail;
@@ -294,7 +294,7 @@ export class Ingest {
     if (size > end.mapBlocks) this.#sizes.set(relation.spc, relation.db, relation.rel, fork, end.mapBlocks, lsn);
   }
 
-  /** Applies a change to a page of a map fork, if that page exists. */
+  /** Applies a change to a page of a visibility map or free space map, if that page exists. */
   #changeMap(relation: RelationKey, fork: number, change: DerivedChange, lsn: Lsn): void {
     const { spc, db, rel } = relation;
     const size = this.#sizes.get(spc, db, rel, fork);

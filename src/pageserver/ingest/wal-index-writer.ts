@@ -6,13 +6,16 @@ import { encodeImage } from '../value.ts';
 import { WalIndexTail, decodeChunk, walIndexBucket, walIndexChunkKey } from '../timeline/wal-index.ts';
 import type { WalIndexChunk } from '../timeline/wal-index.ts';
 
-/** The number of buckets in the first step of the backward search for the last chunk. It doubles with each step. */
+/**
+ * The number of WAL index buckets (fixed ranges of LSNs) in the first step of the backward search for the last stored
+ * chunk. It doubles with each step.
+ */
 const FIRST_LOOK_BACK = 64;
 
 export class WalIndexWriter {
   readonly #writer: TimelineWriter;
   readonly #tail: WalIndexTail;
-  /** True if the tail has records that are not in a stored chunk yet. */
+  /** True if the in-memory end of the WAL index has records that are not stored in the timeline yet. */
   #unwritten = false;
 
   constructor(writer: TimelineWriter) {
@@ -24,7 +27,10 @@ export class WalIndexWriter {
     return this.#tail.chunk;
   }
 
-  /** Adds a record to the index. If this completes a chunk, the chunk is stored at the record's end LSN. */
+  /**
+   * Adds a record to the WAL index. If this completes a chunk of the index, the chunk is stored at the record's end
+   * LSN.
+   */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs: number | undefined): void {
     const complete = this.#tail.append(startLsn, endLsn, commitTimeUs);
     if (complete !== undefined && this.#unwritten) {
@@ -34,8 +40,8 @@ export class WalIndexWriter {
   }
 
   /**
-   * Stores the incomplete tail chunk at the last record's LSN. That LSN is already visible, so the chunk is visible at
-   * once.
+   * Stores the WAL index's last, incomplete chunk at the last record's LSN. Readers can already see that LSN, so they
+   * see the chunk at once.
    */
   flush(): void {
     const endLsn = this.#tail.lastEnd;

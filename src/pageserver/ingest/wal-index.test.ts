@@ -54,7 +54,7 @@ class TestTimeline {
     return new TestTimeline(at.endLsn, at.startLsn, this);
   }
 
-  /** Simulates a clean restart: flushes the index and drops its in-memory state. */
+  /** Simulates a clean restart: flushes the WAL index and drops its in-memory state. */
   restart(): void {
     this.#index.flush();
     this.#index = new WalIndexWriter(this.store);

@@ -94,10 +94,10 @@ interface Stream {
   waitingSinceMs: number | undefined;
 }
 
-/** The feedback channel to one safekeeper. */
+/** The channel on which the pageserver reports its ingest progress to one safekeeper. */
 interface FeedbackChannel {
   readonly tell: (entries: readonly PageserverFeedback[]) => void;
-  /** True for a new connection, which needs the progress of all timelines. */
+  /** True for a new connection to a safekeeper, which must be sent the ingest progress of all timelines. */
   isNew: boolean;
 }
 
@@ -106,9 +106,11 @@ const ingestedBytes = counters('strata_ingested_wal_bytes_total', 'Bytes of WAL 
 export class WalReceiver {
   readonly #options: WalReceiverOptions;
   readonly #receptions = new Map<string, Reception>();
-  /** The feedback channel of each safekeeper, or undefined while it is disconnected. */
+  /**
+   * The channel for reporting ingest progress to each safekeeper, or undefined while that safekeeper is disconnected.
+   */
   readonly #told: (FeedbackChannel | undefined)[] = [];
-  /** All safekeepers ever configured. A removed safekeeper keeps its index. */
+  /** All safekeepers ever configured. A removed safekeeper keeps its position in this array. */
   readonly #safekeepers: { readonly address: SafekeeperAddress; readonly gone: AbortController }[] = [];
   readonly #stopped = new AbortController();
   readonly #running = new Set<Promise<void>>();
@@ -173,7 +175,7 @@ export class WalReceiver {
     if (reception !== undefined) this.#startIfBehind(reception);
   }
 
-  /** Call after removing a timeline, to close its stream and drop its state. */
+  /** Call after removing a timeline, to close its WAL stream and drop its receive state. */
   timelineRemoved(timelineId: string): void {
     this.#receptions.get(timelineId)?.stream?.aborter.abort();
     this.#receptions.delete(timelineId);
@@ -279,7 +281,8 @@ export class WalReceiver {
         isLogged = true;
         log[level]({ timelineId, reason: toStrataError(error).message }, 'WAL stream was lost');
         reception.rotation++;
-        // Consider the silent safekeeper again: it may have recovered, and the others may be down.
+        // Allow WAL to be streamed again from the safekeeper that stopped sending: it may have recovered, and the
+        // others may be down.
         reception.silentAt = undefined;
         if (timeline.lastRecordLsn > before) delayMs = RETRY_DELAY_MIN_MS;
         await pause(delayMs, signal);
@@ -360,8 +363,8 @@ export class WalReceiver {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
         reception.ingest ??= new Ingest(timeline);
-        // Preparing a record may take minutes. If the stream is dropped meanwhile, the WAL after the record is
-        // requested again.
+        // The slow work before a record is ingested, such as copying a database, may take minutes. If the WAL stream is
+        // dropped meanwhile, the WAL after the record is requested again.
         const preparing = reception.ingest.prepare(record, { signal: this.#stopped.signal, repair });
         if (preparing !== undefined) await prepared(preparing, timeline);
         reception.ingest.ingest(record);
@@ -408,8 +411,8 @@ export class WalReceiver {
   }
 
   /**
-   * Replaces silent streams when another safekeeper has more WAL. This detects a dead host, which does not close its
-   * connections.
+   * Replaces a WAL stream that has stopped delivering data when another safekeeper has more WAL. This detects a dead
+   * host, which does not close its connections.
    */
   async #watchLag(): Promise<void> {
     const { signal } = this.#stopped;
@@ -458,7 +461,8 @@ export async function* readWalOfAny(
     try {
       for await (const chunk of readWal({ ...request, address, fromLsn, signal })) {
         if (chunk.bytes.length === 0) continue;
-        clearTimeout(timer); // Time spent in the caller does not count towards the timeout.
+        // Time that the caller spends processing the WAL does not count towards the safekeeper's read timeout.
+        clearTimeout(timer);
         yield chunk;
         fromLsn = chunk.lsn + chunk.bytes.length;
         timer = setTimeout(() => stalled.abort(), stallMs);

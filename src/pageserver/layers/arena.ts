@@ -10,7 +10,9 @@ import { viewOf } from './copy-bytes.ts';
 
 export const ARENA_BYTES_MAX = 4 * 1024 * 1024;
 const ARENA_BYTES_MIN = 16 * 1024;
-/** The most arenas to pool, which is enough for one large layer. Any further released arenas are freed. */
+/**
+ * The most memory arenas to pool, which is enough for one large in-memory layer. Any further released arenas are freed.
+ */
 const FREE_COUNT_MAX = 16;
 /** Pooled arenas are freed after this long without demand. */
 const FREE_MS = 5_000;

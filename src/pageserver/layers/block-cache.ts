@@ -17,7 +17,10 @@ import { GenerationCache } from './generation-cache.ts';
 
 /** Allocations are rounded up to a multiple of this size, so that one block's memory can be reused for another. */
 const STEP_BYTES = 2048;
-/** The size of the scan cache. It holds a page's blocks from all layers, which the following pages also need. */
+/**
+ * The size of the separate block cache for scans. It holds the layer blocks that one page needs from all layers,
+ * because the following pages need them too.
+ */
 const SCANNED_BYTES = 2 * 1024 * 1024;
 
 const lookups = counters(
@@ -36,7 +39,10 @@ export class BlockCache {
   readonly #free = new Map<number, ArrayBufferLike[]>();
   /** The memory of blocks that were evicted since the last `recycle`. */
   #left: ArrayBufferLike[] = [];
-  /** The total allocated size: cached blocks, `#free` and `#left`. */
+  /**
+   * The total memory allocated by the block cache: cached blocks, reusable memory (`#free`) and recently evicted blocks
+   * (`#left`).
+   */
   #bytes = 0;
   #isScan = false;
 

@@ -9,30 +9,33 @@ import { needsNoPrior } from '../value.ts';
 import type { KeyBlock } from './key-block.ts';
 
 /**
- * The reason why a search ended:
+ * The reason why a search for a key's values in the layers ended:
  * - `base`: the oldest collected value is self-contained.
- * - `floor`: there are no more values above the floor LSN.
+ * - `floor`: there are no more values above the search's lowest LSN.
  * - `absent`: an image layer shows that the key did not exist before the collected values.
  */
 export type ChainEnd = 'base' | 'floor' | 'absent';
 
-/** Receives the values that a search finds. */
+/** Receives the page images and WAL records that a search of the layers finds for one key. */
 export interface Collector {
   readonly length: number;
   end: ChainEnd | undefined;
-  /** Adds the next older value. Returns true if the search is complete. */
+  /**
+   * Adds the key's next older page image or WAL record. Returns true if no older value is needed to reconstruct the
+   * key.
+   */
   push(value: Buffer, lsn: Lsn): boolean;
   /** Like `push`, for the value of an entry in a layer file. */
   pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean;
-  /** Ends the search because it has reached the floor LSN. */
+  /** Ends the search for a key's values, because it has reached the lowest LSN to be searched. */
   reachFloor(): true;
-  /** Resets the collector for another search. */
+  /** Discards the collected page images and WAL records, so that this object can be reused for another key. */
   clear(): void;
 }
 
 /** The value blocks of a section of a layer file. */
 export interface StoredValues {
-  /** Returns the entry's value, after verifying and decompressing its block. */
+  /** Returns the value of a layer file entry, after verifying and decompressing its block. */
   valueAt(keys: KeyBlock, entry: number): Buffer;
   /** Returns an ID for a value block that is unique across all layers that this thread has opened. */
   blockId(number: number): number;

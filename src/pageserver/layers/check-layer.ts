@@ -33,7 +33,10 @@ export async function checkLayer(path: string): Promise<number> {
   return crc32(footer, checksum);
 }
 
-/** Returns a buffered reader for non-decreasing offsets. Each result is valid until the next call. */
+/**
+ * Returns a buffered reader of the layer file, for offsets that never decrease. Each result is valid until the next
+ * call.
+ */
 function readerOf(file: FileHandle, path: string): (offset: number, length: number) => Promise<Buffer> {
   let memory = Buffer.alloc(0);
   let [start, end] = [0, 0];

@@ -179,7 +179,7 @@ describe('a corrupt layer file', () => {
         const number = which % offsets.length;
         const [offset, length] = [offsets[number]!, lengths[number]!];
         if (what === 'block header') {
-          // Mutate the header's compression and length fields.
+          // Mutate the compression and length fields in the header of a layer block.
           mutated(whole.subarray(offset + 5, offset + 16), change)
             .subarray(0, 11)
             .copy(copy, offset + 5);
@@ -187,7 +187,7 @@ describe('a corrupt layer file', () => {
           copy.writeUInt32LE(copy[offset + 6] === 0 ? crc32c(summed) : crc32(summed), offset);
           return read(copy, false);
         }
-        // Append the mutated block after the other blocks, and point the index at it.
+        // Append the mutated block after the layer file's other blocks, and point the file's index at it.
         const content = mutated(blockAt(offset, length, isKeys ? BLOCK_TYPE.keys : BLOCK_TYPE.values), change);
         const block = blockOf(isKeys ? BLOCK_TYPE.keys : BLOCK_TYPE.values, content);
         const moved = Buffer.from(index);
@@ -201,7 +201,7 @@ describe('a corrupt layer file', () => {
     );
   });
 
-  /** Returns the file with a new index at `offset` and a matching footer. */
+  /** Returns the layer file with a new index block at `offset` and a matching footer. */
   function rebuilt(file: Buffer, offset: number, index: Buffer): Buffer {
     const block = blockOf(BLOCK_TYPE.index, index);
     const footer = Buffer.from(whole.subarray(-LAYER_FOOTER_BYTES));

@@ -36,7 +36,7 @@ export class KeyColumns {
     this.#blk[i] = bytes.readUInt32BE(offset + BLK_AT);
   }
 
-  /** Sets key `i` to the previous key with another block number. */
+  /** Sets key `i` to a copy of key `i - 1` with a different block number. */
   setBlock(i: number, blk: number): void {
     this.#space[i] = this.#space[i - 1]!;
     this.#db[i] = this.#db[i - 1]!;
@@ -164,7 +164,7 @@ export class KeyBlock {
     this.entryStart[keyCount] = count;
   }
 
-  /** Whether key `i` has an entry with `floor < LSN <= lsn`. */
+  /** Returns true if key `i` of this layer block has a value with `floor < LSN <= lsn`. */
   hasEntryWithin(i: number, floor: Lsn, lsn: Lsn): boolean {
     const start = this.entryStart[i]!;
     let entry = this.entryStart[i + 1]! - 1;
@@ -238,7 +238,10 @@ export class KeyBlockBuilder {
     this.#count++;
   }
 
-  /** Ends the current block, and returns its content and its index entry. The content is valid until the next `add`. */
+  /**
+   * Ends the current key block of a layer file, and returns its content and its index entry. The content is valid until
+   * the next `add`.
+   */
   finish(): { content: Buffer; firstKey: Key; firstLsn: Lsn; newestLsn: Lsn } {
     const content = this.#bytes.subarray(0, this.#length);
     content.writeUInt32LE(this.#count, 0);
@@ -252,7 +255,7 @@ export class KeyBlockBuilder {
     const bytes = this.#bytes;
     let at = this.#length;
     let rest = value;
-    // Bit shifts work only below 2^31, so divide until the value fits.
+    // JavaScript bit shifts work only below 2^31, so encode the varint by division until the rest is below that.
     for (; rest >= 2 ** 31; rest = Math.floor(rest / 128)) bytes[at++] = (rest & 127) | 128;
     let small = rest | 0;
     for (; small >= 128; small >>>= 7) bytes[at++] = (small & 127) | 128;

@@ -43,7 +43,10 @@ export function firstHash(key: Key): number {
   return hash ^ (hash >>> 16);
 }
 
-/** Returns the probe step. It is odd, so that its multiples reach every bit of the filter. */
+/**
+ * Returns the distance between the Bloom filter bits of a key. It is odd, so that its multiples reach every bit of the
+ * filter.
+ */
 export function secondHash(key: Key): number {
   let hash = Math.imul(key.blk ^ (key.rel << 7), 0x85ebca6b) ^ Math.imul(key.db ^ (key.kind << 3), 0x9e3779b1);
   hash = Math.imul(hash ^ (hash >>> 15) ^ key.fork, 0xc2b2ae35);

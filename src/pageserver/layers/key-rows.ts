@@ -15,9 +15,9 @@ export const NO_ROW = -1;
 const NONE = -1;
 const ROWS_MIN = 16;
 const FORK_CACHE_SIZE = 64;
-/** Once a layer has this many rows, it is expected to grow as large as the previous layer. */
+/** Once an in-memory layer has this many keys, it is expected to grow as large as the previous layer. */
 const ROWS_EXPECTING = 4096;
-/** The offsets of a row's fields, in 32-bit words. */
+/** The offsets, in 32-bit words, of the fields in a row of an in-memory layer's key table. */
 const FORK = 0;
 const BLOCK = 1;
 const NEWEST = 2;
@@ -25,7 +25,7 @@ const CHANGES = 3;
 const CHANGED_BYTES = 4;
 const ENTRIES = 5;
 const ROW_WORDS = 6;
-/** The approximate memory use per key. */
+/** The approximate memory use per key of an in-memory layer. */
 export const KEY_ROW_BYTES = ROW_WORDS * 4 + 12;
 
 /** A key without its block number. */
@@ -40,7 +40,7 @@ export interface ForkKey {
 interface Fork extends ForkKey {
   readonly number: number;
   readonly hash: number;
-  /** The next fork with the same hash. */
+  /** The next relation fork in the same hash chain. */
   readonly next: Fork | undefined;
 }
 
@@ -54,7 +54,7 @@ export class KeyRows {
   readonly #forkMap = new Map<number, Fork>();
   readonly #forkCache: (Fork | undefined)[] = Array.from({ length: FORK_CACHE_SIZE }, () => undefined);
 
-  /** `expectedCount` is the number of rows to allocate once the layer has `ROWS_EXPECTING` rows. */
+  /** `expectedCount` is the capacity to which the key table grows at once when it reaches `ROWS_EXPECTING` rows. */
   constructor(expectedCount: number) {
     this.#expectedCount = expectedCount;
   }
@@ -63,13 +63,13 @@ export class KeyRows {
     return this.#count;
   }
 
-  /** Returns the key's row, or `NO_ROW` if the key is absent. */
+  /** Returns the key's row number in the in-memory layer's key table, or `NO_ROW` if the key is absent. */
   find(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): number {
     const found = this.#findFork(forkHash(kind, spc, db, rel, fork), kind, spc, db, rel, fork);
     return found === undefined ? NO_ROW : this.#table[this.#place(found.number, blk)]! - 1;
   }
 
-  /** Returns the key's row, and adds one if the key is absent. */
+  /** Returns the key's row number in the in-memory layer's key table, and adds a row if the key is absent. */
   rowOf(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): number {
     const { number } = this.#forkOf(kind, spc, db, rel, fork);
     const place = this.#place(number, blk);
@@ -90,7 +90,7 @@ export class KeyRows {
     return this.#rows[row * ROW_WORDS + ENTRIES]!;
   }
 
-  /** Makes `entry` the key's newest entry, and returns the previous newest entry. */
+  /** Makes `entry` the key's newest entry in the in-memory layer, and returns the previous newest entry. */
   push(row: number, entry: number): number {
     const at = row * ROW_WORDS;
     const older = this.#rows[at + NEWEST]!;
@@ -99,7 +99,7 @@ export class KeyRows {
     return older;
   }
 
-  /** Removes the key's newest entry. `older` is the entry that precedes it. */
+  /** Removes the key's newest entry from the in-memory layer. `older` is the entry that precedes it. */
   pop(row: number, older: number): void {
     const at = row * ROW_WORDS;
     this.#rows[at + NEWEST] = older;
@@ -123,7 +123,7 @@ export class KeyRows {
     this.#rows[at + CHANGED_BYTES] = 0;
   }
 
-  /** Returns the rows that pass both filters, in key order. */
+  /** Returns the rows of the in-memory layer's key table that pass both filter arguments, in key order. */
   sorted(isWanted: (fork: ForkKey) => boolean = () => true, isRowWanted?: (row: number) => boolean): Int32Array {
     const forks = this.#forkList
       .filter(isWanted)
@@ -131,7 +131,8 @@ export class KeyRows {
     if (forks.length === 0) return new Int32Array(0);
     const ranks = new Int32Array(this.#forkList.length).fill(NONE);
     for (const [rank, fork] of forks.entries()) ranks[fork.number] = rank;
-    // Pack fork rank and block into one number, to use the fast native sort. The rows are looked up again afterwards.
+    // Pack each key's fork (as its position in sort order) and block number into one number, to use the fast native
+    // sort. The keys' rows are looked up again afterwards.
     const places = new Float64Array(this.#count);
     let count = 0;
     for (let row = 0; row < this.#count; row++) {
@@ -189,8 +190,8 @@ export class KeyRows {
   }
 
   /**
-   * Returns the next row capacity. Large layers jump to the expected size, because each doubling copies all rows and
-   * leaves as much garbage.
+   * Returns the next capacity of an in-memory layer's key table. A large table jumps to its expected final size,
+   * because each doubling copies all rows and leaves as much garbage.
    */
   #largerCount(): number {
     return Math.max(this.#count * 2, this.#count >= ROWS_EXPECTING ? Math.ceil(this.#expectedCount * 1.1) : 0);

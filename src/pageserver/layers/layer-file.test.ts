@@ -30,7 +30,10 @@ describe('layer files', () => {
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-layers-'))));
   after(() => rmSync(directory, { recursive: true }));
 
-  /** Writes a layer. An image that is its key's last entry goes into the newest section if its LSN is even. */
+  /**
+   * Writes a layer file. An image that is its key's last entry goes into the file's section for newest images if its
+   * LSN is even.
+   */
   async function write(
     entries: readonly Entry[],
     kind: LayerKind,
@@ -82,16 +85,20 @@ describe('layer files', () => {
     assert.equal(layerFileName(layer.description), name);
     const bytes = readFileSync(layer.path);
     const expected = [
-      '53545241' + '54414c59' + '0300' + '01' + '0000000000', // File header.
-      '........' + '01' + '00' + '0100' + '08000000' + '08000000', // History section: uncompressed value block.
+      '53545241' + '54414c59' + '0300' + '01' + '0000000000', // The layer file's header.
+      // The uncompressed value block of the layer file's `history` section.
+      '........' + '01' + '00' + '0100' + '08000000' + '08000000',
       '01' + '616263' + '04' + '09' + '7879',
-      '........' + '02' + '00' + '0100' + '28000000' + '28000000', // History section: key block.
+      // The key block of the layer file's `history` section.
+      '........' + '02' + '00' + '0100' + '28000000' + '28000000',
       '02000000' + '00000000' + '00000000',
       '00' + '030000067f00000005000040000000000007' + '00' + '00' + '04' + '01',
       '12' + '10' + '00' + '04' + '04',
-      '........' + '01' + '00' + '0100' + '03000000' + '03000000', // Newest section: value block.
+      // The value block of the layer file's section for newest images.
+      '........' + '01' + '00' + '0100' + '03000000' + '03000000',
       '01' + '6465',
-      '........' + '02' + '00' + '0100' + '23000000' + '23000000', // Newest section: key block.
+      // The key block of the layer file's section for newest images.
+      '........' + '02' + '00' + '0100' + '23000000' + '23000000',
       '01000000' + '00000000' + '00000000',
       '00' + '030000067f00000005000040000000000008' + '08' + '00' + '03' + '01',
     ].join('');

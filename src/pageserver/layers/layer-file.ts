@@ -45,7 +45,8 @@ export class LayerCache {
 
   constructor(options: LayerCacheOptions) {
     this.blocks = new BlockCache(options.blockBytesMax * 0.4);
-    // The keys of 1 GB of pages take 6 MB, and decoding a key block costs several times as much as reading a page.
+    // The index keys for 1 GB of pages take only 6 MB of cache, and decoding a layer's key block costs several times as
+    // much as reading a page.
     this.keyBlocks = new GenerationCache(options.blockBytesMax * 0.6);
     this.#openFilesMax = options.openFilesMax;
   }
@@ -153,12 +154,12 @@ export class LayerFile implements ValueSource {
     }
   }
 
-  /** The file's decoded footer. */
+  /** The layer file's decoded footer. */
   get footer(): LayerFooter {
     return this.#opened().footer;
   }
 
-  /** Closes the file. The next read reopens it. */
+  /** Closes the layer file. The next read reopens it. */
   close(): void {
     if (this.#open === undefined) return;
     closeSync(this.#open.file);
@@ -166,7 +167,7 @@ export class LayerFile implements ValueSource {
     this.#cache.closed(this);
   }
 
-  /** Records that the complete file has been downloaded or replaced, and removes any partial download. */
+  /** Records that the complete layer file has been downloaded or replaced, and removes any partial download. */
   markComplete(): void {
     this.close();
     this.partial?.remove();
@@ -174,7 +175,10 @@ export class LayerFile implements ValueSource {
     this.isLocal = true;
   }
 
-  /** Closes the file and returns true, unless it was used since the previous call. Called by `LayerCache`. */
+  /**
+   * Closes the layer file and returns true, unless it was used since the previous call. `LayerCache` calls this to
+   * limit open files.
+   */
   closeUnlessUsed(): boolean {
     if (this.#wasUsed) {
       this.#wasUsed = false;
@@ -263,7 +267,7 @@ export class LayerFile implements ValueSource {
     return bytes;
   }
 
-  /** Reads from the file. EIO is treated as corruption, like a checksum mismatch. */
+  /** Reads from the layer file. EIO is treated as corruption, like a checksum mismatch. */
   #readSome(file: number, bytes: Buffer, at: number, length: number, offset: number): number {
     try {
       return readSync(file, bytes, at, length, offset);

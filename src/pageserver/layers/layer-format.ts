@@ -119,11 +119,11 @@ export interface BlockLocation {
 export interface KeyBlockLocation extends BlockLocation {
   readonly firstKey: Key;
   readonly firstLsn: Lsn;
-  /** The highest LSN of any entry in the block. */
+  /** The highest LSN of any entry in this key block of a layer file. */
   readonly newestLsn: Lsn;
 }
 
-/** One section of the decoded index block, in columnar form. */
+/** The decoded index of one section of a layer file (`history` or `newest`), stored as one array per field. */
 export interface SectionIndex {
   readonly firstKeys: KeyColumns;
   readonly firstLsns: Float64Array;
@@ -210,7 +210,7 @@ export function decodeFooter(bytes: Buffer, file: string, offset: number): Layer
 const KEY_BLOCK_ITEM_BYTES = KEY_SIZE_BYTES + 8 + 8 + 6 + 4;
 const VALUE_BLOCK_ITEM_BYTES = 6 + 4;
 
-/** The locations of a section's blocks, as stored in the index block. */
+/** The locations of the blocks of one section of a layer file, as stored in the file's index block. */
 export interface SectionLocations {
   readonly keyBlocks: readonly KeyBlockLocation[];
   readonly valueBlocks: readonly BlockLocation[];

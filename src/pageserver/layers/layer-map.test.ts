@@ -139,7 +139,8 @@ describe('the layer map', () => {
             }
           }
           assert.deepEqual(chain.values, expected);
-          // If the key has no self-contained value, `chain.end` may be either `floor` or undefined.
+          // If the key has no value that can be read without older ones, the search's end reason (`chain.end`) may be
+          // `floor` or undefined.
           if (end !== undefined || (chain.end !== 'floor' && chain.end !== undefined)) assert.equal(chain.end, end);
         }
         const layers = [...map.all()];

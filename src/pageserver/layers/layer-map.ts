@@ -94,7 +94,8 @@ export class LayerMap {
       const layer = covering(run, key);
       if (layer === undefined || !layer.collect(key, lsn, deltaFloor, chain)) continue;
       if (chain.end !== 'floor' || image === undefined) return true;
-      // The search stopped at the image's LSN rather than the caller's floor, so continue in the image.
+      // The search of the delta layers stopped at the image layer's LSN, above the caller's lower bound, so continue in
+      // that image layer.
       chain.end = undefined;
       break;
     }
@@ -149,8 +150,8 @@ export class LayerMap {
   }
 
   /**
-   * Element i is the lowest start LSN of delta runs 0 to i. A read at an LSN can skip all runs before the first element
-   * at or below that LSN.
+   * Element i is the lowest start LSN of the sorted runs of delta layers 0 to i. A read at an LSN can skip all runs
+   * before the first element at or below that LSN.
    */
   get #deltaMinStarts(): Float64Array {
     let minStart = Infinity;
@@ -196,7 +197,10 @@ function layersBelow(layers: readonly LayerFile[], key: Key): number {
   return low;
 }
 
-/** Returns the index of the first run that satisfies `condition`, which must also hold for all later runs. */
+/**
+ * Returns the index of the first sorted run of layers that satisfies `condition`, which must also hold for all later
+ * runs.
+ */
 function firstRun(runs: readonly Run[], condition: (run: Run) => boolean): number {
   let low = 0;
   let high = runs.length;

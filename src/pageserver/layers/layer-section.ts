@@ -23,7 +23,10 @@ export interface LayerEntry {
 export interface KeyEntries {
   readonly key: Key;
   readonly entries: readonly LayerEntry[];
-  /** Block memory that the caller may reuse after consuming these entries. No later entry refers to it. */
+  /**
+   * The memory of decoded layer blocks that the caller may reuse after consuming these entries. No later entry refers
+   * to it.
+   */
   readonly left: readonly ArrayBufferLike[];
 }
 
@@ -33,14 +36,14 @@ export interface SectionSource {
   readonly lsnStart: Lsn;
   readonly blocks: BlockCache;
   readonly keyBlocks: GenerationCache<KeyBlock>;
-  /** Reads from the file, and opens it if necessary. The result is valid until the next call. */
+  /** Reads from the layer file, and opens it if necessary. The result is valid until the next call. */
   readonly read: (offset: number, length: number) => Buffer;
 }
 
 export class LayerSection implements StoredValues {
   readonly #index: SectionIndex;
   readonly #source: SectionSource;
-  /** The cache key of block 0. Block n has this key + n. */
+  /** The block cache key of the first block of this part of the layer file. Block n has this key + n. */
   readonly #cacheKeyStart: number;
   #lastKeyBlock: KeyBlock | undefined;
   #lastKeyBlockNumber = -1;
@@ -55,7 +58,7 @@ export class LayerSection implements StoredValues {
     return this.#index.firstKeys.count === 0;
   }
 
-  /** Implements `ValueSource.collect` for this section. */
+  /** Adds a key's values in this section of the layer file to the list of values to replay (`ValueSource.collect`). */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const { firstKeys, firstLsns } = this.#index;
     let number = lastBlockAtOrBelow(firstKeys, firstLsns, key, lsn);
@@ -169,7 +172,7 @@ export class LayerSection implements StoredValues {
     return values.subarray(start, end);
   }
 
-  /** Returns the value block that contains the entry's value. */
+  /** Returns the decoded block of the layer file that contains the entry's value. */
   #valueBlock(block: KeyBlock, entry: number): Buffer {
     const number = block.valueBlocks[entry]!;
     const { blocks } = this.#source;

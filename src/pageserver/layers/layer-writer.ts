@@ -20,9 +20,12 @@ import type { AppendBlock } from './section-writer.ts';
 import { WriteBuffer } from './write-buffer.ts';
 import { syncDirectory } from '../../base/disk/durable-file.ts';
 
-/** The value bytes after which a caller that writes many layers starts a new one. */
+/** The total size of values, in bytes, after which a caller that writes many layers starts a new layer. */
 export const LAYER_BYTES = 128 * 1024 * 1024;
-/** The block size for history values: large enough to amortise zstd's setup, and small enough for single-page reads. */
+/**
+ * The size of a layer file's blocks of WAL records and older images: large enough to amortise zstd's setup, and small
+ * enough for single-page reads.
+ */
 const VALUE_BLOCK_BYTES = 32 * 1024;
 /**
  * The block size for images. Blocks of two pages compress almost as well as blocks of four, and are read in about half
@@ -37,11 +40,11 @@ export interface LayerWriterOptions {
   readonly timelineId: string;
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** The start of the key range. Defaults to the first entry's key. */
+  /** The start of the new layer's key range. Defaults to the first entry's key. */
   readonly keyStart?: Key;
-  /** See `LayerDescription.revision`. */
+  /** Distinguishes the new layer from others that cover the same keys and LSNs (`LayerDescription.revision`). */
   readonly revision?: number;
-  /** Overrides the default size of the history section's value blocks. */
+  /** Overrides the default size of the layer file's blocks of WAL records and older images. */
   readonly valueBlockBytes?: number;
 }
 
@@ -56,7 +59,7 @@ export class LayerWriter {
   readonly #history: SectionWriter;
   readonly #newest: SectionWriter;
   readonly #toWrite = new WriteBuffer(FIRST_BUFFER_BYTES);
-  /** The number of bytes already written to the file. */
+  /** The number of bytes already written to the layer file. */
   #writtenBytes = 0;
   #isWriting = false;
   #firstKey: Key | undefined;
@@ -83,7 +86,7 @@ export class LayerWriter {
     return new LayerWriter(directory, options, await open(partialPath, 'wx', 0o600), partialPath);
   }
 
-  /** True when `drain` should be awaited before more is added. */
+  /** True when enough is buffered that the caller should await `drain` before it adds more entries to the layer. */
   get isBusy(): boolean {
     return this.#toWrite.length >= WRITE_BYTES;
   }
@@ -104,7 +107,7 @@ export class LayerWriter {
     this.#history.addFrom(key, lsn, from, start, end);
   }
 
-  /** Adds the key's last value in this layer to the newest section. It must be a page image. */
+  /** Adds the key's last value in this layer, which must be a page image, to the file's section for newest images. */
   addNewest(key: Key, lsn: Lsn, value: Buffer): void {
     assert(value[0] === VALUE_KIND.image, 'the newest section has images');
     this.#took(key, lsn, value.length);
@@ -125,7 +128,7 @@ export class LayerWriter {
     this.#lastLsn = lsn;
   }
 
-  /** Writes the buffered blocks to the file. Do not add entries until this resolves. */
+  /** Writes the buffered blocks to the layer file. Do not add entries until this resolves. */
   async drain(): Promise<void> {
     await this.#write();
   }
@@ -167,7 +170,7 @@ export class LayerWriter {
     return { ...range, sizeBytes: this.#writtenBytes };
   }
 
-  /** Closes and deletes the unfinished file. */
+  /** Closes and deletes the unfinished layer file. */
   async abort(): Promise<void> {
     await this.#file.close().catch(() => {});
     await rm(this.#partialPath, { force: true });

@@ -42,7 +42,7 @@ export const HOT_CHANGES = 408;
 export const HOT_CHANGES_MAX = 512;
 const HOT_BYTES = 8192;
 
-/** The offsets of the fields in an entry's header, in 32-bit words. */
+/** The offsets, in 32-bit words, of the header fields of an entry in an in-memory layer. */
 const OLDER = 0;
 const ROW = 1;
 const LENGTH = 2;
@@ -50,7 +50,10 @@ const LSN_LOW = 3;
 const LSN_HIGH = 4;
 const HEAD_WORDS = 5;
 const CACHE_LINE_WORDS = 16;
-/** The low bits of an entry's place, which hold its word offset. The higher bits hold its arena number. */
+/**
+ * The low bits of the number that locates an entry of an in-memory layer. They hold the word offset within a memory
+ * arena, and the higher bits hold the arena's number.
+ */
 const WORD_BITS = 20;
 const WORD_MASK = 2 ** WORD_BITS - 1;
 const ARENA_COUNT_MAX = 2 ** (31 - WORD_BITS);
@@ -68,7 +71,7 @@ export interface KeyEntries {
 }
 
 export class MemoryLayer implements ValueSource {
-  /** A lower bound on the LSNs of all entries. */
+  /** A lower bound on the LSNs of all entries in this in-memory layer. */
   readonly lsnStart: Lsn;
   readonly createdAtMs: number;
   readonly #keys: KeyRows;
@@ -84,7 +87,10 @@ export class MemoryLayer implements ValueSource {
   readonly #arenaEnds: number[] = [];
   #newestLsn: Lsn = 0;
   #sizeBytes = 0;
-  /** The number of unfinished `keysWithin` iterators. An abandoned iterator is counted forever. */
+  /**
+   * The number of unfinished iterators over this in-memory layer's keys (`keysWithin`). An abandoned iterator is
+   * counted forever.
+   */
   #walkers = 0;
 
   /** `before` is the previous memory layer, whose size predicts this layer's. */
@@ -99,7 +105,7 @@ export class MemoryLayer implements ValueSource {
     return this.#entryCount === this.#discardedCount;
   }
 
-  /** The approximate memory use. */
+  /** The approximate memory use of this in-memory layer, in bytes. */
   get sizeBytes(): number {
     return this.#sizeBytes;
   }
@@ -140,7 +146,10 @@ export class MemoryLayer implements ValueSource {
     return this.#sizeBytes - before;
   }
 
-  /** Returns the pages that need a new image. A page is returned again only after it has become hot again. */
+  /**
+   * Returns the pages with so many changes since their last image that they need a new one. A page is returned again
+   * only after as many further changes.
+   */
   takeHot(): readonly Key[] {
     if (this.#hot.length === 0) return NO_KEYS;
     const rows = this.#hot;
@@ -149,7 +158,7 @@ export class MemoryLayer implements ValueSource {
     return rows.filter((row) => this.#keys.newestOf(row) !== NONE).map((row) => this.#keys.keyOf(row));
   }
 
-  /** Discards the entries above `lsn`. */
+  /** Discards the in-memory layer's entries above `lsn`. */
   discardAbove(lsn: Lsn): void {
     if (this.#newestLsn <= lsn) return;
     const keys = this.#keys;
@@ -223,7 +232,7 @@ export class MemoryLayer implements ValueSource {
     const keys = this.#keys;
     const rows = keys.sorted();
     const places = new Int32Array(this.#entryCount - this.#discardedCount);
-    /** For each row, the index in `places` for its next entry. */
+    /** For each key, the index in the sorted output (`places`) at which its next entry goes. */
     const next = new Int32Array(keys.count);
     let start = 0;
     for (const row of rows) {
@@ -288,7 +297,10 @@ export class MemoryLayer implements ValueSource {
     return row;
   }
 
-  /** Allocates the key's newest entry. Returns the byte offset in the current arena at which to write the value. */
+  /**
+   * Allocates a new entry for the key in the in-memory layer. Returns the byte offset in the current arena at which to
+   * write the value.
+   */
   #addEntry(row: number, lsn: Lsn, length: number): number {
     assert(lsn >= this.#newestLsn && lsn >= this.lsnStart, 'puts come in the order of the log');
     this.#newestLsn = lsn;

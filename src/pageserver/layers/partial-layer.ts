@@ -29,7 +29,7 @@ export class PartialLayer {
     this.#filled = new Uint8Array(Math.ceil(sizeBytes / CHUNK_BYTES));
   }
 
-  /** Creates the sparse file, with no chunks filled. */
+  /** Creates the sparse file for a partial download of a layer, with nothing downloaded yet. */
   static async create(layerPath: string, sizeBytes: number): Promise<PartialLayer> {
     const partial = new PartialLayer(`${layerPath}.pieces`, sizeBytes);
     await using file = await open(partial.path, 'w', 0o600);
@@ -41,13 +41,14 @@ export class PartialLayer {
     return this.#presentBytes;
   }
 
-  /** The number of completed `fill` calls. */
+  /** The number of byte ranges of the layer that have been downloaded and stored by `fill`. */
   get fillCount(): number {
     return this.#fillCount;
   }
 
   /**
-   * Returns one chunk-aligned range that covers all missing chunks of the given range, or undefined if none is missing.
+   * Returns one chunk-aligned byte range that covers everything in the given range of the layer that is not downloaded
+   * yet, or undefined if nothing is missing.
    */
   missing(offset: number, length: number): ByteRange | undefined {
     let first: number | undefined;
@@ -61,14 +62,17 @@ export class PartialLayer {
     return { start: first * CHUNK_BYTES, end: Math.min(this.#sizeBytes, (last + 1) * CHUNK_BYTES) };
   }
 
-  /** The range to download for the footer, with which every read begins. Empty if that chunk is present. */
+  /**
+   * The byte range to download for the layer's footer, which every read needs first. Empty if the footer is already on
+   * disk.
+   */
   get lastChunk(): ByteRange {
     return this.missing(this.#sizeBytes - 1, 1) ?? { start: this.#sizeBytes, end: this.#sizeBytes };
   }
 
   /**
-   * Stores the bytes of a range that `missing` returned. Returns false if the file has been removed, such as by
-   * eviction.
+   * Stores a downloaded byte range of the layer, as returned by `missing`. Returns false if the local file has been
+   * removed, such as by eviction.
    */
   async fill({ start, end }: ByteRange, bytes: Buffer): Promise<boolean> {
     await using file = await open(this.path, 'r+').catch((error: NodeJS.ErrnoException) => {

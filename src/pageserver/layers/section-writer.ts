@@ -9,7 +9,7 @@ import type { BlockLocation, KeyBlockLocation } from './layer-format.ts';
 
 const KEY_BLOCK_TARGET_BYTES = 16 * 1024;
 
-/** Appends a block to the file. The caller may reuse `content` afterwards. */
+/** Appends a block to the layer file. The caller may reuse `content` afterwards. */
 export type AppendBlock = (type: number, content: Buffer) => BlockLocation;
 
 export class SectionWriter {
@@ -44,7 +44,7 @@ export class SectionWriter {
     this.#end(length);
   }
 
-  /** Appends the last, partly filled blocks. */
+  /** Appends the last, partly filled key and value blocks to the layer file. */
   finish(): void {
     if (this.#valuesLength > 0) this.#closeValueBlock();
     if (this.#keys.count > 0) this.#closeKeyBlock();

@@ -101,8 +101,8 @@ const META_MAGIC = 0x053162;
 const META_SIZE = 48;
 
 /**
- * Scratch space for a page under construction and for a posting list's item pointers. Redo is synchronous, so they can
- * be shared.
+ * Scratch space for a B-tree page under construction and for a posting list's item pointers. Redo is synchronous, so
+ * all records can share it.
  */
 const scratchPage = Buffer.alloc(BLOCK_SIZE);
 const scratchTids = Buffer.alloc(BLOCK_SIZE);
@@ -253,7 +253,7 @@ function splitLeft(page: Buffer, record: WalRecord, block: WalBlock, newItemOnLe
   page.writeUInt16LE(0, opaque + CYCLE_ID);
 }
 
-/** Replays block 1 of SPLIT_*: builds the right half from the tuples in the record. */
+/** Replays block 1 of a B-tree SPLIT_* record: builds the right half from the tuples in the record. */
 function splitRight(page: Buffer, record: WalRecord, block: WalBlock): void {
   const level = record.bytes.readUInt32LE(record.mainOffset);
   const next = findBlock(record, 2)?.blk ?? 0;
@@ -355,7 +355,10 @@ function unlink(page: Buffer, record: WalRecord, blockId: number): void {
   else throw strayBlock(record, blockId);
 }
 
-/** Initialises a half-dead leaf. The arguments are the main data offsets of its siblings and its top parent. */
+/**
+ * Initialises a half-dead B-tree leaf. The arguments are the offsets, in the record's main data, of its siblings and
+ * its top parent.
+ */
 function initHalfDead(page: Buffer, record: WalRecord, leftAt: number, rightAt: number, topParentAt: number): void {
   const { bytes, mainOffset: main } = record;
   initPage(page, bytes.readUInt32LE(main + leftAt), bytes.readUInt32LE(main + rightAt), 0, BTP_HALF_DEAD | BTP_LEAF);

@@ -28,11 +28,11 @@ const HEAP2_MULTI_INSERT = 0x50;
 const HEAP2_LOCK_UPDATED = 0x60;
 
 /**
- * The flag for a cleared map bit in insert, multi-insert, delete and lock records. In an update, it refers to the old
- * tuple's page.
+ * The flag that says a visibility map bit was cleared, in heap insert, multi-insert, delete and lock records. In an
+ * update, it refers to the old tuple's page.
  */
 const CLEARED = 0x01;
-/** The flag in an update record for a cleared map bit of the new tuple's page. */
+/** The flag in a heap update record that says the visibility map bit of the new tuple's page was cleared. */
 const CLEARED_ON_NEW_PAGE = 0x02;
 
 const NONE: readonly VisibilityClear[] = [];

@@ -43,7 +43,8 @@ test('clearing visibility changes only the named bits, and not the page LSN', ()
   ]);
   assert.deepEqual(more, []);
   const page = apply(fullMap(), change);
-  // Byte 1 holds heap blocks 4 to 7: 5 has bits 2 and 3, 6 has bits 4 (visible) and 5 (frozen).
+  // Byte 1 of the visibility map holds heap blocks 4 to 7: block 5 has bits 2 and 3, and block 6 has bits 4 (visible)
+  // and 5 (frozen).
   assert.equal(page[25], 0b1101_0011);
   assert.equal(page[24], 0xff);
   assert.equal(page[26], 0xff);
@@ -86,7 +87,7 @@ test('truncating a heap zeroes its free space slots and recomputes the upper nod
   const leaf = (slot: number): number => 28 + 4095 + slot;
   page[leaf(0)] = 10;
   page[leaf(1)] = 200;
-  // Set the nodes from slot 1 up to the root of the array-based binary tree.
+  // Set the free space map page's nodes from slot 1 up to the root of its array-based binary tree.
   for (let node = 4095; node > 0;) {
     node = (node - 1) >> 1;
     page[28 + node] = 200;

@@ -354,7 +354,7 @@ function applyTruncateFreeSpace(page: Buffer, heapBlocks: number): void {
   const nodes = page.subarray(FSM_NODES_OFFSET, FSM_NODES_OFFSET + FSM_NODES_PER_PAGE);
   if (nodes.subarray(firstLeaf).every((node) => node === 0)) return;
   nodes.fill(0, firstLeaf);
-  // Each upper node is the greater of its children; children past the last node count as zero.
+  // Each upper node of a free space map page is the greater of its children. Children past the last node count as zero.
   for (let node = FSM_UPPER_NODES_PER_PAGE - 1; node >= 0; node--) {
     nodes[node] = Math.max(nodes[2 * node + 1] ?? 0, nodes[2 * node + 2] ?? 0);
   }
@@ -389,7 +389,7 @@ function applyMultixactOffsets(page: Buffer, payload: Buffer, offsetBytes: numbe
   }
 }
 
-/** Members are stored in groups of four flag bytes followed by four xids. */
+/** Multixact members are stored in groups of four flag bytes followed by four xids. */
 function applyMultixactMembers(page: Buffer, payload: Buffer): void {
   const first = payload.readUInt32LE(0);
   for (let at = 4, member = first; at < payload.length; at += 5, member++) {
@@ -423,7 +423,7 @@ function splitByPage<T>(
   pageOf: (entry: T) => number,
   encode: (entries: readonly T[]) => Buffer,
 ): DerivedChange[] {
-  // Fast path: nearly every record has a single entry.
+  // Fast path: nearly every WAL record produces a derived change with a single entry.
   if (entries.length === 1) return [{ page: pageOf(entries[0]!), subtype, payload: encode(entries) }];
   const byPage = Map.groupBy(entries, pageOf);
   return [...byPage].map(([page, onPage]) => ({ page, subtype, payload: encode(onPage) }));

@@ -241,7 +241,7 @@ function initBitmap(page: Buffer, size: number): void {
   page.writeUInt16LE(PAGE_CONTENTS + size, 12);
 }
 
-/** Registers `block` in the meta page as the next bitmap page. */
+/** Registers `block` in the hash index's meta page as the next bitmap page. */
 function addBitmap(page: Buffer, record: WalRecord, block: number): void {
   const count = page.readUInt32LE(META_BITMAP_COUNT);
   if (count >= MAX_BITMAPS) throw misfit(record, `meta page has ${count} bitmaps`);
@@ -344,7 +344,7 @@ function squeeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVe
       const isBefore = bytes[main + 11] !== 0;
       addTuples(page, record, block, count);
       if (isBefore) bytes.copy(page, specialOffset(page, record, OPAQUE_SIZE) + NEXT, main + 4, main + 8);
-      // Up to Postgres 16, the page gets the record's LSN even if it is unchanged.
+      // Up to Postgres 16, this hash index page gets the record's LSN even if the record does not change it.
       return count > 0 || isBefore || version <= 16;
     }
     case 2:

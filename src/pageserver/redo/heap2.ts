@@ -421,7 +421,7 @@ function existing(page: Buffer, offset: number): number {
   return offset;
 }
 
-/** Reads a block's data as u16s, never past its end. */
+/** Reads the data of a WAL record's block reference as u16 values, never past its end. */
 class OffsetReader {
   readonly #bytes: Buffer;
   readonly #end: number;
@@ -445,7 +445,7 @@ class OffsetReader {
     return at;
   }
 
-  /** Returns the number of unread u16 values. */
+  /** Returns the number of unread u16 values in the WAL record's block data. */
   left(): number {
     return (this.#end - this.#at) >>> 1;
   }

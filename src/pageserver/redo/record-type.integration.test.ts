@@ -150,8 +150,8 @@ for (const pgBinDir of BIN_DIRS) {
 }
 
 /**
- * Asserts that each of our descriptions equals Postgres', apart from the parts in `LEFT_OUT`, and that all common
- * record types have one.
+ * Asserts that Strata's description of each WAL record equals Postgres', apart from the parts in `LEFT_OUT`, and that
+ * all common record types have one.
  */
 function assertDescriptions(records: readonly RecordSummary[], theirs: readonly string[], version: PgVersion): void {
   const described = new Set<string>();

@@ -314,7 +314,8 @@ function vacuumLeaf(page: Buffer, record: WalRecord): void {
 
   killItems(page, record, dead, DEAD, DEAD);
   killItems(page, record, placeholders, PLACEHOLDER, PLACEHOLDER);
-  // Move each tuple by swapping line pointers with its destination. The displaced items then become placeholders.
+  // Move each SP-GiST leaf tuple by swapping line pointers with its destination. The displaced items then become
+  // placeholder tuples.
   for (let i = 0; i < moves; i++) {
     itemStart(page, record, from[i]!);
     itemStart(page, record, to[i]!);

@@ -51,7 +51,7 @@ import { maskPage } from './redo.ts';
 const BIN_DIRS = [undefined, ...(process.env['STRATA_TEST_PG_BIN_DIRS'] ?? '').split(':').filter((dir) => dir !== '')];
 const TIMELINE_ID = '1'.repeat(32);
 const CATCH_UP_TIMEOUT_MS = 60_000;
-/** A flush threshold that is small enough for several layers to be written and merged. */
+/** A flush threshold that is small enough for several layers to be written and compacted. */
 const FLUSH_BYTES = 16 * 1024 * 1024;
 const METHODS = ['Heap', 'Btree', 'Hash', 'Gin', 'Gist', 'SPGist', 'BRIN', 'Generic', 'Sequence'];
 const READ_PAGES = 128;
@@ -179,7 +179,7 @@ function maskTuplesDeleted(page: Buffer): void {
 class Comparison {
   readonly differences: string[] = [];
   equalPages = 0;
-  /** The number of pages that are equal only after masking, by resource manager. */
+  /** The number of pages that equal the standby's only after masking undefined bytes, by resource manager. */
   readonly #maskedPages = new Map<string, number>();
   #otherFiles = 0;
   readonly #timeline: Timeline;
@@ -259,7 +259,7 @@ class Comparison {
     } else this.differences.push(`${name} of ${rmgrName(manager ?? RM_XLOG)} differs at ${at}`);
   }
 
-  /** Checks that both sides have the same SLRUs, filenode maps and two-phase files, with equal contents. */
+  /** Checks that the standby and Strata have the same SLRUs, filenode maps and two-phase files, with equal contents. */
   compareOthers(): void {
     const lsn = this.#timeline.lastRecordLsn;
     const ours = new Map<string, Buffer>();

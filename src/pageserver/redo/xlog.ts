@@ -15,7 +15,10 @@ import type { WalRecord } from '../../postgres/wal/record.ts';
 export const XLOG_FPI_FOR_HINT = 0xa0;
 export const XLOG_FPI = 0xb0;
 
-/** Always returns false or throws, because the page and its LSN never change here. */
+/**
+ * Replays an XLOG record on a block that has no full-page image. Always returns false or throws, because such a record
+ * changes neither the page nor its LSN.
+ */
 export function redoXlog(record: WalRecord, blockId: number): boolean {
   const info = record.info & XLR_RMGR_INFO_MASK;
   if (info === XLOG_FPI_FOR_HINT) return false;

@@ -44,7 +44,10 @@ for (const [when, isSeenThen] of [
     const timeline = await importCluster(node.timelines);
     ingestWal(timeline, 500);
     const { timelineId, lastRecordLsn } = timeline;
-    /** Exclude the WAL index, because its chunks depend on where flushes happened. */
+    /**
+     * Leave the WAL index (record boundaries and commit times) out of the comparison, because how it is split into
+     * chunks depends on where flushes happened.
+     */
     const stateOf = async (of: TestNode): Promise<KeyImage[]> =>
       (await of.scan(timelineId, ALL_KEYS, lastRecordLsn)).filter(([{ kind }]) => kind !== KEY_KIND.walIndex);
     const right = await stateOf(node);

@@ -58,7 +58,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   let scratch: string;
   let directory: string;
   let faulty: FaultyDisk | undefined;
-  /** The most recent disks. The last is the current disk. */
+  /** The pageserver data directories that the test used most recently. The last is the current one. */
   let disks: string[] = [];
   let diskCount = 0;
 
@@ -74,10 +74,14 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   function use(disk: string): void {
     disks = [...disks.filter((each) => each !== disk), disk].slice(-3);
-    flushedLsn = confirmedLsn; // WAL that was flushed only to the previous disk is ingested again.
+    // WAL that was flushed only to the previous pageserver's disk, and not uploaded, is ingested again.
+    flushedLsn = confirmedLsn;
   }
 
-  /** Runs a writer on the current disk until it crashes. Returns false if it never reached the step. */
+  /**
+   * Runs a pageserver that writes to the current data directory until it is killed at the chosen crash point. Returns
+   * false if it never reached that point.
+   */
   async function write(
     step: string,
     count: number,
@@ -133,15 +137,16 @@ describe(`crash safety of the object store, with and without the local disk (see
     }
   }
 
-  /** Picks the current disk, an empty disk or a stale disk. */
+  /** Picks the data directory for the next pageserver: the current one, an empty one or an outdated one. */
   const nextDisk = (number: number): string => {
     const choice = (seed + number) % 3;
     return choice === 0 ? disks.at(-1)! : choice === 1 ? newDisk() : disks[0]!;
   };
 
-  /** Returns a stale disk that still has timelines that were deleted later. */
+  /** Returns an outdated pageserver data directory that still has timelines that were deleted later. */
   async function diskOfBefore(): Promise<string> {
-    assert(await write('timeline deleted', 1)); // The writer had three timelines before this deletion.
+    // The crashed pageserver had three timelines before it began to delete one.
+    assert(await write('timeline deleted', 1));
     const disk = newDisk();
     cpSync(disks.at(-1)!, disk, { recursive: true });
     const there = readdirSync(join(disk, 'timelines'));

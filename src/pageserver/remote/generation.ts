@@ -38,7 +38,8 @@ export function readGeneration(dataDir: string): KnownGeneration | undefined {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;
   }
-  // Version 1 lacks `since`, so treat it as unknown. The object store is then consulted.
+  // Version 1 of the generation file does not record since which generation this disk has been in use, so treat that as
+  // unknown. The object store is then consulted.
   if (/^strata-generation 1 \d+\n$/.test(text)) return undefined;
   const match = /^strata-generation 2 (\d+) (\d+)\n$/.exec(text);
   if (match === null)
@@ -68,7 +69,10 @@ export class GenerationCheck {
     this.#generation = generation;
   }
 
-  /** Returns the response to a request that is sent after this call. Rejects if the control plane is unreachable. */
+  /**
+   * Returns whether the generation is still the latest, from a request to the control plane that is sent after this
+   * call. Rejects if the control plane is unreachable.
+   */
   isLatest(): Promise<boolean> {
     if (this.#current === undefined) return this.#ask();
     this.#next ??= this.#current

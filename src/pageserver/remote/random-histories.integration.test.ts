@@ -55,7 +55,7 @@ interface Branch {
   readonly n: number;
   readonly model: ModelTimeline;
   readonly parent: Branch | undefined;
-  /** The end LSNs of the records whose puts to `COPIED_REL` are written in bulk. */
+  /** The end LSNs of the records that write all blocks of `COPIED_REL` directly to layer files, bypassing memory. */
   readonly bulkLsns: Set<number>;
   /** WAL below this LSN has been deleted. */
   walStart: number;
@@ -212,7 +212,7 @@ class World {
       }
       timeline.advance(lsn, lsn - RECORD);
       timeline.freezeIfFull();
-      // Poll, because a crashed node never becomes writable again.
+      // Poll, because a wait for a crashed pageserver to accept writes again would never end.
       for (let room = timeline.writable(); room !== undefined; room = timeline.writable()) {
         await Promise.race([room, sleep(10)]);
         if (node.isDead || timeline.isStopped) return;
@@ -220,7 +220,9 @@ class World {
     }
   }
 
-  /** Writes a record's bulk puts. Returns false if the record cannot be ingested now. */
+  /**
+   * Writes a record's large set of pages directly to layer files. Returns false if the record cannot be ingested now.
+   */
   async putBulk(node: TestNode, timeline: Timeline, puts: ModelTimeline['puts'], lsn: number): Promise<boolean> {
     const bulk = puts.filter(({ key }) => key.rel === COPIED_REL).map(({ key, value }): KeyValue => [key, value]);
     const meanwhile = async (): Promise<void> => {
@@ -305,7 +307,7 @@ class World {
       await node.timelines.delete(id(branch.n));
       this.forget(branch);
     } catch {
-      // A later step of the test retries the failed deletion.
+      // A later step of the test retries the failed branch deletion.
     }
   }
 
@@ -317,7 +319,8 @@ class World {
       const name = newestIndex((await listIndexes(this.plain)).get(timelineId) ?? []);
       if (name === undefined) continue;
       const newest = await readIndex(this.plain, name).catch(() => undefined);
-      if (newest === undefined) continue; // Skip the timeline if its index was replaced after the listing.
+      // Skip the timeline if its index in the object store was replaced after its objects were listed.
+      if (newest === undefined) continue;
       const orphans = orphansOf(objects, newest, { generation, since }, Date.now());
       await this.plain.deleteMany(orphans.map((orphan) => orphan.name));
     }

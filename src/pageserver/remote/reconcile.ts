@@ -52,7 +52,10 @@ export interface ReconcileResult {
   readonly generation: number;
   /** Every pageserver since this generation has used this disk (generation.ts). */
   readonly since: number;
-  /** The timelines whose newest index is unreadable, with the reason. They must not be served from an older index. */
+  /**
+   * The timelines whose newest index in the object store is unreadable, with the reason. They must not be served from
+   * an older index.
+   */
   readonly broken: ReadonlyMap<string, string>;
 }
 
@@ -200,8 +203,8 @@ async function adoptIndex(
   }
   onStep?.('other layers removed');
   const retainedPath = join(directory, CACHED_INDEX_NAME);
-  // Replace an existing copy durably. An old copy must not reappear after a power cut, because its objects may have
-  // been deleted since.
+  // Replace an existing local copy of the uploaded index durably. An old copy must not reappear after a power cut,
+  // because the objects that it lists may have been deleted since.
   if (existsSync(retainedPath)) await replaceFile(retainedPath, encodeRemoteIndex(index));
   else await cacheRemoteIndex(directory, encodeRemoteIndex(index));
   await replaceFile(indexPath, encodeTimelineIndex(timeline));

@@ -74,7 +74,7 @@ describe('a pageserver with an object store', () => {
     rmSync(root, { recursive: true, force: true, maxRetries: 5 });
   });
 
-  /** Writes `count` records to the node, and adds those that are new to the model. */
+  /** Writes `count` records to the pageserver, and adds the new ones to the test's reference model. */
   function write(to: TestNode, count: number, timelineId = id(1)): void {
     const timeline = to.timelines.get(timelineId);
     for (let i = 0; i < count; i++) {
@@ -90,7 +90,7 @@ describe('a pageserver with an object store', () => {
     }
   }
 
-  /** Brings the node up to the end of the model's history, as WAL ingest would. */
+  /** Writes the records of the test's reference model that the pageserver lacks, as WAL ingest would. */
   function catchUp(to: TestNode): void {
     write(to, (model.lastRecordLsn - to.timelines.get(id(1)).lastRecordLsn) / RECORD);
   }
@@ -291,7 +291,8 @@ describe('a pageserver with an object store', () => {
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
     await assert.rejects(branch(node, 2, LSN), { code: 'conflict' });
-    await node.timelines.delete(id(1)); // The failed branch no longer pins its ancestor.
+    // The branch whose creation failed no longer prevents the deletion of its ancestor.
+    await node.timelines.delete(id(1));
   });
 
   test('a timeline that a crash left only in the store can be recreated or deleted', async () => {
@@ -441,8 +442,8 @@ describe('a pageserver with an object store', () => {
     await node.remote.settled();
     await node.close();
     generations.latest = 0;
-    // The store has an index of generation 1. A control plane that lost its counter gives generation 2 to both
-    // pageservers.
+    // The object store has an index of generation 1. A control plane that lost its generation counter gives generation
+    // 2 to both pageservers.
     const one = await start('b');
     await one.remote.settled();
     const other = await start('c', { generations: { next: async () => 2, isLatest: async () => true } });
@@ -644,7 +645,7 @@ describe('a pageserver with an object store', () => {
     for (let blk = 0; blk < 600; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
     assert.equal(store.calls.filter(({ operation }) => operation === 'getToFile').length, 1);
     assert.match(files().join(), /^[^,.]*$/);
-    // Pieces that are left after a crash are discarded.
+    // A partly downloaded layer that is left after a crash is discarded.
     await start('c', { piecesFromBytes: 1_000_000 });
     assert.deepEqual(await page(5), blocks[5]);
     await node.abandon();

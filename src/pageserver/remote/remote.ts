@@ -42,14 +42,17 @@ export interface RemoteOptions {
   readonly store: ObjectStore;
   readonly generations: Pick<Generations, 'isLatest'>;
   readonly generation: number;
-  /** Every pageserver since this generation has used this disk (generation.ts). */
+  /**
+   * Every pageserver since this generation has used this data directory, so no other disk has newer data
+   * (generation.ts).
+   */
   readonly since: number;
   readonly log: Logger;
   /** The initial delay before a failed operation is retried. */
   readonly retryDelayMs?: number;
-  /** How long `stored` waits while the store is failing. */
+  /** How long a caller of `stored` waits for a timeline's upload while the object store is failing. */
   readonly storedWaitMs?: number;
-  /** The transfer limits, which all projects of a pageserver share. */
+  /** The limits on concurrent layer uploads and downloads, which all projects of a pageserver share. */
   readonly transfers?: Transfers;
   /**
    * Objects are deleted only after this promise resolves, because the previous pageserver may still be reading them.
@@ -72,7 +75,10 @@ export class Transfers {
 }
 
 const PASSES_MAX = 4;
-/** The limit on concurrent passes that a caller is waiting for, such as when many branches are created at once. */
+/**
+ * The limit on concurrent timeline uploads that a caller is waiting for, such as when many branches are created at
+ * once.
+ */
 const URGENT_PASSES_MAX = 16;
 const LAYER_UPLOADS_MAX = 4;
 const FETCHES_MAX = 16;
@@ -80,7 +86,7 @@ const RETRY_DELAY_MS = 1_000;
 const RETRY_DELAY_MAX_MS = 15_000;
 const STORED_WAIT_MS = 25_000;
 const RANGE_TIMEOUT_MS = 120_000;
-/** The most unconfirmed deletions that are remembered per timeline. */
+/** The most object deletions per timeline that may wait for the control plane to confirm the generation. */
 const UNCONFIRMED_DELETIONS_MAX = 10_000;
 
 interface Waiter {
@@ -102,9 +108,9 @@ export class Remote implements Remotes {
   readonly #transfers: Transfers;
   readonly #deletions: DeletionQueue;
   readonly #uploads = new WeakMap<UploadedTimeline, TimelineUpload>();
-  /** The changed timelines that need an upload pass, in FIFO order. */
+  /** The changed timelines that need to be uploaded, in FIFO order. */
   readonly #waiting = new Set<TimelineUpload>();
-  /** The timelines whose upload a caller is waiting for. Their passes use separate slots. */
+  /** The timelines whose upload a caller is waiting for. These uploads have their own concurrency limit. */
   readonly #urgent = new Set<TimelineUpload>();
   readonly #running = new Map<TimelineUpload, { readonly done: Promise<void>; readonly isUrgent: boolean }>();
   readonly #deleting = new Set<TimelineUpload>();
@@ -160,7 +166,7 @@ export class Remote implements Remotes {
     };
   }
 
-  /** True if this pageserver is not stale and its last upload succeeded. */
+  /** True if no newer pageserver has taken over and the last upload succeeded. */
   get isWorking(): boolean {
     return !this.#isStale && this.#failure === undefined;
   }
@@ -270,7 +276,10 @@ export class Remote implements Remotes {
     return upload.storedIndexName;
   }
 
-  /** True once this pageserver is stale or closed, and writes nothing more. */
+  /**
+   * True once this pageserver has been superseded by a newer generation or closed, and so writes nothing more to the
+   * object store.
+   */
   get isOver(): boolean {
     return this.#isStale || this.#stop.signal.aborted;
   }
@@ -377,7 +386,7 @@ export class Remote implements Remotes {
     return upload;
   }
 
-  // ---- uploads
+  // ---- uploads to the object store
 
   #pump(): void {
     if (this.#isStale || this.#stop.signal.aborted) return;
@@ -469,7 +478,7 @@ export class Remote implements Remotes {
     this.#waiters.delete(upload);
   }
 
-  // ---- confirmation
+  // ---- confirming the generation with the control plane
 
   #confirmLater(upload: TimelineUpload, more: Confirmable): void {
     const known = this.#unconfirmed.get(upload);
@@ -477,7 +486,7 @@ export class Remote implements Remotes {
     else {
       known.lsn = Math.max(known.lsn, more.lsn);
       known.oldestLsn = Math.max(known.oldestLsn, more.oldestLsn);
-      // Deletions beyond the limit are dropped. Their objects become orphans, which scrub finds.
+      // Object deletions that do not fit in the queue are dropped. Their objects become orphans, which scrub finds.
       known.deletions.push(...more.deletions.slice(0, Math.max(0, UNCONFIRMED_DELETIONS_MAX - known.deletions.length)));
     }
     if (this.#isConfirmationWanted) this.#confirming.start();
@@ -553,7 +562,7 @@ export class Remote implements Remotes {
     });
   }
 
-  // ---- downloads
+  // ---- layer downloads
 
   async #download(name: string, path: string, sizeBytes: number, crc32: number): Promise<void> {
     const { store, onStep } = this.#options;

@@ -41,7 +41,7 @@ export interface UploadedTimeline {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly directory: string;
-  /** The timeline's durable local index. Each change replaces this object. */
+  /** The timeline's durable local index. Each change creates a new JavaScript object rather than mutating this one. */
   readonly index: TimelineIndex;
   /**
    * Called with the LSN up to which the timeline is confirmed durable in the store, and the oldest WAL that this state
@@ -53,20 +53,26 @@ export interface UploadedTimeline {
 export interface UploadOptions {
   readonly store: ObjectStore;
   readonly generation: number;
-  /** Indexes with a lower generation were inherited from another disk (generation.ts). */
+  /** Timeline indexes with a generation below this were written by a pageserver with another disk (generation.ts). */
   readonly since: number;
-  /** Runs a layer upload when a slot is free. */
+  /** Runs a layer upload when the concurrency limit allows it. */
   readonly inTurn: (upload: () => Promise<void>) => Promise<void>;
   /** Called for a local layer that is found corrupt before its upload. */
   readonly onDamage: (damage: LayerCorruptError) => void;
   readonly onStep?: OnStep;
 }
 
-/** The result of an upload pass. */
+/** The result of uploading a timeline's new layers and its index. */
 export interface Pass {
-  /** The LSN up to which the store has the timeline. It takes effect once the generation is confirmed. */
+  /**
+   * The LSN up to which the object store has the timeline. It is reported to safekeepers only after the control plane
+   * confirms the generation.
+   */
   readonly lsn: Lsn;
-  /** The oldest WAL that the index needs. It takes effect once the generation is confirmed. */
+  /**
+   * The oldest WAL that the uploaded index needs. Older WAL is released only after the control plane confirms the
+   * generation.
+   */
   readonly oldestLsn: Lsn;
   /** The objects that can be deleted once the generation is confirmed. */
   readonly deleted: readonly string[];
@@ -74,7 +80,7 @@ export interface Pass {
 
 /** The objects that the store has lost, out of the newest index and its layers. */
 export interface Loss {
-  /** The number of objects that the next pass will upload again. */
+  /** The number of lost objects that the timeline's next upload will restore. */
   readonly againCount: number;
   /** The layers that have no intact copy in the store or on disk. */
   readonly lost: readonly RemoteLayer[];
@@ -96,11 +102,11 @@ export class TimelineUpload {
   /** The newest index that is known to be in the store. */
   #stored: RemoteIndex | undefined;
   #storedLayers: ReadonlySet<RemoteLayer> = new Set();
-  /** The local index that `#stored` was built from. */
+  /** The local timeline index from which the last uploaded index (`#stored`) was built. */
   #storedOf: TimelineIndex | undefined;
-  /** An index whose put got no response, and may or may not have taken effect. */
+  /** A timeline index whose upload got no response, and may or may not be in the object store. */
   #unresolved: { readonly index: RemoteIndex; readonly of: TimelineIndex } | undefined;
-  /** Older index objects, to be deleted after the next pass. */
+  /** Older index objects, to be deleted after the timeline's next upload. */
   #olderIndexes: string[] = [];
   /** Objects that were replaced by a new upload, to be deleted once no index references them. */
   #replaced: string[] = [];
@@ -120,7 +126,7 @@ export class TimelineUpload {
     this.#isLoaded = true;
   }
 
-  /** True unless the store's newest index was inherited from another disk. */
+  /** True unless the timeline's newest index in the object store was written by a pageserver with another disk. */
   get isOwn(): boolean {
     return this.#stored === undefined || this.#stored.generation >= this.#options.since;
   }
@@ -202,7 +208,8 @@ export class TimelineUpload {
     const missing = index.layers.filter((layer) => !this.#layers.has(layerFileName(layer)));
     await allDone(missing.map((layer) => this.#options.inTurn(() => this.#uploadLayer(layer, signal))));
     if (this.timeline.index !== index && missing.some((layer) => !this.#layers.has(layerFileName(layer)))) {
-      return this.pass(signal, onStored); // Compaction removed some layers before they were uploaded, so start again.
+      // Compaction removed some layers before they were uploaded, so restart the upload from the current index.
+      return this.pass(signal, onStored);
     }
     const layers = index.layers.map((layer) => this.#layers.get(layerFileName(layer))!);
     const { generation } = this.#options;
@@ -239,7 +246,8 @@ export class TimelineUpload {
         if (sizes.get(name) === layer.description.sizeBytes && !damaged.has(name)) continue;
         ((await isIntactLocally(directory, layer)) ? again : lost).push(layer);
       }
-      if (stored !== this.#stored) continue; // A concurrent pass has replaced the index, so check again.
+      // A concurrent upload has replaced the timeline's index, so repeat the check for lost objects.
+      if (stored !== this.#stored) continue;
       const indexName = this.storedIndexName!;
       const isIndexThere = sizes.has(indexName) && !damaged.has(indexName);
       for (const layer of again) {
@@ -252,7 +260,8 @@ export class TimelineUpload {
   }
 
   /**
-   * The last uploaded state as a `Pass`, so that a timeline that needs no upload after startup can still be confirmed.
+   * Returns the last uploaded state as an upload result, so that a timeline that needs no upload after startup still
+   * gets its generation confirmed and its WAL released.
    */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);
@@ -342,7 +351,7 @@ export class TimelineUpload {
     this.#olderIndexes = [];
     this.#stored = index;
     this.#storedLayers = new Set(index.layers);
-    // If a layer was found lost during this pass, another pass is needed.
+    // If the object store was found to have lost a layer during this upload, another upload is needed.
     const isComplete = index.layers.every((layer) => this.#layers.get(layerFileName(layer.description)) === layer);
     this.#storedOf = isComplete ? of : undefined;
     this.#unresolved = undefined;
@@ -363,7 +372,7 @@ async function isIntactLocally(directory: string, { description, crc32 }: Remote
   try {
     return (await stat(path)).size === description.sizeBytes && (await crc32OfFile(path)) === crc32;
   } catch {
-    return false; // The file is missing or unreadable.
+    return false; // The local layer file is missing or unreadable.
   }
 }
 

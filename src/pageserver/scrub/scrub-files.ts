@@ -60,7 +60,7 @@ export class FilesReplay {
   readonly #forks = new Map<string, BasebackupRelation>();
   readonly #tracksCommitTs: boolean;
   #isCommitTsKnown = true;
-  /** The end LSN of the last replayed record. */
+  /** The end LSN of the last WAL record that scrub replayed. */
   lsn: Lsn;
 
   constructor(base: Basebackup, version: PgVersion) {
@@ -95,7 +95,7 @@ export class FilesReplay {
     this.lsn = record.endLsn;
   }
 
-  /** The number of files and forks to compare. */
+  /** The number of files and relation forks that scrub compares with its replay. */
   get count(): number {
     return this.#slrus.reduce((sum, { size }) => sum + size, this.#maps.size + this.#prepared.size + this.#forks.size);
   }

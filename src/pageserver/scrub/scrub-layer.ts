@@ -32,7 +32,7 @@ export interface LayerBytes {
   read(offset: number, length: number): Promise<Buffer>;
 }
 
-/** The number of findings after which the check of a layer stops. */
+/** The number of corruptions after which scrub stops checking a layer. */
 const CORRUPTIONS_MAX = 20;
 
 /** Returns the corruptions found in a layer. One corruption may hide others. `name` is used in messages. */
@@ -134,7 +134,7 @@ class LayerCheck {
     }
   }
 
-  /** Checks one section and returns its totals, or undefined if corruption prevents counting them. */
+  /** Checks one section of a layer file and returns its totals, or undefined if corruption prevents counting them. */
   async #checkSection(
     footer: LayerFooter,
     section: SectionIndex,
@@ -193,7 +193,7 @@ class LayerCheck {
         }
       }
     }
-    // Also verify the value blocks that no readable entry references.
+    // Also verify the layer file's value blocks that no readable key references.
     const hasUnused = await values.rest();
     if (!isComplete) return undefined;
     if (hasUnused && this.damages.length === 0)
@@ -227,14 +227,14 @@ class LayerCheck {
   }
 }
 
-/** Walks a section's value blocks in order, as the entries reference them. */
+/** Walks the value blocks of one section of a layer file, in the order that its keys reference them. */
 class ValueBlocks {
   readonly #index: SectionIndex;
   readonly #read: (offset: number, length: number) => Promise<Buffer | undefined>;
   #number = -1;
   #content: Buffer | undefined;
   #at = 0;
-  /** True after an unreadable key block, when the position of the next value is unknown. */
+  /** True after an unreadable key block in the layer file, when the position of the next value is unknown. */
   #isLost = false;
 
   constructor(index: SectionIndex, read: (offset: number, length: number) => Promise<Buffer | undefined>) {
@@ -274,7 +274,7 @@ class ValueBlocks {
     return wrong;
   }
 
-  /** Verifies the remaining value blocks. Returns true if any blocks or bytes were unreferenced. */
+  /** Verifies the layer file's remaining value blocks. Returns true if no key references some of their bytes. */
   async rest(): Promise<boolean> {
     let hasRest = this.#content !== undefined && this.#at !== this.#content.length;
     while (this.#number + 1 < this.#index.valueBlockOffsets.length) {

@@ -37,10 +37,10 @@ export interface ReplayedPage {
 
 export interface ReplayOptions {
   readonly source: WalSource;
-  /** The number of pages to sample. */
+  /** The number of pages that scrub samples and rebuilds from WAL. */
   readonly sample: number;
   readonly seed: number;
-  /** Returns the store's version of a page at the beginning of the window. */
+  /** Returns the pageserver's stored version of a page at the start of the WAL range that scrub replays. */
   readonly readBase: (fork: RelationForkKey, blk: number) => Promise<Buffer>;
   readonly onRecord?: (record: WalRecord) => void;
   readonly onProgress: (lsn: Lsn) => void;
@@ -101,12 +101,12 @@ class PageReplay {
   readonly #options: ReplayOptions;
   readonly #version: PgVersion;
   readonly #sampled = new Map<string, Sampled>();
-  /** The highest hash in the sample once it is full. */
+  /** Scrub samples the pages with the lowest hashes. This is the highest hash in the sample once the sample is full. */
   #limit = Infinity;
   readonly #random: () => number;
   /**
-   * For each truncated or dropped relation, the first block whose contents from before the window are gone. An entry
-   * for a database covers all its pages.
+   * For each truncated or dropped relation, the first block whose contents from before the replayed WAL range are gone.
+   * An entry for a database covers all its pages.
    */
   readonly #cut = new Map<string, number>();
   /** The databases created by FILE_COPY, whose pages are not in the WAL. */
@@ -144,7 +144,7 @@ class PageReplay {
         continue;
       }
       if (picked !== undefined && picked.lsn !== lastLsn) pages.push({ fork, blk, ...picked, isFromWalAlone });
-      // The page is unchanged between its last record and the end of the window.
+      // The page is unchanged between its last record and the end of the replayed WAL range.
       pages.push({ fork, blk, lsn: endLsn, page: state.isGone ? Buffer.alloc(BLOCK_SIZE) : page, isFromWalAlone });
     }
     return { pages, refused };

@@ -53,7 +53,7 @@ export interface ScrubOptions {
   readonly isWanted: (timelineId: string) => boolean;
   /** The timelines that must exist. If one of them has lost its index, its layers are not treated as orphans. */
   readonly known?: ReadonlySet<string>;
-  /** Restricts the scrub to this project's objects, and to the local directories of `known`. */
+  /** Restricts the scrub to this project's objects, and to the local directories of the timelines listed in `known`. */
   readonly tenantId?: string;
   readonly deleteOrphans: boolean;
   /** Called between reading an index and deleting its orphans. Rejects if `generation` is no longer the latest. */
@@ -315,7 +315,8 @@ class Scrub {
       try {
         const { crc32, sizeBytes } = await store.getToFile(name, path);
         if (crc32 !== layer.crc32) say(0, `its checksum is ${hex(crc32)}, but the index specifies ${hex(layer.crc32)}`);
-        // Skip the block checks if the object has the uploaded checksum and its local copy was verified.
+        // Skip verifying the layer object's blocks if its checksum equals the one recorded at upload and the local copy
+        // of the layer was verified.
         if (crc32 === layer.crc32 && whole?.has(fileName) === true) this.#progress('object store', sizeBytes);
         else
           for (const { offset, reason } of await this.#verifyObject(layer.description, timelineId, path, name))

@@ -16,7 +16,9 @@ import { chooseBase } from './base-choice.ts';
 import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
-/** A WAL distance that exceeds how far back a new base may be placed. */
+/**
+ * A number of WAL bytes that exceeds how far before a compute's start LSN a new base (shared page cache) may be placed.
+ */
 const FAR = 0x1000000;
 const BLOCKS = 20_000;
 const FORK = [1663, 5, 100, 0] as const;

@@ -61,8 +61,8 @@ export async function chooseBase(
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-    // A base has room only for the forks of its first compute. Do not place it earlier if this branch has since dropped
-    // much data, which other branches would need.
+    // A base (shared page cache) has room only for the relation forks of its first compute. Do not place it at an
+    // earlier LSN if this branch has since dropped much data, which other branches would need.
     if (
       changed !== undefined &&
       (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
@@ -74,8 +74,8 @@ export async function chooseBase(
 }
 
 /**
- * Returns the base point at `lsn`. Its stamp identifies the history: every compute start writes a checkpoint with the
- * time, so two histories never have the same checkpoint state.
+ * Identifies a base (shared page cache) at `lsn`, with a stamp that tells histories apart. Every compute start writes a
+ * checkpoint with the time, so two histories never have the same checkpoint state.
  */
 function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   const owner = ownerOf(timeline, lsn);
@@ -93,8 +93,8 @@ function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
 }
 
 /**
- * Returns the earliest branch point within the look-back distance. Leased LSNs count too, because other computes have
- * started there.
+ * Returns the earliest branch point that is close enough before the compute's start for a new base to be placed there.
+ * Leased LSNs count too, because other computes have started there.
  */
 function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   const floor = Math.max(lsn - LOOK_BACK_BYTES, timeline.versions.fromLsn);

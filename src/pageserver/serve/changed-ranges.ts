@@ -13,14 +13,14 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { ChangeScan, ownerOf, pathOf, type ScanBudget, TooManyChanges } from './changes.ts';
 
-/** The scan budget in key blocks. Each has a few thousand entries. */
+/** The most key blocks of layer files that one search for changed pages may read. Each has a few thousand entries. */
 const KEY_BLOCKS_MAX = 128;
 const CACHE_BYTES_MAX = 16 * 1024 * 1024;
-/** The memory overhead of one cached change list, excluding its block ranges. */
+/** The memory overhead of one cached list of changed blocks, excluding its block ranges. */
 const PART_BYTES = 256;
 /**
- * The most cached change lists with the same timeline and start LSN. Several are useful, because children can branch
- * from many points of a timeline.
+ * The most cached lists of changed blocks with the same timeline and start LSN. Several are useful, because children
+ * can branch from many points of a timeline.
  */
 const PARTS_PER_TIMELINE = 8;
 const START = 4;
@@ -34,7 +34,8 @@ interface Part {
 
 export class ChangedRanges {
   /**
-   * The cached change lists by timeline and start LSN, least recently used first. Each entry's lists are oldest first.
+   * The cached lists of changed blocks by timeline and start LSN, least recently used first. Each entry's lists are
+   * oldest first.
    */
   readonly #parts = new Map<string, readonly Part[]>();
   #bytes = 0;
@@ -106,8 +107,8 @@ async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBu
     const { spc, db, rel, fork } = piece.fork;
     for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
   }
-  // Check that both LSNs are still readable. Garbage collection may have passed either during the scan, and dropped
-  // changes.
+  // Check that both ends of the LSN range are still readable. Garbage collection may have passed either during the
+  // search, and dropped changes.
   for (const lsn of [fromLsn, toLsn]) ownerOf(timeline, lsn).assertReadable(lsn);
   return new Uint32Array(words);
 }

@@ -33,7 +33,7 @@ const sizeKey = ({ spc, db, rel, fork }: RelationFork): Key => relationSizeKey(s
 const blockKey = ({ spc, db, rel, fork }: RelationFork, blk: number): Key => relationBlockKey(spc, db, rel, fork, blk);
 const nameOf = ({ spc, db, rel, fork }: RelationFork): string => `${spc}/${db}/${rel}/${fork}`;
 
-/** A scan's result for one fork, with all its pieces combined. */
+/** The changed blocks of one relation fork, combined from all batches of a scan. */
 interface Found {
   readonly blocks: Set<number>;
   size: { before: number | undefined; after: number | undefined } | undefined;
@@ -80,8 +80,8 @@ describe('the change scan', () => {
   });
 
   /**
-   * Runs a scan to its end, and calls `between` after each piece. With `resumes`, each piece comes from a new, resumed
-   * scan.
+   * Runs a scan for changed blocks to its end, and calls `between` after each batch of results. With `resumes`, each
+   * batch comes from a new, resumed scan.
    */
   async function scan(
     timeline: Timeline,
@@ -229,7 +229,8 @@ describe('the change scan', () => {
             const size = sizeAt(model, fork, model.lastRecordLsn);
             if (what < 15) {
               const next = b % (BLOCKS_MAX + 1);
-              // As in ingest, each block that a fork grows over is reset with a tombstone.
+              // As in ingest, each block that is added when a relation fork grows gets a tombstone, which hides its
+              // older contents.
               for (let blk = size ?? 0; blk < next; blk++) put(blockKey(fork, blk), encodeTombstone());
               put(sizeKey(fork), encodeCountImage(next));
             } else if (what < 18 && size !== undefined) {
@@ -343,7 +344,7 @@ describe('the change scan', () => {
       assert.equal(blocks, 1);
       assert(keyBlocks <= 2, `${keyBlocks} key blocks for one change`);
     }
-    // In a layer that straddles the window, key blocks without changes in the window are skipped.
+    // In a layer that lies partly inside the scanned LSN range, key blocks without changes in that range are skipped.
     const beforeMerge = root.lastRecordLsn - 8;
     await timelines.compaction.merge(root, (runs) => runs);
     assert.equal(root.index.layers.filter((layer) => layer.kind === 'delta').length, 1);

@@ -45,17 +45,19 @@ export interface ForkChanges {
    * the size was not set in the window.
    */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
-  /** True if more block ranges of this fork follow in the scan's next piece. */
+  /** True if more changed block ranges of this fork follow in the scan's next batch of results. */
   readonly isContinued: boolean;
 }
 
 export interface ChangesOptions {
   readonly fromLsn: Lsn;
-  /** The end of the window. It must already be visible (`Timeline.waitLsn`). */
+  /**
+   * The end of the LSN range to search for changes. The timeline must already have ingested it (`Timeline.waitLsn`).
+   */
   readonly toLsn: Lsn;
-  /** Resumes the scan after this block, which is the end of an earlier piece. */
+  /** Resumes the scan for changes after this block, at which an earlier batch of results ended. */
   readonly after?: BlockPosition;
-  /** The most block ranges in one piece of the scan's result. */
+  /** The most ranges of changed blocks in one batch of the scan's results. */
   readonly rangesMax?: number;
   /** How long the scan runs before it yields to the event loop. Tests use 0 to yield as often as possible. */
   readonly sliceMs?: number;
@@ -64,7 +66,7 @@ export interface ChangesOptions {
 
 /** Limits on a scan's work. The scan decrements them, and throws TooManyChanges when one becomes negative. */
 export interface ScanBudget {
-  /** The remaining number of changed blocks, including blocks that no longer exist. */
+  /** How many more changed blocks the scan may find before it gives up, including blocks that no longer exist. */
   keys: number;
   /** The remaining number of layer key blocks that may be read. */
   keyBlocks: number;
@@ -103,7 +105,9 @@ export class ChangeScan {
   readonly #clock: SliceClock;
   readonly #sizes: ChangedKeys;
   readonly #blocks: ChangedKeys;
-  /** The fork that the scan's next piece continues, if any, and its size change. */
+  /**
+   * The relation fork whose changed blocks continue in the scan's next batch of results, if any, and its size change.
+   */
   #open: { readonly fork: RelationFork; readonly size: ForkChanges['size'] } | undefined;
 
   constructor(timeline: Timeline, options: ChangesOptions) {
@@ -129,7 +133,7 @@ export class ChangeScan {
     return this.#sizes.keyBlocksRead + this.#blocks.keyBlocksRead;
   }
 
-  /** Returns the next piece in fork order, or undefined at the end. */
+  /** Returns the next batch of changed blocks, in the order of relation forks, or undefined at the end. */
   async next(): Promise<ForkChanges | undefined> {
     for (;;) {
       const open = this.#open ?? (await this.#nextFork());
@@ -189,7 +193,8 @@ export class ChangeScan {
   }
 
   /**
-   * Collects the fork's changed blocks below `end` into `ranges`. Returns true if more remain than fit in this piece.
+   * Collects the fork's changed blocks below `end` into `ranges`. Returns true if more remain than fit in this batch of
+   * results.
    */
   async #collect(fork: RelationFork, end: number, ranges: BlockRange[]): Promise<boolean> {
     const blocks = this.#blocks;
@@ -314,11 +319,11 @@ class SliceClock {
 
 interface Source {
   readonly keys: Iterator<Key | undefined, undefined>;
-  /** The source's current key. */
+  /** The key at which this layer's iterator currently stands. */
   key: Key;
 }
 
-/** Iterates, in order and without duplicates, over the keys in a range that have values in the windows. */
+/** Iterates, in order and without duplicates, over the keys in a range that changed in any of the given LSN ranges. */
 class ChangedKeys {
   readonly #windows: readonly Window[];
   readonly #range: KeyRange;
@@ -326,11 +331,13 @@ class ChangedKeys {
   readonly #budget: ScanBudget;
   /** The last key that was consumed from the iterator. */
   #taken: Key | undefined;
-  /** A min-heap of the sources, ordered by their current key. */
+  /** A min-heap of the layers' key iterators, ordered by their current key. */
   #heap: Source[] = [];
-  /** The sources that have not found their next key yet. */
+  /** The layers' key iterators that have not found their next key yet. */
   #searching: Iterator<Key | undefined, undefined>[] = [];
-  /** A snapshot of the timelines' layer sets when the sources were created, to detect flushes and compactions. */
+  /**
+   * The timelines' sets of layers at the time when the key iterators were created, to detect flushes and compactions.
+   */
   #version: readonly unknown[] = [];
   #isReady = false;
   keyBlocksRead = 0;
@@ -347,12 +354,12 @@ class ChangedKeys {
     return this.#isReady;
   }
 
-  /** The smallest unconsumed key, or undefined at the end. */
+  /** The smallest changed key that has not been consumed, or undefined at the end. */
   get current(): Key | undefined {
     return this.#heap[0]?.key;
   }
 
-  /** Consumes the current key. */
+  /** Advances past the current changed key. */
   advance(): void {
     const taken = this.current;
     if (taken === undefined) return;
@@ -388,7 +395,10 @@ class ChangedKeys {
     this.#isReady = true;
   }
 
-  /** Returns a source's next key, or `SEARCHING` if the time slice ends before one is found. */
+  /**
+   * Returns the next key of one layer's iterator, or `SEARCHING` if the scan must yield to the event loop before one is
+   * found.
+   */
   #nextOf(keys: Iterator<Key | undefined, undefined>): Key | typeof SEARCHING | undefined {
     for (;;) {
       const { value, done } = keys.next();
@@ -442,7 +452,7 @@ function* keysOfRun(
   return undefined;
 }
 
-/** Inserts a source into the heap. */
+/** Inserts a layer's key iterator into the min-heap. */
 function rise(heap: Source[], source: Source): void {
   let at = heap.push(source) - 1;
   while (at > 0) {
