@@ -35,7 +35,7 @@ const TENANT = 'a'.repeat(32);
 const ROOT = '17'.padStart(32, '0');
 const BRANCH = 'b'.repeat(32);
 
-describe('a pageserver', () => {
+describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
   const cluster = new Cluster();
   const directory = mkdtempSync(join(tmpdir(), 'strata-pageserver-'));
   const safekeepers: Safekeeper[] = [];
@@ -187,7 +187,7 @@ describe('a pageserver', () => {
     assert((await client.timelineStatus(ROOT)).lastRecordLsn === startLsn, 'the ancestor is as it was');
   });
 
-  test('basebackups and pages match the reference at any LSN, before and after a flush', async () => {
+  test('basebackups and pages match an in-memory store at any LSN, before and after a flush', async () => {
     const indexed = { reader: reference, startLsn, tail: ingest.indexTail };
     const pages = await connectPages(BRANCH);
     const ends = [...cluster.records(startLsn)].map((record) => record.endLsn);

@@ -76,7 +76,7 @@ class TestTimeline {
 
 const START = 0x1000028;
 
-test('a chunk round-trips, including decreasing commit times and gaps between records', () => {
+test('a WAL index chunk round-trips, even with decreasing commit times and record gaps', () => {
   const starts = [START, START + 64, START + 8000, START + 0x9000];
   const ends = [START + 64, START + 128, START + 8080, START + 0x9040];
   const commits = [
@@ -102,7 +102,7 @@ test('a corrupt WAL index chunk is rejected', () => {
   assert.throws(() => decodeChunk(Buffer.concat([Buffer.from([9]), bytes.subarray(1)])), WalIndexError);
 });
 
-test('any LSN resolves to the last record at or below it, across flushes and restarts', () => {
+test('the WAL index finds the last record at or below any LSN, across flushes and restarts', () => {
   const timeline = new TestTimeline(START + 112, START);
   for (let i = 0; i < 3000; i++) {
     timeline.add(i === 1500 ? 40 * 65536 : 64 + (i % 50) * 8);
@@ -209,7 +209,7 @@ test('a time lookup includes all commits acknowledged by that time, and no later
   );
 });
 
-test("a time lookup returns 'nodata' without commits, and 'past' before an import's time", () => {
+test("a time-to-LSN lookup gives 'nodata' without commits, and 'past' before the import", () => {
   const empty = new TestTimeline(START + 112, START);
   empty.add(64);
   assert.deepEqual(lsnForTimestamp(empty.indexed, 5), { kind: 'nodata', lsn: empty.store.lastRecordLsn });
@@ -324,7 +324,7 @@ test('time and LSN lookups across branches match a linear scan of all records', 
   );
 });
 
-test('a WAL index bucket covers 64 KiB of WAL', () => {
+test('each bucket of the index from commit times to LSNs covers 64 KiB of WAL', () => {
   assert.equal(walIndexBucket(0x1ffff), 1);
   assert.equal(walIndexBucket(0x20000), 2);
 });

@@ -70,7 +70,7 @@ function blockOf(type: number, content: Buffer): Buffer {
   return block;
 }
 
-describe('a corrupt layer file', () => {
+describe('reading a corrupt layer file', () => {
   let directory: string;
   let layer: LayerDescription;
   let whole: Buffer;

@@ -25,7 +25,7 @@ interface Entry {
   readonly value: Buffer;
 }
 
-describe('layer files', () => {
+describe('writing and reading layer files', () => {
   let directory: string;
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-layers-'))));
   after(() => rmSync(directory, { recursive: true }));
@@ -177,7 +177,7 @@ describe('layer files', () => {
     );
   });
 
-  test('entries() releases block memory only after yielding all values in it', async () => {
+  test("iterating over a layer releases a block's memory only after yielding its values", async () => {
     const written: Entry[] = [];
     for (let blk = 0; blk < 400; blk++) {
       const key = relationBlockKey(1663, 5, 16384, 0, blk);
@@ -227,7 +227,7 @@ describe('layer files', () => {
     layer.close();
   });
 
-  test('any corrupt byte is detected, and the error names the file', async () => {
+  test('any corrupt byte in a layer file is detected, and the error names the file', async () => {
     const entries = Array.from({ length: 40 }, (_, i) => ({
       key: relationBlockKey(1663, 5, 16384, 0, i),
       lsn: 100 + i,

@@ -28,7 +28,7 @@ function keyOf(blk: number): Key {
   return relationBlockKey(1, 1, 1, 0, blk);
 }
 
-describe('the layer map', () => {
+describe("the map from keys and LSNs to a timeline's layers", () => {
   let directory: string;
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-map-'))));
   after(() => rmSync(directory, { recursive: true }));
@@ -36,7 +36,7 @@ describe('the layer map', () => {
   const open = (description: LayerDescription): LayerFile =>
     new LayerFile(join(directory, layerFileName(description)), description, cache);
 
-  test('collect returns the right chain for any LSN and any arrangement of layers', async () => {
+  test('a layer search finds the values to replay for any LSN and arrangement of layers', async () => {
     const cuts = (max: number): fc.Arbitrary<number[]> =>
       fc
         .uniqueArray(fc.integer({ min: 1, max: max - 1 }), { maxLength: 4 })

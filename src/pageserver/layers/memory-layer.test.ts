@@ -103,7 +103,7 @@ function modelValues(
   return { found, isOver: false };
 }
 
-test('a page needs an image after many changes that total 8 KiB, or after very many small ones', () => {
+test('a page is due a new image after many changes totalling 8 KiB, or very many small ones', () => {
   const layer = new MemoryLayer(100, 0);
   const put = (key: Key, count: number, bytes: number): void => {
     for (let i = 0; i < count; i++) layer.put(key, 200, encodeDerived(1, Buffer.alloc(bytes)));

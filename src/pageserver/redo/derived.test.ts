@@ -63,7 +63,7 @@ test('clearing bits on two visibility map pages produces one change per page', (
   for (const change of changes) assert.equal(apply(fullMap(), change)[24], 0b1111_1100);
 });
 
-test('a change to a never-written map page initialises the page', () => {
+test('a change to a never-written visibility or free space map page initialises the page', () => {
   const [change] = clearVisibilityChanges([{ heapBlock: 3, flags: VISIBILITYMAP_VALID_BITS }]);
   const expected = Buffer.alloc(8192);
   pageInit(expected, 0);

@@ -26,7 +26,7 @@ test('posting lists round-trip, up to the highest block number', () => {
   );
 });
 
-test('leaf actions insert, replace, delete and extend only the named segments', () => {
+test('GIN leaf redo inserts, replaces, deletes and extends only the named posting lists', () => {
   const segments = [encodeList([10, 20]), encodeList([30, 40]), encodeList([50, 60]), encodeList([70])];
   const area = Buffer.alloc(4096);
   const size = Buffer.concat(segments).copy(area);
@@ -51,7 +51,7 @@ test('leaf actions insert, replace, delete and extend only the named segments', 
   assert.deepEqual(area.subarray(0, expected.length), expected);
 });
 
-test('leaf actions that do not match the segments are rejected', () => {
+test("GIN leaf redo rejects actions that do not match the page's posting lists", () => {
   const area = Buffer.alloc(64);
   const size = encodeList([10, 20]).copy(area);
   for (const action of [
@@ -67,7 +67,7 @@ test('leaf actions that do not match the segments are rejected', () => {
   assert.equal(recompressLeaf(Buffer.from(area), size, tooLong, 0), undefined);
 });
 
-test('an uncompressed pre-9.4 leaf is converted to one posting list', () => {
+test('an uncompressed pre-9.4 GIN leaf is converted to one posting list', () => {
   const page = Buffer.alloc(8192);
   [3, 9, 2049].forEach((item, i) => writeItemPointer(page, item >> 11, item & 2047, 32 + i * 6));
   assert.equal(compressUncompressedLeaf(page, 32, 3), encodeList([3, 9, 2049]).length);

@@ -14,7 +14,7 @@ test('redo of every GiST record type produces the same pages as Postgres', async
   await assertReplays(RM_GIST, method, gistWorkload, { absent: ['Gist/ASSIGN_LSN'] });
 });
 
-test('the left half of a split gets its NSN even when restored from a full-page image', () => {
+test("GiST redo sets the NSN of a split's left half even after a full-page image", () => {
   // Build a PAGE_UPDATE record with blocks 0 and 1 of relation 1663/5/16384, and 4 bytes of main data.
   const bytes = Buffer.alloc(24 + 20 + 8 + 2 + 4);
   bytes.writeUInt32LE(bytes.length, 0);

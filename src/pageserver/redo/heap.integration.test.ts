@@ -140,7 +140,7 @@ async function readAll(
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
 
-  test(`redo of heap, heap2 and sequence records produces Postgres' pages${where}`, async (t) => {
+  test(`redo of heap, heap2 and sequence records produces the same pages as Postgres${where}`, async (t) => {
     using wal = await recordWal(heapWorkload, { pgBinDir, settings: `wal_consistency_checking = 'all'` });
     let differing: string[] = ['not compared'];
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), {
@@ -151,7 +151,7 @@ for (const pgBinDir of BIN_DIRS) {
     assert.deepEqual(await compareStatusesWithFiles(wal), [], 'transaction statuses and multixacts that differ');
   });
 
-  test(`heap redo matches with compressed images, logged hints and logical WAL${where}`, async (t) => {
+  test(`heap redo matches Postgres with WAL compression, hints and logical WAL${where}`, async (t) => {
     const workload = async (sessions: WorkloadSessions): Promise<void> => {
       await heapWorkload(sessions);
       await sessions.sql('CHECKPOINT');
@@ -167,7 +167,7 @@ for (const pgBinDir of BIN_DIRS) {
     assertEqualToPostgres(t, report, [...heapTypes(wal.version), ...LOGICAL_TYPES]);
   });
 
-  test(`heap redo matches under concurrent sessions and VACUUM${where}`, async (t) => {
+  test(`heap redo matches Postgres' pages under concurrent sessions and VACUUM${where}`, async (t) => {
     using wal = await recordWal(concurrentWorkload, { pgBinDir, settings: `wal_consistency_checking = 'all'` });
     let differing: string[] = ['not compared'];
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), {

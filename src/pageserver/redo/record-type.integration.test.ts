@@ -25,7 +25,7 @@ const LEFT_OUT =
   /; relcache init file inval dbid \d+ tsid \d+|; inval msgs:[^;,]*|; (commit|abort) dropped stats:[^;]*|, (offsets|deleted|updated): ?\[.*/g;
 
 for (const version of PG_VERSIONS) {
-  test(`the workloads cover every record type of Postgres ${version}, except listed ones`, () => {
+  test(`test workloads emit every WAL record type of Postgres ${version} not listed as exempt`, () => {
     const made = new Set([
       ...heapTypes(version),
       ...LOGICAL_TYPES,
@@ -47,7 +47,7 @@ for (const version of PG_VERSIONS) {
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`all non-page record types occur in the workload and have names${where}`, async () => {
+  test(`all WAL record types that change no page occur in the workload and have names${where}`, async () => {
     using wal = await recordWal(otherWorkload, { pgBinDir });
     const report = await verifyWal(await openWalDirectory(wal.directory));
     const types = new Set(report.types.map(({ rmgr, type }) => `${rmgr}/${type}`));

@@ -59,7 +59,7 @@ function emptyPage(): Buffer {
   return page;
 }
 
-test('an insertion rebuilds the tuple header from the record and its block', () => {
+test('redo of a heap insert rebuilds the tuple header from the record and block number', () => {
   const page = emptyPage();
   applyRecord(page, insertRecord(1), 0, 17);
   assert.equal(pageLsn(page), 0x1080);

@@ -43,7 +43,7 @@ const WAL = encodeRecordAt({
   systemId: 1n,
 });
 
-describe('a FILE_COPY database with an object store', () => {
+describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', () => {
   const pages = Array.from({ length: BLOCKS }, () => randomBytes(BLOCK_SIZE));
   let root: string;
   let plain: FileSystemStore;
@@ -101,7 +101,7 @@ describe('a FILE_COPY database with an object store', () => {
     assert((await readWithRepair(copied, node.timelines.repair)).equals(Buffer.concat(pages)));
   }
 
-  test('a template larger than the cache is copied only once, despite evictions', async () => {
+  test('a template database larger than the layer cache is copied once, despite evictions', async () => {
     let copyCount = 0;
     const repair: Repair = async (damage) => {
       await node.timelines.repair(damage);
@@ -123,7 +123,7 @@ describe('a FILE_COPY database with an object store', () => {
     await assertCopied();
   });
 
-  test('a copy lost from both store and disk is rebuilt from WAL and the fetched template', async () => {
+  test('a database copy lost from store and disk is rebuilt from WAL and its template', async () => {
     const ingest = new Ingest(timeline);
     await ingest.prepare(record);
     ingest.ingest(record);
@@ -145,7 +145,7 @@ describe('a FILE_COPY database with an object store', () => {
     assert.equal(timeline.index.layers.length, 5);
   });
 
-  test('a copy does not start if the timeline has been deleted', async () => {
+  test('a database copy does not start if the timeline has been deleted', async () => {
     await node.timelines.delete(ID);
     async function* nothing(): AsyncGenerator<KeyValue[]> {
       yield assert.fail('nobody asks for it');

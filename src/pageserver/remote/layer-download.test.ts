@@ -8,7 +8,7 @@ import { downloadLayer } from './layer-download.ts';
 const LIMIT_MS = 20;
 const STOP = new AbortController().signal;
 
-test('a download continues beyond its limit, and that of an attempt, while bytes arrive', async () => {
+test('a layer download outlasts its overall and per-attempt timeouts while bytes arrive', async () => {
   const policy = { ...BRIEF_RETRY, attemptTimeoutMs: LIMIT_MS, totalTimeoutMs: LIMIT_MS };
   const getToFile = (name: string, _path: string, options: FileOptions = {}) =>
     retry(name, policy, REAL_ENVIRONMENT, options, async ({ signal, timeoutMs }) => {
@@ -22,7 +22,7 @@ test('a download continues beyond its limit, and that of an attempt, while bytes
   assert.equal((await downloadLayer({ getToFile }, 'layer', 'path', STOP, LIMIT_MS)).sizeBytes, 100);
 });
 
-test('a download without progress fails with its step and its limit', async () => {
+test('a stalled layer download fails with an error that names the step and the timeout', async () => {
   const getToFile = async (_name: string, _path: string, { signal }: FileOptions = {}) => {
     await once(signal!, 'abort');
     throw signal!.reason;

@@ -205,7 +205,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(node.remote.status.failure, undefined);
   });
 
-  test('a slow layer upload from a failed pass is not deleted as unreferenced', async () => {
+  test('a layer still uploading after a failed upload attempt is not deleted as unreferenced', async () => {
     store.plan = ({ operation }) => (operation === 'putFile' ? { kind: 'error', errorKind: 'transient' } : undefined);
     for (let i = 0; i < 2; i++) {
       write(node, 20);
@@ -286,7 +286,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(empty);
   });
 
-  test('a failed local creation leaves a tombstone, and its ID cannot be reused', async () => {
+  test('a failed local timeline creation leaves a tombstone, and the ID cannot be reused', async () => {
     writeFileSync(join(root, 'a/timelines', id(2)), 'a file where its folder should be');
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
@@ -312,7 +312,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(empty.timelines.find(id(3)), undefined);
   });
 
-  test("a stale disk adopts the store's state, keeps matching layers and applies deletions", async () => {
+  test('an outdated disk is synced to the object store, reusing only the layers that match', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await branch(node, 2, LSN + 80);
@@ -498,7 +498,7 @@ describe('a pageserver with an object store', () => {
   });
 
   for (const what of ['intact', 'empty', 'unavailable'] as const) {
-    test(`a corrupt local index is recovered when the store is ${what}`, async () => {
+    test(`a corrupt local index is recovered when the object store is ${what}`, async () => {
       write(node, 100);
       await node.timelines.get(id(1)).flush();
       await branch(node, 2, model.lastRecordLsn);

@@ -137,7 +137,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('a store restored from an old copy is caught up, even after a skipped generation', async () => {
+  test('an object store restored from an old backup is refilled, even after a generation gap', async () => {
     cpSync(storePath(), join(root, 'copy'), { recursive: true });
     await write();
     await node.close();
@@ -172,7 +172,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('a corrupt newest index is served from the local copy and uploaded again', async () => {
+  test("a corrupt index in the object store is replaced from the pageserver's local copy", async () => {
     const [index] = (await objects()).indexes as [string];
     writeFileSync(pathOf(index), 'damaged');
     await node.close();

@@ -137,7 +137,7 @@ test('an index with a valid checksum but invalid contents is reported as corrupt
   }
 });
 
-test('the newest index has the highest eligible generation, and determines the orphans', async () => {
+test('the highest generation within the limit picks the newest index, and so the orphans', async () => {
   const old = layer(0x1000, 1);
   const retained = layer(0x2000, 2);
   const made = layer(0x3000, 3);
@@ -172,7 +172,7 @@ test('an unreferenced layer of the latest generation becomes an orphan only afte
   assert.equal(orphansOf({ ...objects, indexes: [] }, undefined, { generation: 4, since: 1 }, Date.now()).length, 1);
 });
 
-test('a tombstone is deleted last, and only after a week', async () => {
+test("a deleted timeline's tombstone object is removed last, and only after a week", async () => {
   await store.put(objectNameOf(index(1, 1, []).timeline, layer(0x1000, 1)), Buffer.alloc(3));
   await put(index(1, 1, [layer(0x1000, 1)]));
   await put(index(1, 2, [], true));

@@ -148,7 +148,7 @@ for (const [kind, open] of Object.entries(PLACES))
       );
     }
 
-    test('intact layers pass, on disk and in the store', async () => {
+    test('scrub reports no problem for intact layers, on disk or in the object store', async () => {
       await upload();
       const { findings, orphans, local, remote, timelines: count } = await scrub({ withStore: true });
       assert.deepEqual({ findings, orphans, count }, { findings: [], orphans: [], count: 1 });
@@ -245,7 +245,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert(remote.layers > 0);
     });
 
-    test('an evicted layer is not reported, but a layer missing from both places is', async () => {
+    test('scrub ignores an evicted layer, but reports one missing from both disk and store', async () => {
       await upload();
       const [, second, third] = layerNames() as [string, string, string];
       rmSync(pathOf(second));
@@ -311,7 +311,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.deepEqual(orphans, []);
     });
 
-    test('layers without an index are orphans only if their timeline is unknown', async () => {
+    test('scrub treats layers without an index as orphans only if their timeline is unknown', async () => {
       const [retained, gone] = ['e'.repeat(32), 'f'.repeat(32)];
       const [fileName] = layerNames();
       const layer = layerObjectName({ tenantId: TENANT, timelineId: retained, fileName: fileName!, generation: 1 });

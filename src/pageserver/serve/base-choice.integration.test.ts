@@ -24,7 +24,7 @@ const BLOCKS = 20_000;
 const FORK = [1663, 5, 100, 0] as const;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('the choice of a base', () => {
+describe('choosing the base (shared page cache) for a starting compute', () => {
   let directory: string;
   let timelines: Timelines;
   const changes = new ChangedRanges();
@@ -84,7 +84,7 @@ describe('the choice of a base', () => {
     assert.deepEqual(await choose(grandchild), { point, obsolete: [], changed: [] });
   });
 
-  test('the change list covers all ancestors since the base, up to their branch points', async () => {
+  test("the blocks changed since a base include each ancestor's, up to its branch point", async () => {
     const { point } = await choose(main);
     write(main, 10, 12, FAR);
     const child = await branch(2, main);
@@ -98,7 +98,7 @@ describe('the choice of a base', () => {
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
   });
 
-  test('the change list has exactly the written blocks in random trees, cached or not', async () => {
+  test('exactly the written blocks are listed as changed in random branch trees', async () => {
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
@@ -125,7 +125,7 @@ describe('the choice of a base', () => {
     await fc.assert(property, { numRuns: 4 });
   });
 
-  test("the nearest base is chosen, never a later one or a sibling's", async () => {
+  test("a compute gets the nearest earlier base, never a later one or a sibling branch's", async () => {
     const { point: oldest } = await choose(main);
     write(main, 0, 1, FAR);
     const { point: nearest } = await choose(main);

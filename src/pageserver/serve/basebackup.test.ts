@@ -119,7 +119,7 @@ test('a basebackup has the files, forks and checkpoint state of its LSN', () => 
   assert.equal(backup.checkPoint.newestCommitTsXid, 999);
 });
 
-test('a basebackup includes the SLRU pages of the next IDs, even if they do not exist yet', () => {
+test('a basebackup has the SLRU pages for the next xid and multixact, even if not yet created', () => {
   const filesFor = (nextXid: number): string[] => {
     const { files } = takeBasebackup({ reader: timelineWithEverything(nextXid), startLsn: LSN }, LSN);
     return files.filter(({ path }) => /^pg_(xact|mult)/.test(path)).map(({ path, bytes }) => `${path} ${bytes.length}`);

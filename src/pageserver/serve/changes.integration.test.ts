@@ -39,7 +39,7 @@ interface Found {
   size: { before: number | undefined; after: number | undefined } | undefined;
 }
 
-describe('the change scan', () => {
+describe('the scan for blocks that changed between two LSNs', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);
@@ -120,7 +120,7 @@ describe('the change scan', () => {
     }
   }
 
-  test('a scan lists every changed block and no unwritten block, in random histories', async () => {
+  test('a change scan lists every changed block and no unwritten one, in random histories', async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 110 }), fc.nat(), async (steps, seed) => {
@@ -291,7 +291,7 @@ describe('the change scan', () => {
     );
   });
 
-  test('an invalid window or an LSN below the horizon, except a branch point, is rejected', async () => {
+  test('a change scan rejects a bad LSN range, or a garbage-collected LSN', async () => {
     const root = await importRoot();
     for (let i = 1; i <= 20; i++) write(root, FORKS[0]!, i % 2);
     await root.flush();
@@ -315,7 +315,7 @@ describe('the change scan', () => {
     assert.deepEqual([...own.get('1663/5/100/0')!.blocks], [0]);
   });
 
-  test("a scan's cost depends on the number of changes, not on the size of the branch", async () => {
+  test("a change scan's cost depends on the number of changes, not on the branch's size", async () => {
     const root = await importRoot();
     const fork = FORKS[0]!;
     const many = 100_000;
