@@ -4,7 +4,7 @@ import { Acceptor, type AcceptorAction, type AcceptorState, blankState, type Bou
 import { NO_CONFIGURATION } from './configuration.ts';
 import type { AcceptorMessage, Elected, Renew, TermHistory, VoteRequest } from './messages.ts';
 
-/** A boundary tracker for a log whose records are all 10 bytes long. */
+/** A fake finder of WAL record boundaries, for a log whose records are all 10 bytes long. */
 class Tens implements BoundaryTracker {
   boundaryLsn: number;
   #lsn: number;
@@ -61,7 +61,9 @@ function sent(actions: readonly AcceptorAction<string>[]): AcceptorMessage[] {
   return actions.flatMap((action) => (action.kind === 'send' ? [action.message] : []));
 }
 
-/** An acceptor that follows the leader of term 1 from its start. */
+/**
+ * Returns an acceptor (a safekeeper's consensus state machine) that follows the leader of term 1 from the term's start.
+ */
 function follower(): Acceptor<string> {
   const acceptor = acceptorAt(100);
   acceptor.receive('a', vote(1, 0));

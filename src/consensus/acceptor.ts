@@ -60,7 +60,7 @@ export function blankState(startLsn: Lsn, configuration = NO_CONFIGURATION): Acc
 /** Finds record boundaries in a log that is fed to it from a start LSN. `push` throws on invalid WAL. */
 export interface BoundaryTracker {
   push(lsn: Lsn, bytes: Buffer): void;
-  /** The end of the last complete record, or the start LSN if no record is complete yet. */
+  /** The LSN at which the last complete WAL record ends, or the start LSN if no record is complete yet. */
   readonly boundaryLsn: Lsn;
 }
 
@@ -78,7 +78,7 @@ export type AcceptorAction<Sender> =
   | { readonly kind: 'write'; readonly beginLsn: Lsn; readonly chunks: readonly Buffer[] }
   /** I/O: durably truncate the log at `lsn`, so that no later byte can ever be read again. */
   | { readonly kind: 'truncate'; readonly lsn: Lsn }
-  /** I/O: replace the durable state atomically. */
+  /** An I/O action: atomically replace the acceptor's state on disk. */
   | { readonly kind: 'persist'; readonly state: AcceptorState }
   | { readonly kind: 'send'; readonly to: Sender; readonly message: AcceptorMessage }
   /** The acceptor's flushLsn or commitLsn has changed. */
@@ -109,7 +109,10 @@ export class Acceptor<Sender> {
   #tracker: BoundaryTracker;
   /** The end of the last complete record received. */
   #boundaryLsn: Lsn;
-  /** True once the current leader's `elected` message has been processed, so that its appends continue this log. */
+  /**
+   * True once the acceptor has processed the current leader's `elected` message, so that the leader's WAL appends
+   * continue the acceptor's log.
+   */
   #following = false;
   /** The highest commit LSN that the leader has announced. May exceed this acceptor's flush LSN. */
   #announcedCommitLsn: Lsn;
@@ -283,8 +286,8 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * Frees the boundary tracker's memory after the last sender has disconnected. This is safe because a leader sends
-   * `elected` on every new connection.
+   * Frees the memory used to find WAL record boundaries, after the last proposer has disconnected. This is safe because
+   * a leader sends `elected` on every new connection, which restarts the search.
    */
   rest(): void {
     this.#following = false;
@@ -295,7 +298,8 @@ export class Acceptor<Sender> {
   #advance(actions: AcceptorAction<Sender>[]): void {
     while (this.#afterIo === undefined) {
       if (this.#saveWanted) {
-        // Save before starting the next write. Under load a write is always pending, and would starve the save.
+        // Persist the acceptor's state before starting the next WAL write. Under load a write is always pending, so the
+        // state would otherwise never be persisted.
         this.#saveWanted = false;
         if (this.#commitLsn !== this.#persistedCommitLsn) this.#persist(actions, () => {});
         continue;
@@ -355,7 +359,8 @@ export class Acceptor<Sender> {
       return;
     }
     if (term > this.#term) {
-      // Usually a vote request has already raised the term. If not, persist the term on its own, before any truncation.
+      // Usually a vote request has already raised the acceptor's term. If not, persist the new term in a separate step,
+      // before any WAL is truncated.
       this.#raiseTerm(term);
       this.#queue.unshift({ sender, message });
       this.#persist(actions, (later) => later.push({ kind: 'term-raised', by: sender, term }));
@@ -456,7 +461,8 @@ export class Acceptor<Sender> {
       try {
         this.#tracker.push(beginLsn, bytes);
       } catch (error) {
-        // The boundary tracker is unusable after an error, so the leader must restart from the last complete record.
+        // The parser of WAL record boundaries is unusable after an error, so the leader must resend from the last
+        // complete record.
         this.#following = false;
         this.#refuse(
           sender,

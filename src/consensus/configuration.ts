@@ -31,7 +31,10 @@ export function jointConfiguration(from: Configuration, newMembers: readonly num
   return { version: from.version + 1, members: from.members, newMembers };
 }
 
-/** Returns the same member sets under the next version, which a leader must settle again. */
+/**
+ * Returns a configuration with the same safekeepers and the next version. A leader must again get a quorum to persist
+ * it and catch up.
+ */
 export function renewedConfiguration(from: Configuration): Configuration {
   return { ...from, version: from.version + 1 };
 }

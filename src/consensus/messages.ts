@@ -35,15 +35,16 @@ export interface VoteRequest {
   readonly kind: 'vote';
   readonly term: number;
   /**
-   * The highest generation that the proposer knows. An acceptor that knows a higher generation denies its vote, because
-   * the proposer may hold void votes.
+   * The highest generation (a counter of safekeeper disk losses) that the proposer knows. An acceptor that knows a
+   * higher one denies its vote, because the proposer may hold votes from a safekeeper that has since lost its disk.
    */
   readonly generation: number;
   readonly configuration: Configuration;
 }
 
 /**
- * Sent by the leader to make a follower persist the generation and the configuration. The response is an append-reply.
+ * Sent by the leader to make a follower persist the generation (a counter of safekeeper disk losses) and the membership
+ * configuration. The response is an append-reply.
  */
 export interface Renew {
   readonly kind: 'renew';
@@ -54,7 +55,7 @@ export interface Renew {
 
 export interface VoteReply {
   readonly kind: 'vote-reply';
-  /** The acceptor's term after the request. */
+  /** The acceptor's term after it has handled the vote request. */
   readonly term: number;
   readonly granted: boolean;
   /**
@@ -75,7 +76,7 @@ export interface Elected {
   readonly term: number;
   /** The highest LSN up to which the leader's and the acceptor's logs match. Appends continue from this LSN. */
   readonly startLsn: Lsn;
-  /** The leader's whole history; the last entry is its own term. */
+  /** The leader's whole term history: the LSN at which each term starts. The last entry is the leader's own term. */
   readonly history: TermHistory;
 }
 

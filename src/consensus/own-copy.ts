@@ -29,11 +29,12 @@ export interface Leader {
 }
 
 /**
- * Returns what a leader must do when it finds a mark with term `markTerm`:
+ * Returns what a leader must do when it finds a mark: the durable record that a compute's own WAL, of term `markTerm`,
+ * may have commits that the safekeepers lack.
  * - `leave`: nothing.
  * - `forget`: remove the mark.
  * - `claim`: write its own term into the mark.
- * - `bring`: append the copy's extra WAL to the log, then remove the mark.
+ * - `bring`: send the extra WAL to the safekeepers, then remove the mark.
  */
 export function nextStep(
   markTerm: number,

@@ -157,7 +157,8 @@ test('a pruned history matches up-to-date logs, and truncates stale ones to thei
   assert.equal(highestCommonPoint(terms, log(terms.slice(0, 3), 180, 160)), 180);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 180, 160)), 160);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 400, 160)), 160);
-  // The acceptor was partly caught up from a pruned log, and then meets a leader with a fuller history.
+  // The acceptor was partly caught up by a leader whose term history had old entries pruned. It then meets a leader
+  // whose history has more entries.
   assert.equal(highestCommonPoint(pruned, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
@@ -171,7 +172,7 @@ test('hasReached compares only LSNs when a log ends in the pruned part of its hi
   assert(hasReached(START, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(hasReached(pruned, 320, { lastLogTerm: 5, flushLsn: 320 }));
   assert(!hasReached(pruned, 310, { lastLogTerm: 5, flushLsn: 320 }));
-  // A log that never had a leader, or lacks the position's term, has not reached the position.
+  // A log has not reached a (term, LSN) position if it never had a leader, or if its term history lacks that term.
   assert(!hasReached(START, 100, { lastLogTerm: 1, flushLsn: 100 }));
   assert(!hasReached([...START, { term: 1, startLsn: 100 }], 120, { lastLogTerm: 2, flushLsn: 110 }));
 });
@@ -212,7 +213,10 @@ function ackOf(version: number, flushLsn: number): AcceptorMessage {
   return { ...ack(1, flushLsn), configurationVersion: version } as AcceptorMessage;
 }
 
-/** Returns a leader that is established under configuration 1, with nodes 1 and 2 as followers. */
+/**
+ * Returns a leader whose start LSN a quorum has reached, under configuration version 1, with nodes 1 and 2 as
+ * followers.
+ */
 function leaderOf1(): ProposerState {
   const proposer = new ProposerState(FROM_1, ORIGIN);
   for (const peer of [0, 1]) proposer.greeted(peer, { ...at(0), configuration: FROM_1 });

@@ -53,8 +53,8 @@ import { compareLogs, contradiction, highestCommonPoint, lastLogTerm } from './t
 export type ProposerAction =
   | { readonly kind: 'send'; readonly peer: number; readonly message: VoteRequest | Elected | Renew }
   /**
-   * Create the log on an acceptor that lacks it. `incarnation` identifies the acceptor instance that reported the log
-   * missing. The acceptor responds with its greeting.
+   * Tells an acceptor that lacks the timeline's log to create it. `incarnation` identifies the acceptor that reported
+   * the log missing. The acceptor responds with its greeting.
    */
   | {
       readonly kind: 'create';
@@ -62,9 +62,9 @@ export type ProposerAction =
       readonly incarnation: string;
       readonly state: AcceptorState;
     }
-  /** The shell may now send WAL to the peer, starting at its `sendLsn`. */
+  /** The code that drives this state machine may now send WAL to the safekeeper, starting at its `sendLsn`. */
   | { readonly kind: 'stream'; readonly peer: number }
-  /** Close the connection to the peer and reconnect. */
+  /** Tells the caller to close the connection to the safekeeper and reconnect. */
   | { readonly kind: 'reconnect'; readonly peer: number; readonly reason: string }
   /** The election is won. The WAL of the new term begins at `startLsn`. */
   | { readonly kind: 'leading'; readonly term: number; readonly startLsn: Lsn }
@@ -78,7 +78,10 @@ export type ProposerAction =
   | { readonly kind: 'added'; readonly peer: number; readonly nodeId: number }
   /** Disconnect from a peer that a newer configuration has removed. */
   | { readonly kind: 'removed'; readonly peer: number }
-  /** The configuration with this version is settled, so its final configuration may follow. */
+  /**
+   * A quorum has persisted the configuration with this version and has all committed WAL, so the membership change may
+   * move on to its final set of safekeepers.
+   */
   | { readonly kind: 'settled'; readonly version: number }
   | { readonly kind: 'fenced'; readonly term: number };
 
@@ -107,13 +110,19 @@ interface Peer {
   state: 'lost' | 'absent' | 'creating' | 'greeted' | 'voting' | 'voted' | 'joining' | 'streaming';
   /** The highest term that the peer has reported. */
   term: number;
-  /** The generation and configuration version that the peer has confirmed on this connection. */
+  /**
+   * The generation (a counter of safekeeper disk losses) and the configuration version that the safekeeper has
+   * confirmed on this connection.
+   */
   generation: number;
   configurationVersion: number;
   isBlank: boolean;
-  /** The ID of the acceptor instance that reported the log missing. */
+  /** The ID that the safekeeper sent when it reported that it lacks the timeline's log. */
   incarnation: string;
-  /** The generation that a majority of the other peers must confirm before this peer gets a new log. */
+  /**
+   * The generation (a counter of disk losses) that a majority of the other safekeepers must confirm before this
+   * safekeeper, which lost its log, gets a new one.
+   */
   admittedBy: number;
   /** The last term in which the peer voted for this proposer. */
   votedTerm: number;
@@ -149,17 +158,20 @@ export class ProposerState {
   #commitLsn: Lsn = 0;
   #retrying = false;
   /**
-   * Whether this proposer may create the log as unused. Cleared when an election is won, because the log is then in
-   * use.
+   * Whether this proposer may assume that the timeline never had WAL, and create empty logs on the safekeepers. Cleared
+   * when an election is won, because the log is then in use.
    */
   #mayCreate: boolean;
   #generation = 0;
-  /** The generation and configuration version under which the votes of this election were requested. */
+  /**
+   * The generation (a counter of safekeeper disk losses) and the configuration version under which the votes of this
+   * election were requested.
+   */
   #candidateGeneration = 0;
   #candidateVersion = 0;
   #settledVersion = 0;
 
-  /** Peer indexes follow the order of `nodesOf(configuration)`. */
+  /** Each safekeeper is identified by a peer index, which follows the order of `nodesOf(configuration)`. */
   constructor(configuration: Configuration, origin: LogOrigin) {
     assert(configuration.members.length > 0, 'a log has at least one acceptor');
     this.#origin = origin;
@@ -229,7 +241,10 @@ export class ProposerState {
     return this.#peers[index]!;
   }
 
-  /** The number of peer indexes. Removed peers keep their index and are counted. */
+  /**
+   * The number of safekeepers that have been given a peer index. Those removed from the configuration keep their index
+   * and are counted.
+   */
   get peerCount(): number {
     return this.#peers.length;
   }
@@ -266,8 +281,8 @@ export class ProposerState {
   }
 
   /**
-   * Returns true if the peer is following but has not confirmed the newest generation or configuration. The shell
-   * reconnects if this lasts too long.
+   * Returns true if the safekeeper follows this leader but has not confirmed the newest generation (a counter of disk
+   * losses) or configuration. The caller reconnects if this lasts too long.
    */
   isUnconfirmed(index: number): boolean {
     const { state, generation, configurationVersion } = this.#peers[index]!;
@@ -291,7 +306,8 @@ export class ProposerState {
     this.#configure(configuration, actions);
     if (peer.isGone) return actions;
     peer.state = 'greeted';
-    // The generation and configuration in a greeting may not be durable yet, so they do not count as confirmed.
+    // The generation (a counter of disk losses) and configuration in a safekeeper's greeting may not be durable yet, so
+    // they do not count as confirmed.
     peer.generation = 0;
     peer.configurationVersion = 0;
     peer.isBlank = isBlank;
@@ -419,7 +435,8 @@ export class ProposerState {
     const nodes = nodesOf(configuration);
     this.#peers.forEach((peer, index) => {
       if (peer.isGone || nodes.includes(peer.nodeId)) return;
-      // Mutated in place, because shells hold references to the object.
+      // The peer's state object is mutated in place, because the code that drives this state machine holds references
+      // to it.
       Object.assign(peer, newPeer(peer.nodeId), { isGone: true });
       actions.push({ kind: 'removed', peer: index });
     });
@@ -452,7 +469,10 @@ export class ProposerState {
     return isQuorum(this.#configuration, (nodeId) => has(this.#peerOf(nodeId)));
   }
 
-  /** Records a generation that a peer has reported. Returns true if the generation aborts the election. */
+  /**
+   * Records the generation (a counter of disk losses) that a safekeeper has reported. Returns true if the generation
+   * aborts the election.
+   */
   #noteGeneration(generation: number, actions: ProposerAction[]): boolean {
     const isNews = generation > this.#generation;
     if (isNews) this.#generation = generation;
@@ -483,7 +503,10 @@ export class ProposerState {
     });
   }
 
-  /** Step 1 of readmitting a peer that lost its log: raises the generation on the followers. */
+  /**
+   * Step 1 of readmitting a safekeeper that lost its log: raises the generation (a counter of such losses) on the
+   * followers, which voids that safekeeper's earlier votes.
+   */
   #admit(peer: Peer, actions: ProposerAction[]): void {
     this.#generation++;
     peer.admittedBy = this.#generation;
@@ -499,7 +522,8 @@ export class ProposerState {
   }
 
   /**
-   * Step 2 of readmitting a peer: recreates its log once a majority of the other peers has confirmed the generation.
+   * Step 2 of readmitting a safekeeper that lost its log: recreates the log once a majority of the others has confirmed
+   * the raised generation (a counter of such losses).
    */
   #createAgain(actions: ProposerAction[]): void {
     this.#peers.forEach((peer, index) => {
@@ -557,7 +581,8 @@ export class ProposerState {
     if (this.#hasSeenHigherTerm()) return;
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
-    // Votes requested under an older generation or configuration may be void, or form no quorum.
+    // Votes requested before a safekeeper's disk loss may be void, and votes requested under an older configuration may
+    // form no quorum.
     if (this.#phase === 'electing' && isOther) return;
     const origin: TermHistory = [{ term: 0, startLsn: this.#origin.startLsn }];
     const known = this.#phase === 'electing' ? origin : this.#history;

@@ -17,7 +17,7 @@ import assert from 'node:assert/strict';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import type { TermHistory } from './messages.ts';
 
-/** Returns the history entries that apply to a log that ends at `endLsn`. */
+/** Returns the entries of a term history that apply to a log that ends at `endLsn`. */
 export function historyUpTo(history: TermHistory, endLsn: Lsn): TermHistory {
   let count = history.length;
   while (count > 0 && history[count - 1]!.startLsn > endLsn) count--;
@@ -116,7 +116,7 @@ export function highestCommonPoint(leader: TermHistory, { history, flushLsn, com
   const endInKnown = known[inKnown + 1]?.startLsn ?? flushLsn;
   const isPruned = inLeader === 0 && (endInLeader > leader[0]!.startLsn || endInKnown > leader[0]!.startLsn);
   if (!isPruned) return Math.min(endInLeader, endInKnown);
-  // The logs share only pruned history. The acceptor's committed WAL still matches, because the leader has all
-  // committed WAL.
+  // The leader's and the acceptor's term histories have only their pruned, oldest part in common. The acceptor's
+  // committed WAL still matches, because the leader has all committed WAL.
   return Math.min(Math.max(endInKnown, commitLsn), leader.at(-1)!.startLsn);
 }
