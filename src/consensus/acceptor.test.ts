@@ -99,7 +99,7 @@ test('an acceptor delays its vote until all received WAL is durable', () => {
   assert(reply?.kind === 'vote-reply' && reply.granted && reply.flushLsn === 120);
 });
 
-test('appends that arrive during a write share the next write and one acknowledgement', () => {
+test('WAL appends that arrive during a disk write share the next write and acknowledgement', () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', append(1, 100, 10))), ['write']);
   for (const lsn of [110, 120, 130]) assert.deepEqual(acceptor.receive('a', append(1, lsn, 10)), []);
@@ -181,7 +181,7 @@ test("an acceptor's commit LSN follows the leader's, but never passes its flush 
   assert.deepEqual(acceptor.save(), [], 'nothing new to write down');
 });
 
-test('appends are accepted only from the current leader and at the write position', () => {
+test('an acceptor takes WAL only from the current leader, and only at the end of its log', () => {
   const acceptor = follower();
   for (const message of [append(1, 110, 10), append(1, 90, 10), append(0, 100, 10), append(2, 100, 10)]) {
     assert.deepEqual(kinds(acceptor.receive('x', message)), ['refusal']);
@@ -205,7 +205,7 @@ test('an append of invalid WAL is rejected without affecting earlier appends', (
   assert.deepEqual(kinds(acceptor.receive('a', elected(1, 120, acceptor.history))), ['append-reply']);
 });
 
-test('a divergent tail is truncated before the new term history is persisted', () => {
+test("an acceptor truncates divergent WAL before it persists the new leader's term history", () => {
   const history = [...START, { term: 1, startLsn: 100 }];
   const acceptor = acceptorAt(200, { term: 3, history, commitLsn: 120 });
   const newer = [...history, { term: 2, startLsn: 150 }, { term: 3, startLsn: 160 }];
@@ -245,7 +245,7 @@ test('a leader is rejected if its start LSN is wrong or would truncate committed
   assert.equal(acceptor.flushLsn, 200);
 });
 
-test('an elected message with an unknown term makes the acceptor persist the term first', () => {
+test('an acceptor told of a leader elected in an unknown term persists that term first', () => {
   const acceptor = acceptorAt(100);
   const [persist] = acceptor.receive('a', elected(7, 100, [...START, { term: 7, startLsn: 100 }]));
   assert.deepEqual(persist, { kind: 'persist', state: { ...blankState(100), term: 7 } });
@@ -253,7 +253,7 @@ test('an elected message with an unknown term makes the acceptor persist the ter
   assert.deepEqual(kinds(acceptor.completed()), ['append-reply']);
 });
 
-test('an acceptor denies its vote to a candidate with an older generation', () => {
+test("an acceptor denies its vote to a candidate that is unaware of a safekeeper's disk loss", () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', renew(1, 3))), ['persist']);
   assert.deepEqual(kinds(acceptor.completed()), ['append-reply']);
@@ -266,7 +266,7 @@ test('an acceptor denies its vote to a candidate with an older generation', () =
   assert(late?.kind === 'refusal', 'only the leader whose log it is renews');
 });
 
-test('an acceptor with a replacement log votes only once the log reaches votesFrom', () => {
+test('an acceptor that lost its disk votes only once its new log has caught up to votesFrom', () => {
   const acceptor = acceptorAt(100, { term: 4, generation: 1, votesFrom: { lastLogTerm: 4, flushLsn: 120 } });
   assert(!acceptor.isVoter && !acceptor.isBlank);
   acceptor.receive('a', vote(5, 1));

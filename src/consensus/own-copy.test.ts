@@ -8,15 +8,15 @@ const history = [
   { term: 5, startLsn: 300 },
 ];
 
-test("own WAL is recovered only after its mark has been updated to the leader's term", () => {
+test("a new leader records its term for a compute's own WAL before it recovers that WAL", () => {
   assert.equal(nextStep(5, { term: 5, startLsn: 300, history }), 'bring');
   assert.equal(nextStep(3, { term: 5, startLsn: 300, history }), 'claim');
 });
 
-test("own WAL is discarded if the log has WAL of a later term than the own WAL's mark", () => {
+test("a compute's own WAL is discarded if the safekeepers have WAL of a later term", () => {
   assert.equal(nextStep(3, { term: 6, startLsn: 400, history: [...history, { term: 6, startLsn: 400 }] }), 'forget');
 });
 
-test('a leader leaves own WAL untouched if that WAL is marked with a later term', () => {
+test("a leader leaves a compute's own WAL untouched if a later term has claimed that WAL", () => {
   assert.equal(nextStep(6, { term: 5, startLsn: 300, history }), 'leave');
 });

@@ -92,7 +92,7 @@ test('a higher term fences a leader, but makes a candidate retry with a still hi
   assert.equal(proposer.commitLsn, 200);
 });
 
-test('a vote that may have gone to another proposer is not counted', () => {
+test('a candidate does not count a vote that may have been granted to another proposer', () => {
   const proposer = new ProposerState(THREE, ORIGIN);
   proposer.greeted(0, at(0));
   proposer.greeted(1, at(0));
@@ -139,7 +139,7 @@ test('term histories determine which log is more advanced and where two logs div
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
-test('a pruned history matches up-to-date logs, and truncates stale ones to their commit LSN', () => {
+test('with a pruned term history, current logs match and stale ones are cut at the commit LSN', () => {
   const terms = [100, 100, 150, 200, 200, 300, 350].map((startLsn, term) => ({ term, startLsn }));
   // The log is committed up to 300. Term 4 wrote the last committed bytes, and no WAL of term 5 is committed.
   const pruned = prunedHistory(terms, 300);
@@ -164,7 +164,7 @@ test('a pruned history matches up-to-date logs, and truncates stale ones to thei
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
 });
 
-test('hasReached compares only LSNs when a log ends in the pruned part of its history', () => {
+test('hasReached compares only LSNs if a log ends where its term history has been pruned', () => {
   const pruned = [...START, { term: 4, startLsn: 200 }, { term: 5, startLsn: 300 }];
   assert(hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(!hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 151 }));
@@ -181,7 +181,7 @@ function log(history: TermHistory, flushLsn: number, commitLsn = 100): KnownLog 
   return { history, flushLsn, commitLsn };
 }
 
-test('a lost log is recreated once a majority of the other acceptors has the new generation', () => {
+test('a lost log is recreated once a majority of the other acceptors has recorded the loss', () => {
   const proposer = leader();
   proposer.receive(0, ack(1, 200));
   proposer.receive(1, ack(1, 200));
@@ -194,7 +194,7 @@ test('a lost log is recreated once a majority of the other acceptors has the new
   assert.deepEqual(actions, [{ kind: 'create', peer: 2, incarnation: 'aa', state }]);
 });
 
-test('a candidate creates missing logs only if mayCreate is set and a quorum is unused', () => {
+test('a candidate creates missing logs only with mayCreate and if a quorum never used the log', () => {
   const origin = { startLsn: 100, mayCreate: true };
   const fresh = new ProposerState(THREE, origin);
   assert.deepEqual(fresh.absent(0, 'aa'), []);
@@ -262,7 +262,7 @@ test('a candidate that learns of a newer configuration restarts its election und
   ]);
 });
 
-test('acknowledgedBound gets tighter as more acceptors report their flush LSN', () => {
+test('the upper bound on acknowledged WAL tightens as more acceptors report their flush LSN', () => {
   const at3 = [300, 200, 100].map((flushLsn) => ({ flushLsn }));
   assert.equal(acknowledgedBound(at3, 3), 200, 'what is past 200 is on one of three');
   assert.equal(acknowledgedBound(at3.slice(0, 2), 3), 300, 'the third may have 300 too');
