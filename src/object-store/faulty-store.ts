@@ -26,25 +26,25 @@ export interface StoreCall {
   readonly operation: StoreOperation;
   /** The call's target: the object name, the prefix of a `list`, or the comma-separated names of a `deleteMany`. */
   readonly name: string;
-  /** The zero-based sequence number of the call. */
+  /** The zero-based sequence number of this call among all calls to the object store. */
   readonly index: number;
 }
 
 export type StoreFault =
-  /** The call fails without any effect. */
+  /** An injected fault: the object store call fails without any effect. */
   | { readonly kind: 'error'; readonly errorKind: ObjectErrorKind }
-  /** The call is delayed. It has no effect if the caller aborts or times out first. */
+  /** An injected fault: the object store call is delayed. It has no effect if the caller aborts or times out first. */
   | { readonly kind: 'slow'; readonly delayMs: number }
   /** A read silently returns only the first `keep` fraction (0 to 1) of the bytes. Other calls succeed. */
   | { readonly kind: 'truncated'; readonly keep: number }
-  /** The call takes effect, then fails as `transient`. */
+  /** An injected fault: the object store call takes effect, then fails as `transient`. */
   | { readonly kind: 'lost-reply' }
   /**
    * A put fails as `transient` but takes effect after the delay, whatever the caller does meanwhile. Other calls fail
    * without any effect.
    */
   | { readonly kind: 'late'; readonly delayMs: number }
-  /** The process crashes, before or after the call takes effect. */
+  /** An injected fault: a simulated process crash, before or after the object store call takes effect. */
   | { readonly kind: 'crash'; readonly when: 'before' | 'after' };
 
 export type FaultPlan = (call: StoreCall) => StoreFault | undefined;
@@ -57,7 +57,7 @@ export class StoreCrash extends Error {
 }
 
 export class FaultyStore implements ObjectStore {
-  /** The fault plan, which tests may replace at any time. */
+  /** The function that decides which fault to inject into each object store call. Tests may replace it at any time. */
   plan: FaultPlan;
   readonly calls: StoreCall[] = [];
   readonly #inner: ObjectStore;
@@ -81,7 +81,7 @@ export class FaultyStore implements ObjectStore {
     return this.#isCrashed;
   }
 
-  /** Resolves when every late put has taken effect. */
+  /** Resolves when every put that an injected fault has delayed past its reported failure has taken effect. */
   async settleLate(): Promise<void> {
     await Promise.all(this.#late);
   }
@@ -101,7 +101,7 @@ export class FaultyStore implements ObjectStore {
 
   putFile(name: string, path: string, options: PutOptions & FileOptions = {}): Promise<void> {
     const putLate = async (delayMs: number): Promise<void> => {
-      // Read the file before the delay, as an in-flight upload would have.
+      // Read the file to upload before the injected delay, as an in-flight upload would have.
       const bytes = await readFile(path).catch(() => undefined);
       await sleep(delayMs);
       if (bytes !== undefined) await this.#inner.put(name, bytes).catch(() => {});
@@ -122,7 +122,8 @@ export class FaultyStore implements ObjectStore {
   getToFile(name: string, path: string, options: FileOptions = {}): Promise<Downloaded> {
     const cut = async (received: Downloaded, keep: number): Promise<Downloaded> => {
       const sizeBytes = Math.floor(received.sizeBytes * keep);
-      // Truncate a copy, because the file may be a hard link to the stored object.
+      // To simulate a short download, truncate a copy of the downloaded file, because the file itself may be a hard
+      // link to the stored object.
       await copyFile(path, `${path}.copy`);
       await rename(`${path}.copy`, path);
       await truncate(path, sizeBytes);

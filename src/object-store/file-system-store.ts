@@ -183,7 +183,8 @@ export class FileSystemStore implements ObjectStore {
     return withDeadline(what, options, this.#timeoutMs, async (signal) => {
       const objects: ListedObject[] = [];
       try {
-        // Start at the prefix's own directory, because its parents may have many other entries.
+        // Start the listing at the directory that the name prefix points into, because its parents may have many other
+        // entries.
         const directory = prefix.slice(0, prefix.lastIndexOf('/') + 1);
         for await (const name of this.#walk(directory, prefix, options.after ?? '')) {
           signal.throwIfAborted();
@@ -234,7 +235,8 @@ export class FileSystemStore implements ObjectStore {
           signal.throwIfAborted();
           const path = join(directory, entry);
           const found = await stat(path).catch(ignoreAbsent);
-          // Use ctime: a hard link keeps the mtime of its source, but ctime shows when the link was created.
+          // Judge a temporary file's age by ctime: a hard link keeps the mtime of its source, but ctime shows when the
+          // link was created.
           if (found === undefined || Date.now() - found.ctimeMs <= olderThanMs) continue;
           if (await removeFile(path)) count++;
         }
@@ -256,7 +258,7 @@ export class FileSystemStore implements ObjectStore {
       const removePartial = (): Promise<void> => unlink(partial).catch(() => {});
       let isCrash = false;
       const atStep = (step: PutStep): void => {
-        isCrash = true; // If the hook throws to simulate a crash, the temporary file is left behind.
+        isCrash = true; // If the test hook throws to simulate a crash during a put, the temporary file is left behind.
         this.#atStep(step, name);
         isCrash = false;
       };
@@ -277,7 +279,8 @@ export class FileSystemStore implements ObjectStore {
         atStep('folder-synced');
       } catch (error) {
         if (!isCrash) await removePartial();
-        // A missing path here is the source file or the store itself, so it must not be reported as `not-found`.
+        // A path that is missing during a put is the source file or the store itself, so it must not be reported as
+        // `not-found`, which means a missing object.
         const isAbsent = ['ENOENT', 'ENOTDIR', 'EISDIR'].includes(errorCode(error) ?? '');
         if (isAbsent) throw new ObjectStoreError('rejected', `put ${name}: ${messageOf(error)}`, { cause: error });
         throw error;
@@ -320,7 +323,7 @@ export class FileSystemStore implements ObjectStore {
       if (!isMade && this.#durableDirectories.has(at)) break;
       way.push(at);
     }
-    // Also fsync the root and its parents, if they were just created.
+    // Also fsync the store's root directory and its parents, if they were just created.
     for (let at = this.#root; first !== undefined && at.startsWith(first); at = dirname(at)) way.push(at);
     return way;
   }

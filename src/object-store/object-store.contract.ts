@@ -121,7 +121,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       rmSync(from, { force: true });
       writeFileSync(from, bytes);
       await store.putFile('shared/object', from, { share: true });
-      // Repeat the call, as a caller would after a lost response.
+      // Repeat the object store call, as a caller would after a lost response.
       await store.putFile('shared/object', from, { share: true });
       rmSync(from);
       writeFileSync(to, 'something else that is replaced');

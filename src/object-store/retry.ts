@@ -31,7 +31,7 @@ export interface RetryPolicy {
   readonly attempts: number;
   readonly firstDelayMs: number;
   readonly maxDelayMs: number;
-  /** The timeout of one attempt. */
+  /** The timeout of one attempt at an object store call. */
   readonly attemptTimeoutMs: number;
   /** The timeout of all attempts together, unless the call specifies its own. */
   readonly totalTimeoutMs: number;
@@ -56,7 +56,7 @@ export interface RetriedFailure {
   readonly error: unknown;
 }
 
-/** Retries for up to five minutes, which outlasts a typical outage but not a user's patience. */
+/** A retry policy for object store calls that lasts up to five minutes, longer than a typical outage. */
 export const DEFAULT_RETRY: RetryPolicy = {
   attempts: 12,
   firstDelayMs: 100,
@@ -103,7 +103,8 @@ export async function retry<T>(
       const leftMs = totalMs - (environment.now() - startMs);
       if (leftMs <= 0) throw outOfTime(what, totalMs, last);
       try {
-        // A caller without a deadline watches the progress itself, and ends the call with its signal.
+        // An object store call may have no deadline. Its caller then monitors the progress, and aborts the call through
+        // its signal.
         const timeoutMs = options.timeoutMs === Infinity ? Infinity : Math.min(policy.attemptTimeoutMs, leftMs);
         const attempted = { signal, timeoutMs };
         return await measured(

@@ -34,7 +34,7 @@ export interface S3Credentials {
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const SOCKETS_MAX = 64;
-/** The first attempt, plus one retry for a new region and one for new credentials. */
+/** The limit on attempts of an S3 request: the first, plus one retry for a new region and one for new credentials. */
 const SIGNATURES_MAX = 3;
 
 export class S3Connector {
@@ -46,7 +46,7 @@ export class S3Connector {
     this.#client = connect(this.#config);
   }
 
-  /** The current client. Get it for each request, because a region change replaces it. */
+  /** The current S3 client. Get it for each request, because a region change replaces it. */
   get client(): S3Client {
     return this.#client;
   }
@@ -99,7 +99,7 @@ function clientConfig(options: S3ConnectorOptions): S3ClientConfig {
     region: options.region ?? (hasEndpoint ? (process.env['AWS_REGION'] ?? 'us-east-1') : undefined),
     forcePathStyle: options.pathStyle ?? hasEndpoint,
     credentials: options.credentials,
-    // The SDK's default provider would cache the credential files.
+    // The AWS SDK's default credential provider would cache the credential files, and so miss rotated credentials.
     credentialDefaultProvider: (init: object) => defaultProvider({ ...init, ignoreCache: true }),
     profile: options.profile,
     maxAttempts: 1,
@@ -125,7 +125,7 @@ function regionOf(client: S3Client): Promise<string | undefined> {
   return client.config.region().catch(() => undefined); // The SDK rejects if no region is configured.
 }
 
-/** Reloads the client's credentials and returns whether they changed. */
+/** Reloads the S3 client's credentials and returns whether they changed. */
 async function hasOtherCredentials(client: S3Client, before: S3Credentials): Promise<boolean> {
   const now = await client.config.credentials({ forceRefresh: true }).catch(() => before);
   return now.secretAccessKey !== before.secretAccessKey || now.sessionToken !== before.sessionToken;

@@ -22,7 +22,8 @@ const KIND_OF_CODE: Readonly<Record<string, ObjectErrorKind>> = {
   XAmzContentSHA256Mismatch: 'transient',
   IncompleteBody: 'transient',
   RequestTimeout: 'transient',
-  // The SDK has corrected its clock offset from this response.
+  // The request failed because of clock skew. The AWS SDK has corrected its clock offset from this response, so a retry
+  // can succeed.
   RequestTimeTooSkewed: 'transient',
   SlowDown: 'transient',
   InternalError: 'transient',

@@ -58,7 +58,7 @@ async function keepsChecksums(store: S3Store): Promise<boolean> {
 async function refusesSecond(store: S3Store): Promise<boolean> {
   try {
     await store.put(NAME, BYTES, { ifAbsent: true });
-    return false; // The put succeeded, so the server ignores If-None-Match.
+    return false; // The conditional put of an existing object succeeded, so the server ignores If-None-Match.
   } catch (error) {
     if (isObjectError(error, 'exists')) return true;
     throw error;

@@ -19,7 +19,7 @@ import { checksumOf, checksumToBase64 } from './s3-checksum.ts';
 import type { S3Checksums } from './s3-checksum.ts';
 
 export interface S3Connection {
-  /** Returns the current client, which is replaced when the server reports another region. */
+  /** Returns the current S3 client, which is replaced when the server reports another region. */
   readonly client: () => S3Client;
   readonly bucket: string;
   /** Prepended to every object name. It is '' or ends in '/'. */
@@ -69,8 +69,8 @@ export async function abortStaleUploads(
 ): Promise<number> {
   const { prefix } = connection;
   let uploads = await listUploads(connection, prefix, signal);
-  // MinIO treats the prefix as an exact name, so repeat an empty listing without the prefix. Other servers may deny
-  // that request, in which case the empty listing was correct.
+  // When listing multipart uploads, MinIO treats the prefix as an exact name, so repeat an empty listing without the
+  // prefix. Other servers may deny that request, in which case the empty listing was correct.
   if (uploads.length === 0) {
     uploads = await listUploads(connection, undefined, signal).catch((error: unknown) => {
       if (isObjectError(error, 'denied')) return [];
@@ -124,8 +124,8 @@ async function uploadOnce(connection: S3Connection, upload: Upload): Promise<voi
     const { parts, crc32: wholeCrc32 } = await sendParts(connection, upload, id);
     await complete(connection, upload, id, parts, wholeCrc32);
   } catch (error) {
-    // Abort with a new deadline, because the caller's may have expired. If the abort fails, `abortStaleUploads` cleans
-    // up later.
+    // Abort the failed multipart upload with a new deadline, because the caller's may have expired. If the abort fails,
+    // `abortStaleUploads` cleans up later.
     await abort(connection, at.Key, id, AbortSignal.timeout(ABORT_TIMEOUT_MS)).catch(() => {});
     throw error;
   }

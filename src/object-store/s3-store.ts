@@ -249,7 +249,8 @@ export class S3Store implements ObjectStore {
       // Ceph also returns a continuation token, possibly empty, on the last page.
       const isEnd = !(page.IsTruncated ?? Boolean(next));
       if (isFull || last > after || isEnd) return { objects, next: isFull || !isEnd ? last : undefined };
-      // There are more pages, but no name past `after` to resume from yet, so follow the server's token.
+      // The S3 listing has more pages, but has returned no name past `after` to resume from yet, so follow the server's
+      // continuation token.
       if (!next || next === token) {
         const message = `list ${prefix} (${this.description}): the response is truncated but has no continuation token`;
         throw new ObjectStoreError('transient', message);
@@ -258,7 +259,7 @@ export class S3Store implements ObjectStore {
     }
   }
 
-  /** Fetches one page, and verifies its bucket, prefix and key count. */
+  /** Fetches one page of an S3 listing, and verifies its bucket, prefix and key count. */
   async #listPage(
     prefix: string,
     after: string,
@@ -326,7 +327,7 @@ export class S3Store implements ObjectStore {
     );
   }
 
-  /** Closes the connections. */
+  /** Closes the connections to the S3 server. */
   close(): void {
     this.#connector.close();
   }
