@@ -31,14 +31,14 @@ testObjectStore('file system', {
   propertyRuns: 15,
 });
 
-describe('file system store', () => {
+describe('the object store backed by a directory', () => {
   let directory: string;
   beforeEach(() => {
     directory = mkdtempSync(join(tmpdir(), 'strata-objects-'));
   });
   afterEach(() => rmSync(directory, { recursive: true }));
 
-  test('a crash at any step of a put leaves the old or new object, and no stray listing', async () => {
+  test('a crash during a put leaves the old or new object, and lists no temporary file', async () => {
     const steps: PutStep[] = ['created', 'written', 'synced', 'named', 'folder-synced'];
     for (const ifAbsent of [false, true]) {
       for (const crashAt of steps) {
@@ -62,7 +62,7 @@ describe('file system store', () => {
     }
   });
 
-  test('leftovers of crashed puts are removed only once they are old enough', async () => {
+  test('temporary files of crashed puts are removed only once they are old', async () => {
     const store = await FileSystemStore.open(directory);
     const [copied, shared] = [join(directory, '.partial', 'copied'), join(directory, '.partial', 'shared')];
     writeFileSync(copied, 'x');
@@ -113,7 +113,7 @@ describe('file system store', () => {
     assert.equal(readFileSync(join(directory, 'tenants/t/index-00000001'), 'latin1'), 'plain');
   });
 
-  test('file system errors map to error kinds', { skip: process.getuid?.() === 0 && 'root may do all' }, async () => {
+  test('file system errors are converted to the matching object store error kinds', { skip: process.getuid?.() === 0 && 'root may do all' }, async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('closed/object', Buffer.from('x'));
     chmodSync(join(directory, 'closed'), 0);

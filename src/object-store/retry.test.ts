@@ -54,7 +54,7 @@ function transient(): ObjectStoreError {
   return new ObjectStoreError('transient', 'away');
 }
 
-describe('retry', () => {
+describe('retries of a failed object store call', () => {
   test('delays double up to a limit, have jitter, and are reproducible from a seed', async () => {
     const delaysOf = async (seed: number): Promise<number[]> => {
       const environment = new FakeEnvironment(seed);
@@ -140,7 +140,7 @@ describe('retry', () => {
   });
 });
 
-describe('RetryingStore', () => {
+describe('the object store wrapper that retries failed calls', () => {
   let directory: string;
   let files: FileSystemStore;
   beforeEach(async () => {

@@ -31,7 +31,7 @@ function refuse(request: S3Request): S3Answer | undefined {
 }
 
 describe('S3 feature detection', () => {
-  test('a server that ignores checksums falls back to MD5', async () => {
+  test('feature detection chooses MD5 for a server that ignores checksum headers', async () => {
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
     assert.equal(server.objects.size, 0, 'nothing is left');
   });
@@ -49,7 +49,7 @@ describe('S3 feature detection', () => {
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
-  test('a server without full-object checksums for multipart uploads falls back to MD5', async () => {
+  test('feature detection chooses MD5 if multipart uploads get no full-object checksum', async () => {
     let checksum: string | undefined;
     server.answer = ({ method, headers, query }) => {
       if (method === 'POST' && query.has('uploads')) return s3Error(400, 'InvalidRequest');
@@ -68,7 +68,7 @@ describe('S3 feature detection', () => {
     await assert.rejects(detectFeatures(optionsOf()), { kind: 'denied' });
   });
 
-  test('a real local server supports both features', { skip: noMinio }, async (context) => {
+  test('a real local S3 server supports checksum headers and conditional puts', { skip: noMinio }, async (context) => {
     const real = await startMinio();
     context.after(() => real.stop());
     const { endpoint, bucket, credentials } = real;
@@ -77,7 +77,7 @@ describe('S3 feature detection', () => {
   });
 });
 
-describe('an S3 server that rejects optional features', () => {
+describe('the object store on an S3 server that rejects checksum headers and conditional puts', () => {
   beforeEach(() => (server.answer = refuse));
 
   testObjectStore('without options', {

@@ -62,7 +62,7 @@ function answerOnce(isMeant: (request: S3Request) => boolean, answer: S3Answer):
   };
 }
 
-describe('responses that do not come from S3', () => {
+describe("the S3 store's handling of HTTP responses that do not come from S3", () => {
   const cases: Record<string, S3Answer> = {
     "a captive portal's HTML page": PORTAL,
     'HTML without a content type': { status: 200, body: HTML },
@@ -128,7 +128,7 @@ describe('responses that do not come from S3', () => {
     await rejectsWith(store.head('there'), 'not-found');
   });
 
-  test('the error quotes the response and suggests checking for a proxy', async () => {
+  test('the error for a non-S3 response quotes it and suggests an HTTP proxy as cause', async () => {
     server.answer = () => PORTAL;
     await assert.rejects(open().list(''), {
       message: /^list .*\(s3:\/\/strata\/p\): .*HTTP 200.*text\/html.*<!DOCTYPE html>.*proxy/,
@@ -168,7 +168,7 @@ describe('responses that do not come from S3', () => {
   });
 });
 
-describe('S3 listings', () => {
+describe('validation and pagination of S3 object listings', () => {
   const about = { bucket: 'strata', prefix: 'p/', isTruncated: false };
 
   test('a listing with the wrong bucket, prefix, key count or order is rejected', async () => {
@@ -186,7 +186,7 @@ describe('S3 listings', () => {
     }
   });
 
-  test('empty pages are skipped, and a repeated or missing continuation token fails', async () => {
+  test('listing skips empty pages, and fails on a repeated or missing continuation token', async () => {
     const store = open();
     server.answer = ({ query }) => {
       const token = query.get('continuation-token');
@@ -213,7 +213,7 @@ describe('S3 listings', () => {
     }
   });
 
-  test('URL-encoded names are decoded', async () => {
+  test('URL-encoded object names in an S3 listing are decoded', async () => {
     server.answer = () => {
       const body = listAnswer({ ...about, prefix: 'p%2F', keys: ['p%2Fa%2Fb'] });
       return xml(body.replace('<Prefix>', '<EncodingType>url</EncodingType><Prefix>'));
@@ -235,7 +235,7 @@ describe('S3 listings', () => {
   });
 });
 
-test("removeUnfinished does not loop, and aborts only uploads under the store's prefix", async () => {
+test("cleanup of unfinished uploads terminates, and stays within the store's prefix", async () => {
   const upload = (key: string): string =>
     `<Upload><Key>${key}</Key><UploadId>1</UploadId><Initiated>2020-01-01T00:00:00Z</Initiated></Upload>`;
   const uploads = upload('p/a') + upload('q/a');
@@ -252,7 +252,7 @@ test("removeUnfinished does not loop, and aborts only uploads under the store's 
   }
 });
 
-describe('a bucket in another region', () => {
+describe('the S3 store with a bucket in a region other than the configured one', () => {
   const told: Record<string, S3Answer> = {
     'in a redirect': { ...s3Error(301, 'PermanentRedirect'), headers: { 'x-amz-bucket-region': 'eu-west-1' } },
     'in a signature error': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),
@@ -268,7 +268,7 @@ describe('a bucket in another region', () => {
     });
   }
 
-  test('the call fails without retries if the server reports no other region', async () => {
+  test('a wrong-region error is not retried if the server names no other region', async () => {
     server.answer = () => s3Error(301, 'PermanentRedirect', '<Endpoint>other.example</Endpoint>');
     await rejectsWith(open().list(''), 'rejected');
     assert.equal(server.requests.length, 1);

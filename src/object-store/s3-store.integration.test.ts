@@ -44,7 +44,7 @@ for (const server of servers) if (server !== undefined) testServer(server);
 
 function testServer(server: S3Server): void {
   const { name } = server;
-  describe(`S3, ${name}`, () => {
+  describe(`the S3 object store against ${name}`, () => {
     after(() => server.stop());
 
     testObjectStore(name, {
@@ -60,7 +60,7 @@ function testServer(server: S3Server): void {
 }
 
 function testFaults(server: S3Server): void {
-  describe('with network faults', () => {
+  describe('the S3 object store under injected network faults', () => {
     let proxy: FaultProxy;
     let store: S3Store;
     let directory: string;
@@ -188,7 +188,7 @@ function testFaults(server: S3Server): void {
       assert.equal(failures.length, 0);
     });
 
-    test('a failed part is retried without restarting the upload', async () => {
+    test('a failed part of a multipart upload is retried without restarting the upload', async () => {
       proxy.failOnce(/^PUT .*partNumber=2/, { kind: 'cut-request', afterBytes: 1_000_000 });
       await store.putFile('parts/object', file);
       assert.ok(large.equals(await store.get('parts/object')));
@@ -239,7 +239,7 @@ function testFaults(server: S3Server): void {
       assert.deepEqual((await store.list('batch/')).objects, []);
     });
 
-    test('wrong credentials are denied', async () => {
+    test('an S3 request with wrong credentials fails as denied', async () => {
       const intruder = open({ credentials: { accessKeyId: 'GUESSED', secretAccessKey: 'guessed' } });
       await rejectsWith(intruder.get('secret/object'), 'denied');
       await rejectsWith(intruder.put('secret/object', Buffer.from('x')), 'denied');
