@@ -11,7 +11,7 @@ import { inTime } from '../agent/optional-timeout.ts';
 import { usageWithChildren } from '../agent/resources/process-usage.ts';
 import { replicaLagBytes } from '../agent/replica-lag.ts';
 
-/** Maximum number of computes to report, at about twenty samples each. Further computes are omitted. */
+/** Maximum number of computes in one metrics response, at about twenty samples each. Further computes are omitted. */
 export const COMPUTES_MAX = 200;
 
 /** The metrics of this process and of the others, each of which is undefined if it has not responded. */

@@ -52,7 +52,10 @@ const PARTIAL = 'next.partial';
 const NEXT = 'next';
 /** A directory that a platform creates at startup, and that a backup never has. */
 const STARTED = 'pageserver';
-/** Entries that do not make a directory non-empty. They come from a new file system or from an earlier attempt. */
+/**
+ * File names that are ignored when checking that a backup's target directory is empty. They come from a new file system
+ * or from an earlier attempt.
+ */
 const IGNORED = ['lost+found', 'lock', GIT_IGNORE_FILE_NAME];
 
 export class BackupDirectory {
@@ -102,8 +105,8 @@ export class BackupDirectory {
   }
 
   /**
-   * The staging directory. On commit, each entry written here (durably) replaces the backup's entry of the same name,
-   * and `indexes` replaces `object-store/indexes`.
+   * The directory in which a new backup is staged. On commit, each entry written here (durably) replaces the older
+   * backup's entry of the same name, and `indexes` replaces `object-store/indexes`.
    */
   get partial(): string {
     return join(this.path, PARTIAL);
@@ -180,8 +183,8 @@ export function endBackup(dataDirectory: string): void {
 }
 
 /**
- * Moves the contents of `next` into place. Safe to repeat after a crash, because each file stays in `next` until it has
- * been moved.
+ * Moves the files of a newly completed backup from the `next` directory into place. Safe to repeat after a crash,
+ * because each file stays in `next` until it has been moved.
  */
 function finishSwitch(path: string): void {
   const next = join(path, NEXT);

@@ -29,10 +29,13 @@ interface Layer {
 }
 
 const LAYERS_AT_A_TIME = 4;
-/** A layer counts as lost if this many successive indexes reference it while it is missing from the object store. */
+/**
+ * A backup treats a layer as lost if this many successive timeline indexes reference it while it is missing from the
+ * object store.
+ */
 const MISSES_MAX = 5;
 const LAYER_TIMEOUT_MS = 6 * 60 * 60_000;
-/** Few retries, because a full disk will not clear while the user waits. */
+/** Writes to the backup directory get few retries, because a full disk will not clear while the user waits. */
 const RETRY: RetryPolicy = {
   attempts: 5,
   firstDelayMs: 100,
@@ -52,7 +55,7 @@ export class BackupLayers {
   readonly #checksums = new Map<string, number>();
   /** Names of the layers that are in the backup and match their index. */
   readonly #present = new Set<string>();
-  /** How many times each layer was missing from the source, by name. */
+  /** How many times the backup has found each layer missing from the source object store, by layer name. */
   readonly #missCounts = new Map<string, number>();
   #doneBytes = 0;
   #leftBytes = 0;
@@ -80,8 +83,8 @@ export class BackupLayers {
   }
 
   /**
-   * Copies the missing layers. Resolves to the IDs of timelines with a layer that the source no longer has. Their newer
-   * indexes reference replacements.
+   * Copies the layers that the backup lacks. Resolves to the IDs of timelines with a layer that the source object store
+   * no longer has. Their newer indexes reference replacements.
    */
   async copy(indexes: Iterable<RemoteIndex>): Promise<Set<string>> {
     const missing: Layer[] = [];
@@ -109,7 +112,7 @@ export class BackupLayers {
     return changed;
   }
 
-  /** Deletes the layers that none of `indexes` references. */
+  /** Deletes from the backup the layers that none of the timeline `indexes` references. */
   async removeOthers(indexes: Iterable<RemoteIndex>): Promise<void> {
     const named = new Set(layersOf(indexes).map(({ name }) => name));
     const useless: string[] = [];
@@ -131,7 +134,9 @@ export class BackupLayers {
     for await (const { name } of listAll(this.#store, INDEXES_PREFIX)) {
       const index = await this.#store.get(name).then(
         (bytes) => decodeRemoteIndex(bytes, name),
-        () => undefined, // Skip a corrupt index. Its layers are checksummed instead.
+        // Skip a corrupt timeline index of the earlier backup. Its layers are then read and checksummed instead of
+        // being trusted.
+        () => undefined,
       );
       for (const layer of index?.layers ?? []) this.#checksums.set(objectNameOf(index!.timeline, layer), layer.crc32);
     }

@@ -15,8 +15,8 @@ const tenantId = 'f'.repeat(32);
 const idOf = (name: string): string => name.repeat(32);
 
 /**
- * A fake sharded branch whose home shard is `a`. Each request for backup points uploads the shards at the next LSN,
- * starting at 1.
+ * A fake sharded branch whose home shard is `a`. Each time that a backup asks for a consistent point, the shards are
+ * uploaded at the next LSN, starting at 1.
  */
 interface Branch {
   shards: string[];
@@ -25,7 +25,10 @@ interface Branch {
   upload(name: string, lsn: number): Promise<void>;
 }
 
-/** Resolves to the LSN of each timeline in the backup. `afterPoints` runs before the indexes are read. */
+/**
+ * Runs a backup, and resolves to the LSN of each timeline in it. `afterPoints` runs after the shards are uploaded and
+ * before their indexes are read.
+ */
 async function backUp(
   context: TestContext,
   afterPoints: (branch: Branch, lsn: number) => unknown,

@@ -55,8 +55,8 @@ const TIMELINES_AT_A_TIME = 16;
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
 /**
- * Number of attempts to capture a branch's shards. An attempt fails if a shard uploads its next layer before its index
- * is read.
+ * Number of attempts to back up a branch's shards at one consistent point. An attempt fails if a shard uploads its next
+ * layer before the backup has read its index.
  */
 const SHARD_ATTEMPTS = 20;
 
@@ -87,7 +87,10 @@ export class BackupRun {
     return this.#layers?.progress ?? { doneBytes: 0, totalBytes: 0 };
   }
 
-  /** Runs steps 1 to 3 and stages the result. The caller then calls the directory's `commit`, and `tidy`. */
+  /**
+   * Copies the metadata and the layers until the backup is consistent (steps 1 to 3), and stages the result. The caller
+   * then calls the directory's `commit`, and `tidy`.
+   */
   async run(): Promise<BackupContent> {
     this.#layers = await BackupLayers.open(this.#source.store, this.#target, this.#signal);
     const mergedLsns = new Map<string, number>();
@@ -119,7 +122,10 @@ export class BackupRun {
     await this.#layers?.removeOthers(this.#indexes());
   }
 
-  /** Captures the timelines that are not captured yet, and their ancestors. Returns true if it captured any. */
+  /**
+   * Adds to the backup the newest index of each timeline that it still lacks, and of their ancestors. Returns true if
+   * it added any.
+   */
   async #takeTimelines(timelineIds: readonly string[]): Promise<boolean> {
     const { store } = this.#source;
     let hasNews = false;
@@ -143,7 +149,7 @@ export class BackupRun {
     return hasNews;
   }
 
-  /** Captures all shards of a branch, or none if one of them is deleted. */
+  /** Adds the indexes of all shards of a branch to the backup, or none if one of the shards is deleted. */
   async #takeShards(homeId: string): Promise<boolean> {
     const members = [...this.#layouts].flatMap(([id, layout]) => (layout?.homeTimelineId === homeId ? id : []));
     for (let attempt = 0; attempt < SHARD_ATTEMPTS; attempt++) {
@@ -162,7 +168,7 @@ export class BackupRun {
         return false;
       }
       if (taken.some(({ index }, at) => index.timeline.diskConsistentLsn > ranges[at]!.lastLsn)) continue;
-      // A shard that has left the layout meanwhile is captured on its own.
+      // A shard that has been removed from its branch's layout during the backup is backed up on its own.
       for (const timelineId of members) this.#taken.delete(timelineId);
       for (const each of taken) this.#taken.set(each.index.timeline.timelineId, each);
       for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
@@ -192,7 +198,8 @@ export class BackupRun {
   }
 
   /**
-   * Drops a deleted timeline and its children, which were deleted before it. The next metadata copy will confirm this.
+   * Drops from the backup a deleted timeline and its children, which were deleted before it. The next copy of the
+   * metadata will confirm the deletion.
    */
   #leaveOut(timelineId: string): void {
     this.#taken.delete(timelineId);
@@ -201,7 +208,10 @@ export class BackupRun {
     }
   }
 
-  /** Returns the ancestors that are not yet captured up to the branch point of a captured child. */
+  /**
+   * Returns the ancestor timelines whose history in the backup does not yet reach the branch point of a child in the
+   * backup.
+   */
   #lackingAncestors(): string[] {
     const lacking = new Set<string>();
     for (const { index } of this.#taken.values()) {

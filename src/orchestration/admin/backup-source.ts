@@ -19,9 +19,12 @@ export interface BackupSource {
    * an unknown timeline.
    */
   storeHead(timelineId: string): Promise<Lsn>;
-  /** Like `storeHead`, for all shards of a branch. No point in the returned LSN ranges splits a two-phase commit. */
+  /**
+   * Like `storeHead`, uploads every acknowledged commit, but for all shards of a branch. Returns an LSN range per
+   * shard, within which no choice of LSNs splits a two-phase commit.
+   */
   storeShards(homeTimelineId: string): Promise<readonly TimelineRange[]>;
-  /** Reads the key files, keyed by their names in `KEY_FILES`. */
+  /** Reads the platform's secret key files for a backup, by their names in `KEY_FILES`. */
   readKeys(): Promise<ReadonlyMap<string, Buffer>>;
 }
 
@@ -67,8 +70,8 @@ export function readKeyFiles(directory: string): Map<string, Buffer> {
 }
 
 /**
- * Commits are blocked only while each shard flushes a small layer. Large layers are flushed before that, and uploads
- * happen afterwards.
+ * To back up a sharded branch consistently, commits are blocked only while each shard flushes a small layer. Large
+ * layers are flushed before that, and uploads happen afterwards.
  */
 async function storeShards(options: BackupSourceOptions, homeId: string): Promise<TimelineRange[]> {
   const { pageserver, storage, holdShards } = options;
@@ -79,7 +82,8 @@ async function storeShards(options: BackupSourceOptions, homeId: string): Promis
   };
   const known = await holdShards(homeId, async (others) => [homeId, ...others]);
   await Promise.all(known.map(endLayer));
-  // Read the home shard first. The other shards have then prepared every transaction that it has decided.
+  // For a consistent backup, read the home shard's LSN first. The other shards have then prepared every two-phase
+  // transaction that the home shard has decided.
   const ranges = await holdShards(homeId, async (others) => [
     await endLayer(homeId),
     ...(await Promise.all(others.map(endLayer))),

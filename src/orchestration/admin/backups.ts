@@ -17,7 +17,9 @@ export interface BackupsOptions {
   readonly source: BackupSource;
   /** ID of the platform's object store. */
   readonly platform: string;
-  /** The platform's own locations. Absent if the platform runs on other hosts. */
+  /**
+   * The paths of the platform's own data, which a backup must not overlap. Absent if the platform runs on other hosts.
+   */
   readonly local?: { readonly dataDirectory: string; readonly objectStoreUrl: string };
   readonly strataVersion: string;
   readonly log?: Logger;

@@ -78,7 +78,10 @@ export const UNFINISHED_EXPORT = 'unfinished-export';
 
 const BASEBACKUP_TIMEOUT_MS = 5 * 60_000;
 const PREPARED_TRANSACTIONS_MIN = 64;
-/** Free space required in addition to the relations: for WAL, configuration and file system overhead. */
+/**
+ * Free disk space that an export needs in addition to the relation files: for WAL, configuration and file system
+ * overhead.
+ */
 const SPACE_MARGIN_BYTES = 64 * 1024 * 1024;
 
 /**
@@ -95,7 +98,8 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
     publish(staging, target);
     return { path: target, ...exported };
   } catch (error) {
-    // Remove only our own files. Anything else that was put into the target meanwhile stays.
+    // Remove only the files that the failed export wrote. Anything else that was put into the target directory
+    // meanwhile stays.
     rmSync(staging, { recursive: true, force: true });
     if (isNew && readdirSync(target).length === 0) rmdirSync(target);
     throw error;

@@ -60,7 +60,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
   constructor(options: DatabaseImportsOptions) {
     this.#options = options;
     this.#directory = join(options.dataDirectory, 'imports');
-    rmSync(this.#directory, { recursive: true, force: true }); // Remove leftovers from a crashed platform.
+    // Remove the uploaded dumps that a crashed platform left behind.
+    rmSync(this.#directory, { recursive: true, force: true });
   }
 
   list(): readonly DatabaseImportStatus[] {
@@ -173,7 +174,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
       cwd: started.folder,
       env: { ...withoutPgVariables(process.env), ...apiEnvironment?.(), HOME: started.folder },
     });
-    child.stdin.on('error', () => {}); // Ignore write errors: the child process has exited, and reports its own error.
+    // Ignore errors in writing to the import process: it has exited, and reports its own error.
+    child.stdin.on('error', () => {});
     child.stdin.end(input);
     started.child = child;
     let lastLine = '';
@@ -185,7 +187,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
       child.once('error', reject);
       child.once('close', (code, signal) => {
         if (signal === null) return resolve(code);
-        // The command handles SIGTERM from before it creates anything. If SIGTERM killed it, nothing was created.
+        // The import command installs its SIGTERM handler before it creates a project. If SIGTERM killed the command,
+        // it therefore left nothing to clean up.
         const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
         return reject(new StrataError('unavailable', `the import was terminated (${signal}): ${left}`));
       });
@@ -232,7 +235,7 @@ function isUnderway({ state }: DatabaseImportStatus): boolean {
   return state === 'receiving' || state === 'running';
 }
 
-/** Extracts the error message from the command's last line of standard error. */
+/** Extracts the error message from the last line of the import command's standard error. */
 function messageIn(line: string): string {
   try {
     return (JSON.parse(line) as { readonly message: string }).message;

@@ -29,7 +29,7 @@ export function joinReports(
   };
 }
 
-/** Removes duplicate findings, because every pageserver reports on a template's objects. */
+/** Removes duplicate scrub findings, which arise because every pageserver checks the objects of the shared template. */
 function distinct(findings: readonly Finding[]): Finding[] {
   return [...new Map(findings.map((finding) => [JSON.stringify(finding), finding])).values()];
 }

@@ -46,7 +46,7 @@ export interface WalFinding extends Finding {
   readonly tenantId: string;
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
-  /** True if the object is corrupt, and false if it is missing. */
+  /** True if the offloaded WAL object is corrupt, and false if it is missing. */
   readonly isDamaged: boolean;
 }
 
@@ -86,8 +86,8 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
 }
 
 /**
- * Asks the safekeepers to offload the affected WAL again, where they still have it. Resolves to the findings that were
- * repaired.
+ * Asks the safekeepers to offload corrupt or missing WAL objects again, where they still have the WAL. Resolves to the
+ * scrub findings that were repaired.
  */
 export async function restoreWal(options: WalScrubOptions, findings: readonly WalFinding[]): Promise<WalFinding[]> {
   const { store, safekeepers, signal } = options;
@@ -157,7 +157,8 @@ async function checkObject(
     await decodeOffloaded(name, bytes);
     return undefined;
   } catch (error) {
-    // Ignore a missing object. Either a newer object superseded it, or the check for gaps will report it.
+    // Ignore a listed WAL object that has disappeared. Either a newer object superseded it, or the check for gaps will
+    // report it.
     if (isObjectError(error, 'not-found')) return undefined;
     if (isObjectError(error, 'transient') || isObjectError(error, 'denied')) throw error;
     const reason = toStrataError(error).message;
@@ -192,14 +193,14 @@ function holesIn(
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
-  // The expected start is unknown for rebuilt WAL, which may begin later. It is also unknown without pageserver
-  // feedback, which says what may be deleted.
+  // The LSN at which offloaded WAL should start is unknown if the WAL was rebuilt after a loss, because it may then
+  // begin later. It is also unknown without the pageserver's progress report, which says what may be deleted.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
   return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);
 }
 
-/** Returns the parts of `[fromLsn, endLsn)` that no object covers. */
+/** Returns the parts of the WAL range `[fromLsn, endLsn)` that no offloaded object covers. */
 export function uncovered(
   objects: readonly Pick<OffloadedName, 'fromLsn' | 'endLsn'>[],
   fromLsn: Lsn,

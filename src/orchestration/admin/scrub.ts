@@ -80,7 +80,7 @@ export async function scrubPlatform(options: PlatformScrubOptions): Promise<Scru
   }
 }
 
-/** Checks layers and pages. It must run on the pageserver's host. */
+/** The part of a scrub that checks layers and pages. It must run on the pageserver's host. */
 export async function scrubPageserver(job: PageserverScrub): Promise<ScrubReport> {
   const { pageserver, seed, onProgress, signal } = job;
   const sampled = job.sample > 0 ? job.branches : [];
@@ -160,8 +160,8 @@ async function restoreObjects(pageserver: PageserverClient, findings: readonly F
       const left = await pageserver.restoreObjects(timelineId, [...new Set(own.map(({ name }) => name))]);
       restored.push(...own.filter((finding) => !left.some(({ name }) => name === finding.name)));
     } catch {
-      // The timeline cannot be loaded, or the upload failed. The findings stay unrepaired, and the pageserver logs the
-      // reason.
+      // The timeline cannot be loaded, or uploading its lost objects failed. The corruption that scrub found stays
+      // unrepaired, and the pageserver logs the reason.
     }
   }
   return restored;
@@ -241,8 +241,8 @@ async function compareBranch(job: ComparisonJob): Promise<Comparison> {
 const NO_DIFFERENCES: Pick<Comparison, 'differences' | 'fileDifferences'> = { differences: [], fileDifferences: [] };
 
 /**
- * Chooses the record boundary at which the replay starts: `beginLsn` if the WAL fits in the limit, and otherwise a
- * random position.
+ * Chooses the record boundary from which scrub replays WAL to verify pages: `beginLsn` if the WAL fits in the size
+ * limit, and otherwise a random position.
  */
 async function windowStart(
   { pageserver, branch, walBytes, seed }: ComparisonJob,
@@ -361,6 +361,6 @@ function lowerPriority(): void {
   try {
     setPriority(constants.priority.PRIORITY_LOW);
   } catch {
-    // Lowering the priority is not permitted, so continue at the current one.
+    // The operating system does not permit lowering this process's scheduling priority, so continue at the current one.
   }
 }

@@ -9,7 +9,7 @@ import type { Logger } from '../../base/log.ts';
 import { type CertificateFiles, readCertificate, watchCertificate } from './certificate-files.ts';
 
 export interface Certificates extends CertificateSource {
-  /** Human-readable description of what clients can verify. */
+  /** A description, for users, of what clients can verify with the server's TLS certificate. */
   readonly description: string;
   close(): void;
 }

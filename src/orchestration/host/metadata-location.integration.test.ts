@@ -50,7 +50,7 @@ async function inDatabase(of: string, sql: string): Promise<unknown[]> {
 
 const fileOf = (name: string): string => join(directory, name);
 
-/** Opens the metadata at `place`, stores the marker `next`, and returns the previous marker. */
+/** Opens the metadata database at `place`, stores the test value `next` in it, and returns the previous test value. */
 function visit(
   place: string | undefined,
   next: string,

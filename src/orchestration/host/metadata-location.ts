@@ -35,7 +35,7 @@ const OF_ANOTHER =
 
 /** Each method throws if the platform's configuration does not allow the metadata to be in Postgres. */
 export interface PostgresCheck {
-  /** Checks the platform's options, before the metadata is changed. */
+  /** Checks that the platform's options allow the metadata to be in Postgres. Called before the metadata is changed. */
   assertOptions(): void;
   assertSettings(settings: Settings): void;
 }
@@ -182,7 +182,7 @@ function readLocation(dataDirectory: string): string | undefined {
     const { version, postgres } = JSON.parse(readFileSync(file, 'utf8')) as { version: number; postgres: unknown };
     if (version === 1 && typeof postgres === 'string') return postgres;
   } catch {
-    // Fall through, and report the file as corrupt.
+    // Ignore the error here: the code below reports the file as corrupt.
   }
   throw new StrataError(
     'conflict',

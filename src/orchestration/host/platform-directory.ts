@@ -141,7 +141,9 @@ export function loadOrCreateSecrets(
   return readSecrets(directory.path);
 }
 
-/** Throws `conflict` if the directory belongs to the other kind of platform. */
+/**
+ * Throws `conflict` if the data directory was created for a different kind of platform than the one that is starting.
+ */
 export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): void {
   if (!existsSync(join(dataDir, SECRETS_FILE_NAME)) || readSecrets(dataDir).kind === kind) return;
   throw new StrataError(
@@ -175,7 +177,10 @@ function secretsError(file: string, what: string, cause?: unknown): StrataError 
   return new StrataError('conflict', `${file} ${what}: restore it from a backup (${why})`, { cause });
 }
 
-/** Returns the run directory that belongs to a data directory. */
+/**
+ * Returns the run directory of a data directory: a short temporary path for sockets and other files that Postgres must
+ * access.
+ */
 export function runDirectoryOf(dataDirectory: string): string {
   const name = createHash('sha256').update(realpathSync(dataDirectory)).digest('hex').slice(0, 12);
   return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);

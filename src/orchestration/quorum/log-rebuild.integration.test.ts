@@ -37,13 +37,13 @@ const HISTORY = [
 
 interface Case {
   /**
-   * How many of the 60 records the survivor knows to be committed, the pageserver has ingested, and the object store
-   * has.
+   * How many of the 60 WAL records the surviving safekeeper knows to be committed, the pageserver has ingested, and the
+   * object store has.
    */
   readonly committed: number;
   readonly ingested: number;
   readonly offloaded?: number;
-  /** Index of the record to corrupt on the survivor's disk. */
+  /** Index of the WAL record to corrupt on the surviving safekeeper's disk. */
   readonly damaged?: number;
 }
 
@@ -256,7 +256,7 @@ test('a rebuild repairs the survivor first, so it can be resumed after a crash',
   // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
   await assert.rejects(world.made(), { code: 'unavailable', message: /safekeeper 2/ });
   await world.start(2, port);
-  // Make safekeeper 2's writes fail, so that the rebuild stops after replacing the survivor's WAL.
+  // Make safekeeper 2's writes fail, so that the WAL rebuild stops after replacing the surviving safekeeper's WAL.
   const blocked = join(world.root, 'sk-2', world.tenantId);
   await open(blocked, 'w').then((file) => file.close());
   await assert.rejects(world.made());
@@ -292,7 +292,7 @@ for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
       const segment = segmentPath(directory, MID_SEGMENT_LSN);
       if (what === 'WAL') rmSync(segment);
       else {
-        // Corrupt the WAL after the commit LSN, where startup begins to search for its end.
+        // Corrupt the WAL after the commit LSN, where a starting safekeeper begins to search for the end of the WAL.
         const file = await open(what === 'control file' ? join(directory, CONTROL_FILE_NAME) : segment, 'r+');
         await file.write(Buffer.alloc(64, 0xff), 0, 64, what === 'control file' ? 40 : segmentOffset(endOf(30)) + 40);
         await file.close();

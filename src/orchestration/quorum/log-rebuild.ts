@@ -67,10 +67,10 @@ const UPLOAD_WAIT_MS = 30_000;
 /** A pageserver that has uploaded nothing after this long is assumed not to upload at all. */
 const FIRST_UPLOAD_WAIT_MS = 3_000;
 const POLL_MS = 200;
-/** Timeout for verifying all of a survivor's WAL. */
+/** Timeout for verifying all of a surviving safekeeper's WAL before a rebuild. */
 const CHECK_TIMEOUT_MS = 10 * 60_000;
 
-/** A preview of a rebuild, including the LSN up to which WAL would be preserved. */
+/** A preview of a rebuild of lost WAL, including the LSN up to which WAL would be preserved. */
 export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
   /**
    * The higher of `lostLsn` and the last commit LSN reported to the pageserver. WAL between `keptLsn` and this LSN is
@@ -82,10 +82,10 @@ export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
 interface Decision {
   readonly plan: Extract<RebuildPlan, { kind: 'rebuild' }>;
   readonly offloaded: OffloadedEnd | undefined;
-  /** The survivor whose WAL is copied, followed by the others that have part of it. */
+  /** The surviving safekeeper whose WAL the rebuild copies, followed by the others that have part of that WAL. */
   readonly sources: readonly WalSource[];
   readonly damage: readonly RebuildCorruption[];
-  /** Time of the last commit in the WAL that was read from the survivor. */
+  /** Time of the last commit in the WAL that was read from the surviving safekeeper. */
   readonly lastCommitMs: number | undefined;
 }
 
@@ -93,7 +93,7 @@ interface QuorumView {
   readonly timeline: TimelineIdentity;
   readonly members: readonly Member[];
   readonly views: readonly SafekeeperView[];
-  /** True if an operator requested the rebuild. See `planRebuild`. */
+  /** True if an operator requested the rebuild of the lost WAL. See `planRebuild`. */
   readonly isAsked: boolean;
 }
 
@@ -143,7 +143,7 @@ export class LogRebuild {
       .map(({ timelineId }) => timelineId);
   }
 
-  /** Runs `work` while no other rebuild is running. */
+  /** Runs `work` while no other rebuild of lost WAL is running. */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#running.then(work);
     this.#running = done.then(
@@ -285,7 +285,7 @@ export class LogRebuild {
     return { plan, offloaded, sources, damage, lastCommitMs };
   }
 
-  /** Returns the time of the last preserved commit, if it is known. */
+  /** Returns the time of the last commit that the WAL rebuild preserves, if it is known. */
   async #lastCommit(timelineId: string, { plan, offloaded, lastCommitMs }: Decision): Promise<number | undefined> {
     const { source, keptLsn: retainedLsn } = plan;
     if (source === 'object store' && offloaded?.lastCommitMs !== undefined) return offloaded.lastCommitMs;
@@ -294,7 +294,8 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
-      // If the source is a survivor, its WAL has no commit beyond what the pageserver has ingested.
+      // If the rebuild copies a surviving safekeeper, that safekeeper's WAL has no commit beyond what the pageserver
+      // has ingested.
       const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
@@ -396,7 +397,9 @@ function lastCommit(timeline: TimelineIdentity, beginLsn: Lsn, bytes: Buffer, fr
   return lastMs;
 }
 
-/** Returns the most advanced survivor, followed by the others that share a prefix of its WAL. */
+/**
+ * Returns the surviving safekeeper with the most advanced WAL, followed by the others that share a prefix of that WAL.
+ */
 function sourcesOf(views: readonly SafekeeperView[], members: readonly Member[], copied: number): WalSource[] {
   const best = views[copied]!;
   assert(best.kind === 'present', 'who is copied has it');
@@ -414,8 +417,8 @@ function sourcesOf(views: readonly SafekeeperView[], members: readonly Member[],
 }
 
 /**
- * Throws if the rebuild would abandon WAL that survivors have or had acknowledged, unless the operator has accepted
- * that loss.
+ * Throws if the rebuild would abandon WAL that surviving safekeepers have or had acknowledged, unless the operator has
+ * accepted that loss.
  */
 function assertAccepted(timelineId: string, { plan, damage }: Decision, acceptedLsn: Lsn | undefined): void {
   const { keptLsn: retainedLsn, lostLsn } = plan;

@@ -50,7 +50,7 @@ async function pretend(
   return (server.address() as { port: number }).port;
 }
 
-/** Sets up a change that replaces safekeeper 1 with the one at `port`. */
+/** Sets up a membership change that replaces safekeeper 1 with the one at `port`. */
 function replacing(
   served: Awaited<ReturnType<typeof serve>>,
   port: number,
@@ -130,8 +130,8 @@ test('a retried change cancels its timeline moves without waiting for a hung new
         await failed;
         throw new StrataError('conflict', 'it was started anew');
       default: {
-        // Status polls for the waiting timeline: the first two report it as behind. The third hangs, and makes the
-        // other timeline fail.
+        // The new safekeeper is polled for one timeline's status. The first two polls report the timeline as behind.
+        // The third hangs, and makes the move of the other timeline fail.
         assert.equal(method, 'status');
         if (++pollCount >= 3) {
           fail!();
@@ -149,7 +149,8 @@ test('a retried change cancels its timeline moves without waiting for a hung new
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The first round sends the configuration to the new member twice: alone, then together with the old members.
+  // The first attempt at the membership change sends the configuration to the new safekeeper twice: alone, then
+  // together with the old members.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);

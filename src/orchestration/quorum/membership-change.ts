@@ -58,7 +58,9 @@ interface Newcomer {
   readonly timelineIds: ReadonlySet<string>;
 }
 
-/** Thrown when a new member has lost a timeline. The change then restarts at step 1. */
+/**
+ * Thrown when a safekeeper that is joining has lost a timeline. The membership change then restarts from the beginning.
+ */
 class Restart extends Error {}
 
 const CONCURRENCY = 4;
@@ -101,7 +103,8 @@ async function finishOnce(world: ChangeWorld, found: Configuration, signal: Abor
       forEachLimited(timelineIds, CONCURRENCY, async (timelineId) => {
         moving.throwIfAborted();
         const identity = await world.identityOf(timelineId).catch((error: unknown) => toStrataError(error));
-        // A timeline that is broken, or has no pageserver, must not block the other timelines from being copied.
+        // A timeline that is broken, or has no pageserver, must not block the other timelines from being copied to the
+        // new safekeepers.
         if (identity instanceof StrataError) {
           unidentified = identity;
           return;
@@ -230,10 +233,11 @@ async function newLog(
     reachable.map(async (nodeId) => {
       try {
         const client = clients.of(nodeId);
-        // Request the status first. That opens the timeline, so that the safekeeper knows where its WAL ends.
+        // Request the safekeeper's status first. That makes it open the timeline's files and find where the WAL ends.
         await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
-        // Read the term history after the resume point, so that it covers all WAL before that point.
+        // Read the term history only after the LSN at which the new member's log will start, so that the history covers
+        // all WAL before that LSN.
         const { history, flushLsn } = await client.status(tenantId, timelineId);
         if (flushLsn < resumeLsn) throw new StrataError('unavailable', 'its WAL was rebuilt concurrently');
         if (latest === undefined || resumeLsn > latest.resumeLsn) latest = { resumeLsn, history };
@@ -261,7 +265,8 @@ async function newLog(
 }
 
 /**
- * Waits, while `mayWait` returns true, for the new members to reach the current commit LSN. Returns whether they did.
+ * Waits, while `mayWait` returns true, for the joining safekeepers to reach the current commit LSN. Returns whether
+ * they did.
  */
 async function caughtUp(
   clients: Clients,
@@ -293,8 +298,8 @@ async function caughtUp(
 }
 
 /**
- * Runs concurrent timeline moves under a shared abort signal. The first failure aborts the other moves, which may be
- * waiting for a hung safekeeper. Rejects with that first error once all moves have ended.
+ * Moves timelines to new safekeepers concurrently, under a shared abort signal. The first failure aborts the other
+ * moves, which may be waiting for a hung safekeeper. Rejects with that first error once all moves have ended.
  */
 async function untilFailure(
   signal: AbortSignal,

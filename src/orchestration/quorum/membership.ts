@@ -56,7 +56,10 @@ export abstract class Membership extends ChangingSafekeepers {
     };
   }
 
-  /** Cancels the change in progress and returns to the previous members. Throws `conflict` if there is no change. */
+  /**
+   * Cancels the membership change in progress and returns to the previous safekeepers. Throws `conflict` if there is no
+   * change.
+   */
   async cancel(): Promise<void> {
     this.#run?.aborter.abort(new StrataError('conflict', 'the change was cancelled'));
     await this.#run?.ended;
@@ -91,7 +94,7 @@ export abstract class Membership extends ChangingSafekeepers {
   /** Called after a change has ended, to shut down the safekeepers that are no longer members. */
   protected async dismissNonMembers(): Promise<void> {}
 
-  /** Starts a change to the members `target`. `from` must not be a joint configuration. */
+  /** Starts a membership change to the safekeepers `target`. `from` must not be a joint configuration. */
   protected begin(from: Configuration, target: readonly number[]): void {
     if (!this.replace(from.version, jointConfiguration(from, target))) {
       throw new StrataError('conflict', 'the safekeeper configuration was changed concurrently');
@@ -100,7 +103,10 @@ export abstract class Membership extends ChangingSafekeepers {
     this.#startRun();
   }
 
-  /** Throws `conflict` if a change is in progress. `isPreparing` means that the subclass is about to start one. */
+  /**
+   * Throws `conflict` if a change of the set of safekeepers is in progress. `isPreparing` means that the subclass is
+   * about to start one.
+   */
   protected assertStable(isPreparing = false): void {
     if (!isPreparing && this.#run === undefined && this.current.configuration.newMembers === undefined) return;
     throw new StrataError(

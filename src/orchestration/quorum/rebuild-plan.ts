@@ -44,30 +44,39 @@ export type RebuildPlan =
       readonly source: RebuiltLog['source'];
       /** Index of the safekeeper whose WAL is copied, if `source` is 'another safekeeper'. */
       readonly copied?: number;
-      /** All WAL before this LSN is preserved. */
+      /** The rebuild preserves all WAL before this LSN. */
       readonly keptLsn: Lsn;
-      /** Set if survivors may have acknowledged WAL beyond `keptLsn`, up to this LSN. */
+      /**
+       * Set if surviving safekeepers may have acknowledged more WAL than the rebuild preserves (`keptLsn`), up to this
+       * LSN.
+       */
       readonly lostLsn?: Lsn;
     };
 
-/** The range of the best survivor's WAL that is recoverable, from its own disk or from other copies. */
+/**
+ * The range of the most advanced surviving safekeeper's WAL that is recoverable, from its own disk or from other
+ * copies.
+ */
 export interface SurvivorCheck {
   /** The record boundary at which the rebuilt WAL may start. Earlier WAL is no longer needed from the safekeepers. */
   readonly startLsn: Lsn;
   /** The record boundary up to which the WAL from `startLsn` is intact. */
   readonly soundLsn: Lsn;
   readonly damage: readonly RebuildCorruption[];
-  /** Time of the last commit before `soundLsn`, if there is one. */
+  /** Time of the last commit in the intact WAL before `soundLsn`, if there is one. */
   readonly lastCommitMs: number | undefined;
 }
 
-/** Added to the highest known term. No proposer elected by the lost safekeepers can be this far ahead. */
+/**
+ * Added to the highest known term to get the term of rebuilt WAL. No proposer elected by the safekeepers that lost
+ * their disks can be this far ahead.
+ */
 const TERM_JUMP = 2 ** 20;
 
 /**
- * Plans a rebuild. Without `check`, the best survivor's WAL is assumed to be intact. `isAsked` means that an operator
- * requested a preview or accepted the loss. Safekeepers that cannot vote then count as lost too, unless a leader is
- * repairing them. Their WAL is still used like that of any survivor.
+ * Plans a rebuild of lost WAL. Without `check`, the WAL of the most advanced surviving safekeeper is assumed to be
+ * intact. `isAsked` means that an operator requested a preview or accepted the loss. Safekeepers that cannot vote then
+ * count as lost too, unless a leader is repairing them. Their WAL is still used as a source.
  */
 export function planRebuild(
   views: readonly SafekeeperView[],
@@ -117,8 +126,8 @@ export function planRebuild(
   // A safekeeper whose WAL was recreated or is corrupt reports in `votesFrom` what it had acknowledged.
   const acknowledged = survivors.flatMap(({ votesFrom, commitLsn }) => [votesFrom?.flushLsn ?? 0, commitLsn]);
   const wasLsn = Math.max(...acknowledged, isCut ? best.flushLsn : 0);
-  // If `isEnded`, all safekeepers start a new term at the end of the rebuilt WAL, and the survivors' old files are
-  // moved aside.
+  // If `isEnded`, all safekeepers start a new term at the end of the rebuilt WAL, and those that still had WAL move
+  // their old files aside.
   const isEnded = isVoteless || wasLsn > bestLsn;
   const planned = (plan: PlannedLog): RebuildPlan => ({
     kind: 'rebuild',
@@ -152,7 +161,8 @@ export function planRebuild(
         term,
         generation,
         configuration,
-        // Ingested WAL is committed, and the check has matched this survivor's WAL against it.
+        // WAL that the pageserver has ingested is committed, and this surviving safekeeper's WAL has been verified to
+        // match it.
         commitLsn: check === undefined ? best.commitLsn : Math.min(Math.max(best.commitLsn, ingestedLsn), bestLsn),
         history: isEnded ? [...cutHistory, { term, startLsn: bestLsn }] : best.history,
       },

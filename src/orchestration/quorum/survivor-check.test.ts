@@ -1,4 +1,4 @@
-/** Tests how much of a survivor's WAL is recoverable when its copy, or other copies, are corrupt. */
+/** Tests how much of a surviving safekeeper's WAL is recoverable when its copy, or other copies, are corrupt. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { StrataError } from '../../base/errors.ts';

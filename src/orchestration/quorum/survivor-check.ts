@@ -23,11 +23,13 @@ import type { SurvivorCheck } from './rebuild-plan.ts';
 
 export interface SurvivorCheckOptions {
   readonly timeline: TimelineIdentity;
-  /** WAL sources: the survivor first, then the others that may have intact copies. */
+  /**
+   * WAL sources: first the surviving safekeeper that is being verified, then the others that may have intact copies.
+   */
   readonly origins: readonly WalOrigin[];
-  /** Returns the LSN from which the survivor's WAL can be read. Rejects if its disk is corrupt there. */
+  /** Returns the LSN from which the surviving safekeeper's WAL can be read. Rejects if its disk is corrupt there. */
   readonly resumePoint: () => Promise<Lsn>;
-  /** The survivor has WAL on disk from `localStartLsn` to `flushLsn`. */
+  /** The surviving safekeeper has WAL on disk from `localStartLsn` to `flushLsn`. */
   readonly localStartLsn: Lsn;
   readonly flushLsn: Lsn;
   /**

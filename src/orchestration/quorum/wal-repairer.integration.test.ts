@@ -189,7 +189,7 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
   }
 
   await flip(0, secondLsn + 1_000_000);
-  // Drops the connection of the first verification, as a busy safekeeper would.
+  // Drops the connection of the first request to verify WAL on disk, as a busy safekeeper would.
   let connectionCount = 0;
   const busy = createServer((socket) => {
     if (++connectionCount === 2) socket.destroy();
@@ -205,7 +205,7 @@ test('corrupt or missing committed WAL is repaired from peers, or left as is wit
     intervalMs: 1 << 30,
   });
   context.after(() => repairer.close());
-  // The first pass does not verify the WAL on disk, and the second loses its connection.
+  // The first repair pass does not verify the WAL on disk, and the second loses its connection to the safekeeper.
   for (let look = 0; look < 3; look++) {
     await repairer.repair();
     await repairer.verified();

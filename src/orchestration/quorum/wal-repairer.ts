@@ -37,7 +37,10 @@ export interface WalRepairerOptions {
 
 const INTERVAL_MS = 30_000;
 const SECOND_PASS_MS = 1_000;
-/** Number of concurrent rebuilds. Each waits for the object store, and there may be thousands. */
+/**
+ * Number of timelines whose lost WAL is rebuilt concurrently. Each rebuild waits for the object store, and there may be
+ * thousands.
+ */
 const REBUILT_AT_A_TIME = 16;
 const REPAIR_TIMEOUT_MS = 120_000;
 /** Interval at which each timeline's WAL on disk is verified. */
@@ -76,8 +79,8 @@ export class WalRepairer {
   }
 
   /**
-   * Runs one pass, and repairs the timelines whose safekeepers differ exactly as they did at the previous pass. Never
-   * rejects.
+   * Runs one WAL repair pass. It repairs the timelines whose safekeepers disagree on their LSNs exactly as they did at
+   * the previous pass, and so are not catching up by themselves. Never rejects.
    */
   repair(): Promise<void> {
     this.#repairing ??= this.#repair().finally(() => (this.#repairing = undefined));
@@ -85,8 +88,8 @@ export class WalRepairer {
   }
 
   /**
-   * Runs two passes now instead of waiting two intervals, during which one more disk loss would leave a single copy.
-   * Never rejects.
+   * Runs the two passes that a WAL repair needs now, instead of waiting two intervals, during which one more disk loss
+   * would leave a single copy. Never rejects.
    */
   async repairSoon(): Promise<void> {
     const { signal } = this.#closing;
@@ -129,8 +132,9 @@ export class WalRepairer {
     if (this.#options.safekeepers.current.configuration.newMembers !== undefined) return;
     const lists = await Promise.all(this.#clients.map((client) => client.list().catch(() => undefined)));
     const answers = lists.filter((list) => list !== undefined);
-    if (answers.length < lists.length) return; // Skip the pass if a safekeeper is down. It is repaired when it returns.
-    // Skip the verification in the first pass, because the safekeepers are busy just after startup.
+    // Skip this WAL repair pass if a safekeeper is down. The safekeeper is repaired when it returns.
+    if (answers.length < lists.length) return;
+    // Do not verify the WAL on disk in the first repair pass, because the safekeepers are busy just after startup.
     if (this.#passCount++ > 0)
       this.#corruptionRepairs ??= this.#mend(answers).finally(() => (this.#corruptionRepairs = undefined));
     await this.#rebuildLost(answers);
@@ -153,7 +157,7 @@ export class WalRepairer {
    */
   async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
-    // Clear the verification times once most of them belong to deleted timelines.
+    // Forget when each timeline's WAL was last verified, once most of the entries belong to deleted timelines.
     if (this.#repairedAtMs.size > 2 * lists.flat().length) this.#repairedAtMs.clear();
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,

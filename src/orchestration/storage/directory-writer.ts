@@ -34,12 +34,15 @@ export interface DirectoryJob {
 export const PAGES_PER_REQUEST = 128;
 /** Number of files written concurrently. */
 export const FILES_AT_ONCE = 8;
-/** Requests in flight per file. With the constants above, this bounds memory use to 64 MiB. */
+/**
+ * Page requests in flight per exported file. Together with the request size and the number of concurrent files, this
+ * bounds memory use to 64 MiB.
+ */
 const REQUESTS_AHEAD = 8;
 const fsyncFile = promisify(fsync);
 const RETRY_DELAYS_MS = [100, 500, 1_000, 2_000, 5_000, 10_000];
 
-/** Writes all files except relations and configuration. */
+/** Writes all files of the Postgres data directory except relations and configuration. */
 export function writeSmallFiles(job: DirectoryJob, basebackup: Basebackup, files: FileWriter): void {
   const { staging, user, dataChecksums } = job;
   if (user !== undefined) chownSync(staging, user.uid, user.gid);

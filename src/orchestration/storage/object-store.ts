@@ -30,7 +30,7 @@ const IDENTITY_NAME = 'platform';
 const INDEXES_PREFIX = 'indexes/';
 /** The stored location of the default store, which is inside the data directory wherever that is moved. */
 const DEFAULT = 'default';
-/** Short retries, because the operator is waiting for startup. */
+/** Object store calls are retried only briefly, because the operator is waiting for startup. */
 const START_RETRY: RetryPolicy = {
   attempts: 4,
   firstDelayMs: 200,
@@ -90,8 +90,8 @@ export async function chooseObjectStore(
   let found: string;
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
-    // A data directory with branches but no recorded store was a backup. Its branches must be in the backup's own
-    // store, or in a copy of that.
+    // A data directory with branches but no recorded object store was restored from a backup. Its branches must be in
+    // the backup's own object store, or in a copy of that.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
     if (foundId === undefined) await writeIdentity(store, id!);
     found = await withDetectedFeatures(url, { retry: START_RETRY });
@@ -107,8 +107,8 @@ export async function chooseObjectStore(
 }
 
 /**
- * Claims an empty store, so that a backup can be copied into it. Also accepts a store that these settings have already
- * claimed.
+ * Marks an empty object store as this platform's, so that a backup can be copied into it. Also accepts a store that
+ * already has the ID in these settings.
  */
 export async function claimEmptyObjectStore(url: string, settings: Settings): Promise<void> {
   const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
@@ -176,7 +176,7 @@ async function readIdentity(store: ObjectStore, url: string): Promise<string | u
     return match[1];
   } catch (error) {
     if (isObjectError(error, 'not-found')) return undefined;
-    // A missing directory is created later, but a missing bucket is an error.
+    // A missing object store directory is created later, but a missing S3 bucket is an error.
     if (isObjectError(error, 'no-store') && !isS3(url)) return undefined;
     throw error;
   }

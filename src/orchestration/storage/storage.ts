@@ -146,7 +146,8 @@ export class StorageAdmin implements Storage {
 
   async endWrites(timelineId: string): Promise<void> {
     const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
-    // A running primary has already fenced all earlier ones, so an election is needed only without one.
+    // A running primary has already fenced all earlier primaries, so a proposer election is needed only if none is
+    // running.
     const lsn = (await commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId, mayLosePrimaries));
     await pageserver.waitLsn(timelineId, lsn, WAIT_LSN_TIMEOUT_MS);
   }

@@ -41,8 +41,8 @@ const STOP_TIMEOUT_MS = 60_000;
 const CTYPE = 'C.UTF-8';
 
 /**
- * Increase this when new projects must start from a different cluster. Existing projects remain branches of their
- * original template.
+ * The revision of the template. Increase it when new projects must start from a different cluster. Existing projects
+ * remain branches of their original template.
  *
  *   1   LC_CTYPE C: only ASCII letters in Postgres 15 and 16, and in trigrams and text search of later versions.
  *       The timeline IDs of this revision omit its number.

@@ -22,7 +22,10 @@ const INDEXES = `SELECT format('%I.%s', current_database(), indexrelid::regclass
   WHERE amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indnatts = indnkeyatts
     AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)`;
 
-/** The statements to run in each database of the old cluster. */
+/**
+ * The statements to run in each database of the old cluster before a major upgrade, to list the indexes that need
+ * rebuilding.
+ */
 export function saveOutdatedIndexes(
   workDir: string,
   old: PostgresInstallation,

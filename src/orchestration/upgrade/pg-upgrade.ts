@@ -36,7 +36,7 @@ import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 
 export interface UpgradePrograms {
   readonly server: PostgresInstallation;
-  /** A bin directory of the same major that has all of PROGRAMS. */
+  /** A bin directory of the same Postgres major version that has all programs that pg_upgrade needs (PROGRAMS). */
   readonly toolsDir: string;
 }
 
@@ -140,8 +140,8 @@ function quoted(word: string): string {
 }
 
 /**
- * Extracts the output of the failed step. It includes the details from the files that pg_upgrade refers to, because
- * those are about to be deleted.
+ * Extracts the output of pg_upgrade's failed step. It includes the details from the files that pg_upgrade refers to,
+ * because those are about to be deleted.
  */
 function findingsOf(workDir: string): string {
   const lines = readFileSync(join(workDir, 'output'), 'utf8').split('\n');

@@ -135,7 +135,7 @@ export class LocalUpgrades implements TimelineUpgrades {
       log.info({ timelineId: source.timelineId, pgVersion: request.pgVersion, stepsMs }, 'pg_upgrade finished');
       return { notes: await notesOf(run) };
     });
-    // Clients may be waiting for the upgrade, so the caller does not wait for the cleanup.
+    // Clients may be waiting for the major upgrade, so its work directory is cleaned up in the background.
     this.#inBackground(Promise.allSettled([report]).then(() => cleanup.run((message) => log.warn(message))));
     return report;
   }

@@ -25,7 +25,7 @@ export async function removeOldWorkDirectories(runDir: string): Promise<void> {
 }
 
 export async function removeWorkDirectory(path: string): Promise<void> {
-  // Repeat until none is left, because a process can start another just before it is killed.
+  // Repeat until no process of the upgrade is left, because a process can start another just before it is killed.
   while ((await killProcessesIn(await realpath(path))) > 0);
   await rm(path, { recursive: true, force: true, maxRetries: 5 });
 }
