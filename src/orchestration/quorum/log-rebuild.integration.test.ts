@@ -168,7 +168,7 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
   return { led, root, start, startSurvivor, stop, preview, made, assertAllHave, statuses, aside, tenantId, timelineId };
 }
 
-test("an intact survivor's WAL is copied up to its flush LSN, with no corruption reported", async (context) => {
+test("a WAL rebuild copies an intact surviving safekeeper's WAL up to its flush LSN", async (context) => {
   const { preview, made, assertAllHave, statuses, aside } = await survivor(context, { committed: 20, ingested: 30 });
   const planned = await preview();
   assert.deepEqual([planned?.keptLsn, planned?.source], [WAL.endLsn, 'another safekeeper']);
@@ -183,7 +183,7 @@ test("an intact survivor's WAL is copied up to its flush LSN, with no corruption
   assert.deepEqual([aside(), await made()], [[], undefined]);
 });
 
-test('corrupt committed WAL is repaired from the object store, also on the survivor', async (context) => {
+test("a WAL rebuild repairs the surviving safekeeper's corrupt WAL from the object store", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const rebuilt = await world.made();
   assert.deepEqual([rebuilt?.keptLsn, rebuilt?.safekeepers, rebuilt?.lostLsn], [WAL.endLsn, [1, 2, 3], undefined]);
@@ -196,7 +196,7 @@ test('corrupt committed WAL is repaired from the object store, also on the survi
   assert((await world.statuses()).every(({ isVoter, lastLogTerm }) => isVoter && lastLogTerm === 1));
 });
 
-test('unrepairable WAL that is already ingested is skipped, and the new WAL starts after it', async (context) => {
+test('a WAL rebuild starts after unrepairable WAL that the pageserver has already ingested', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 30, damaged: 20 });
   const rebuilt = await world.made();
   assert.deepEqual([rebuilt?.keptLsn, rebuilt?.safekeepers, rebuilt?.lostLsn], [WAL.endLsn, [1, 2, 3], undefined]);
@@ -210,7 +210,7 @@ test('unrepairable WAL that is already ingested is skipped, and the new WAL star
 
 for (const committed of [50, 5]) {
   const where = committed > 20 ? 'below' : 'above';
-  test(`unrepairable WAL ${where} the commit LSN is abandoned only after confirmation`, async (context) => {
+  test(`a rebuild drops unrepairable WAL ${where} the commit LSN only once confirmed`, async (context) => {
     const world = await survivor(context, { committed, ingested: 10, offloaded: 15, damaged: 20 });
     const END = formatLsn(endOf(20));
     const before = await world.statuses().catch(({ code }: StrataError) => code);
@@ -242,7 +242,7 @@ for (const committed of [50, 5]) {
   });
 }
 
-test('if ingest ends where the corruption begins, an accepted rebuild restarts the WAL there', async (context) => {
+test('if corruption begins where ingest ended, a confirmed WAL rebuild restarts at that LSN', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 20, damaged: 20 });
   await assert.rejects(world.made(), { code: 'conflict' });
   const rebuilt = await world.made((await world.preview())!.keptLsn);
@@ -250,7 +250,7 @@ test('if ingest ends where the corruption begins, an accepted rebuild restarts t
   await world.assertAllHave(endOf(20), endOf(20));
 });
 
-test('a rebuild repairs the survivor first, so it can be resumed after a crash', async (context) => {
+test('a WAL rebuild repairs the surviving safekeeper first, so it can resume after a crash', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
   // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
@@ -267,7 +267,7 @@ test('a rebuild repairs the survivor first, so it can be resumed after a crash',
   await world.assertAllHave(MID_SEGMENT_LSN, WAL.endLsn);
 });
 
-test("a rebuild interrupted by the survivor's crash succeeds once the survivor is back", async (context) => {
+test("a WAL rebuild interrupted by its source safekeeper's crash succeeds once that is back", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10 });
   const dies = world.led.safekeeper.close();
   await assert.rejects(world.made());
@@ -280,7 +280,7 @@ test("a rebuild interrupted by the survivor's crash succeeds once the survivor i
 });
 
 for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
-  test(`a corrupt ${what} on a majority is rebuilt only when an operator accepts the plan`, async (context) => {
+  test(`a corrupt ${what} on most safekeepers is rebuilt only if an operator agrees`, async (context) => {
     const world = await survivor(context, { committed: 20, ingested: 10 });
     await world.made();
     const { tenantId, timelineId } = world;

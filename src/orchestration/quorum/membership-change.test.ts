@@ -82,7 +82,7 @@ function replacing(
   };
 }
 
-test('a timeline without a pageserver keeps the change open, but does not block the others', async (context) => {
+test('a timeline without a pageserver delays a membership change, but other timelines move', async (context) => {
   const served = await serve(context);
   const timelines = Array.from({ length: 6 }, () => newTimeline());
   const client = new SafekeeperClient(served.endpoint);
@@ -107,7 +107,7 @@ test('a timeline without a pageserver keeps the change open, but does not block 
   assert.notEqual(world.directory.current.configuration.newMembers, undefined);
 });
 
-test('a retried change cancels its timeline moves without waiting for a hung new member', async (context) => {
+test('a retried membership change cancels its WAL copies without waiting for a hung safekeeper', async (context) => {
   const served = await serve(context);
   const [failing, waiting] = [newTimeline(), newTimeline()];
   const client = new SafekeeperClient(served.endpoint);

@@ -78,7 +78,7 @@ test('rebuilt WAL ends at the offloaded LSN, with a term far above all known ter
   assert(found.state.term > 1_000_000 && found.state.generation === 5);
 });
 
-test('a survivor that is ahead of the object store has all of its WAL copied to the others', () => {
+test('a WAL rebuild copies all WAL of a surviving safekeeper that is ahead of the object store', () => {
   const survivor = present(6_000, 3, { commitLsn: 5_500, localStartLsn: 2_000 });
   const found = plan([ABSENT, survivor, ABSENT], 5_600, OFFLOADED);
   assert(found.kind === 'rebuild');
@@ -90,7 +90,7 @@ test('a survivor that is ahead of the object store has all of its WAL copied to 
   assert(withoutStore.kind === 'rebuild' && withoutStore.copied === 1);
 });
 
-test('offloaded WAL with a pruned term history yields only to a survivor that committed it', () => {
+test('a rebuild prefers offloaded WAL of unknown term unless a safekeeper has committed it too', () => {
   const pruned: OffloadedEnd = { ...OFFLOADED, history: history() };
   const found = plan([ABSENT, present(9_000, 2, { commitLsn: 4_000 }), ABSENT], 4_500, pruned);
   assert(found.kind === 'rebuild');
@@ -100,7 +100,7 @@ test('offloaded WAL with a pruned term history yields only to a survivor that co
   assert(ahead.kind === 'rebuild' && ahead.source === 'another safekeeper' && ahead.keptLsn === 9_000);
 });
 
-test('if the pageserver is ahead of all WAL copies, the WAL restarts at its LSN', () => {
+test('if the pageserver is ahead of all WAL copies, a rebuild restarts the WAL at its LSN', () => {
   const found = plan([ABSENT, present(5_500, 3), ABSENT], 7_000, OFFLOADED);
   assert(found.kind === 'rebuild');
   const { state } = found;
@@ -113,7 +113,7 @@ test('if the pageserver is ahead of all WAL copies, the WAL restarts at its LSN'
 
 const DAMAGE = { origin: 'safekeeper 2', lsn: 5_800, reason: 'a CRC' } as const;
 
-test('a corrupt survivor receives the repaired WAL too, before the other safekeepers', () => {
+test('a WAL rebuild writes to a corrupt surviving safekeeper first, then to the others', () => {
   const views = [ABSENT, present(6_000, 3, { commitLsn: 5_500 }), ABSENT];
   const check = {
     startLsn: 5_200,
@@ -131,7 +131,7 @@ test('a corrupt survivor receives the repaired WAL too, before the other safekee
   assert.deepEqual(repaired.state.history, history([3, START]));
 });
 
-test('WAL truncated at corruption ends in a new term, and survivors receive it first', () => {
+test('rebuilt WAL cut at corruption ends in a new term, and goes to surviving safekeepers first', () => {
   const views = [ABSENT, present(6_000, 3), ABSENT, present(5_900, 3), ABSENT];
   const check = { startLsn: 2_000, soundLsn: 5_800, damage: [{ ...DAMAGE, remedy: 'none' as const }], lastCommitMs: 1 };
   const cut = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);
@@ -144,7 +144,7 @@ test('WAL truncated at corruption ends in a new term, and survivors receive it f
   assert.deepEqual(behind.targets, [1, 3, 0, 2, 4]);
 });
 
-test('WAL that a survivor acknowledged but no source has is reported as lost', () => {
+test('a rebuild reports WAL as lost if a safekeeper acknowledged it but no copy remains', () => {
   const votesFrom = { lastLogTerm: 3, flushLsn: 6_500 };
   const found = plan([ABSENT, present(6_000, 3, { isVoter: false, votesFrom }), ABSENT], 4_000, OFFLOADED);
   assert(found.kind === 'rebuild' && found.lostLsn === 6_500);

@@ -66,7 +66,7 @@ function remedies({ damage }: SurvivorCheck): [string, Lsn, string][] {
   return damage.map(({ origin: where, lsn, remedy }) => [where, lsn, remedy]);
 }
 
-test('each corrupt range is repaired from another copy, then reading returns to the survivor', async () => {
+test("a safekeeper's WAL is read from another copy only for the ranges that are corrupt", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [5, 20, 30]);
   const other = origin('safekeeper 2', endOf(35), [5]);
   const store = origin('the object store', endOf(10) + 7, []); // Offloaded objects usually end inside a record.
@@ -79,7 +79,7 @@ test('each corrupt range is repaired from another copy, then reading returns to 
   ]);
 });
 
-test('a read error counts as corruption, but an unreachable survivor fails the check', async () => {
+test('verifying WAL treats a read error as corruption, but fails on an unreachable safekeeper', async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [20], WAL, true);
   const found = await check([survivor], 10);
   assert(found.soundLsn <= endOf(20) && found.soundLsn >= endOf(18));
@@ -94,7 +94,7 @@ test('a read error counts as corruption, but an unreachable survivor fails the c
   await assert.rejects(check([silent], 10), { code: 'unavailable' });
 });
 
-test("if the start of a survivor's WAL is corrupt, the WAL starts at the ingested LSN", async () => {
+test("if a safekeeper's oldest WAL is corrupt, a rebuild starts at the pageserver's LSN", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [0]);
   const resumePoint = async (): Promise<Lsn> => {
     throw new StrataError('internal', 'no record begins here, and none ends');
@@ -112,7 +112,7 @@ test('a corrupt length in the last record ends the WAL instead of waiting for mo
   assert.deepEqual([found.soundLsn, remedies(found)], [endOf(39), [['safekeeper 1', endOf(39), 'none']]]);
 });
 
-test('WAL of a deposed leader that diverges from ingested WAL ends at the ingested LSN', async () => {
+test("a rebuild cuts a deposed leader's WAL at the pageserver's LSN if their records differ", async () => {
   const lost = makeWal(MID_SEGMENT_LSN, [...SIZES.slice(0, 10), 77, ...SIZES.slice(11)], 1);
   const survivor = origin('safekeeper 1', lost.endLsn, [], lost);
   const found = await check([survivor], 15);

@@ -44,7 +44,7 @@ test('git ignores an object store outside the data directory', { skip: noGit }, 
   assert.deepEqual(stagedByGit(await chooseObjectStore(join(directory, 'store'), directory, settings)), []);
 });
 
-test('the object store defaults to the data directory, and then to its previous location', async () => {
+test('the object store defaults to the data directory at first, later to the last one used', async () => {
   const own = join(directory, 'object-store');
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
@@ -52,7 +52,7 @@ test('the object store defaults to the data directory, and then to its previous 
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
 });
 
-test('an external store is remembered, and another is rejected unless it is a copy of it', async () => {
+test('an external object store is remembered, and another is accepted only if it is a copy', async () => {
   const [first, second] = [join(directory, 'first'), join(directory, 'second')];
   assert.equal(await chooseObjectStore(`file://${first}`, directory, settings), `file://${first}`);
   assert.equal(await chooseObjectStore(undefined, directory, settings), `file://${first}`);
@@ -73,7 +73,7 @@ test('an object store whose contents have disappeared is rejected', async () => 
   await assert.rejects(chooseObjectStore(undefined, directory, settings), { code: 'conflict', message: /not mounted/ });
 });
 
-test('a lost store is refilled only on request, and only if the pageserver has data', async () => {
+test("an emptied object store is refilled from the pageserver's disk, and only on request", async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   rmSync(own, { recursive: true });
   const next = /restore its contents, and start again; if the contents are permanently lost, --refill-object-store/;
@@ -121,7 +121,7 @@ test("startup fails if branches are in neither the object store nor the pageserv
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
 });
 
-test('a backup starts with a copy of its object store, but not with an empty store', async () => {
+test('a platform restored from a backup accepts a copy of its object store, not an empty one', async () => {
   addBranches(['a'.repeat(32)]);
   const [empty, copied] = [join(directory, 'empty'), join(directory, 'copied')];
   const refused = { code: 'conflict', message: /^1 branch is neither in the object store .*empty nor in/ };
