@@ -27,8 +27,8 @@ before(async () => {
 after(() => postgres[Symbol.asyncDispose]());
 
 /**
- * Runs a joint commit that stops after `step`, as if the caller had crashed. Returns the xid of the deciding
- * transaction.
+ * Runs an atomic commit across several databases that stops after `step`, as if the caller had crashed. Returns the xid
+ * of the transaction whose commit decides the outcome.
  */
 async function commitUntil(step: (typeof STEPS)[number]): Promise<string> {
   let isDead = false;
@@ -134,7 +134,7 @@ test('a joint commit is undecided until the deciding commit is durable, then com
   await admin.query('SET synchronous_commit = local');
   await setStandby('nobody');
   const isWaiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-  // Simulate losing the response to the deciding commit.
+  // Simulate losing the response to the COMMIT that decides the outcome for all databases.
   const query = first!.query.bind(first) as (text: string) => Promise<unknown>;
   first!.query = (async (text: string): Promise<unknown> => {
     if (text !== 'COMMIT') return query(text);

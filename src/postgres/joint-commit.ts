@@ -10,9 +10,12 @@ import { type Client, DatabaseError } from 'pg';
 import { StrataError } from '../base/errors.ts';
 import { literal } from './sql-text.ts';
 
-/** Builds a prepared transaction's name from the deciding xid and a sequence number within the joint commit. */
+/**
+ * Builds a prepared transaction's name from the xid of the transaction that decides a cross-database commit, and a
+ * sequence number within that commit.
+ */
 const nameOf = (xid: string, number: number): string => `strata: as ${xid} ends, ${number}`;
-/** Filters by owner, because users can prepare transactions with the same name pattern. */
+/** Selects prepared transactions by owner too, because users can prepare transactions with the same name pattern. */
 const PREPARED = `SELECT gid AS name, database, substring(gid FROM '^strata: as (\\d+) ends, ') AS xid
   FROM pg_catalog.pg_prepared_xacts WHERE gid ~ '^strata: as \\d+ ends, ' AND owner = current_user`;
 /** SQLSTATE undefined_object: the prepared transaction has already ended. */
@@ -54,8 +57,8 @@ export async function commitTogether(
   try {
     await first.query('COMMIT');
   } catch (error) {
-    // Look up the deciding transaction's outcome. A user's deferred trigger may have rejected the commit, or the
-    // session may have been lost.
+    // Look up the outcome of the transaction that decides the cross-database commit. A user's deferred trigger may have
+    // rejected the commit, or the session may have been lost.
     const client = await open();
     try {
       await endJointCommits(client, open, false);

@@ -20,7 +20,7 @@ const BASE_OFFSETS = new Int32Array([
 ]);
 
 const sums = new Int32Array(LANES);
-/** An aligned copy of the page. */
+/** A copy of the page in aligned memory, so that the checksum can read it as 32-bit words. */
 const words = new Int32Array(WORDS);
 const wordBytes = Buffer.from(words.buffer);
 

@@ -41,7 +41,10 @@ export type PageOperation =
 
 const OPERATIONS = 600;
 
-/** Yields operations. The caller must apply each one to `page` before requesting the next. */
+/**
+ * Yields random page operations, such as adding or deleting items. The caller must apply each one to `page` before
+ * requesting the next.
+ */
 export function* randomPageOperations(seed: number, kind: 'heap' | 'index', page: Buffer): Generator<PageOperation> {
   const random = xorshift(seed);
   const item = (): Buffer => Buffer.alloc(1 + random(random(4) === 0 ? 900 : 90), random(256));
@@ -96,7 +99,7 @@ export function* randomPageOperations(seed: number, kind: 'heap' | 'index', page
   }
 }
 
-/** Applies an operation and returns its numeric result, or 0 if it has none. */
+/** Applies a random test operation to a page, and returns its numeric result, or 0 if it has none. */
 export function applyPageOperation(page: Buffer, operation: PageOperation): number {
   switch (operation.kind) {
     case 'init':

@@ -427,7 +427,8 @@ export function copySpecial(from: Buffer, to: Buffer): void {
 
 // --- Moving items ---
 
-// Scratch arrays for the items that an operation retains. No operation calls another while it uses them.
+// Scratch arrays for the items that remain when a page is compacted. No page operation calls another while it uses
+// them.
 const MAX_LINES = (BLOCK_SIZE - PAGE_HEADER_SIZE) / ITEM_ID_SIZE;
 const retainedOffset = new Uint16Array(MAX_LINES);
 const retainedStart = new Uint16Array(MAX_LINES);
@@ -435,7 +436,10 @@ const retainedSize = new Uint16Array(MAX_LINES);
 const retainedIds = new Uint32Array(MAX_LINES);
 const scratch = Buffer.alloc(BLOCK_SIZE);
 
-/** Records a retained item with its future offset number, and returns its aligned size. */
+/**
+ * Records an item that remains when a page is compacted, with its future offset number. Returns its size rounded up to
+ * 8.
+ */
 function keep(index: number, offset: number, start: number, length: number): number {
   const size = maxAlign(length);
   retainedOffset[index] = offset;

@@ -17,7 +17,9 @@ export interface Scanned {
  */
 export type ReadVariable = (name: string, as: 'text' | 'literal' | 'identifier') => string | undefined;
 
-/** A variable whose value is being read. The value ends where `left` characters of the line remain. */
+/**
+ * A psql variable whose substituted value is being scanned. The value ends where `left` characters of the line remain.
+ */
 interface Expansion {
   readonly name: string;
   readonly left: number;
@@ -89,7 +91,7 @@ export class QueryBuffer {
     }
   }
 
-  /** Reads the variable or operator at the colon that begins `line`. Returns the text to scan next. */
+  /** Reads the psql variable or SQL operator at the colon that begins `line`. Returns the text to scan next. */
   #substitute(line: string, expansions: Expansion[]): string {
     VARIABLE.lastIndex = 0;
     const variable = VARIABLE.exec(line);
@@ -101,7 +103,7 @@ export class QueryBuffer {
       this.#text += value ?? line.slice(0, length);
       return rest;
     }
-    // An unquoted value is scanned too, because it may contain a semicolon.
+    // The substituted value of an unquoted psql variable is scanned too, because it may contain a semicolon.
     expansions.push({ name: variable[1], left: rest.length });
     return value + rest;
   }

@@ -117,8 +117,8 @@ for (const pgBinDir of BIN_DIRS) {
         let lsn = last.endLsn;
         let prevLsn = last.startLsn;
         for (const place of places) {
-          // A position past the real end leaves a gap in the WAL. Postgres does not notice, because it reads nothing
-          // before the checkpoint.
+          // Forging a checkpoint past the real end of the WAL leaves a gap. Postgres does not notice, because it reads
+          // nothing before the checkpoint.
           if (place > lsn) [prevLsn, lsn] = [place - 128, place];
           const state = decodeControlFile(readFileSync(join(dataDir, CONTROL_FILE_PATH))).checkPointCopy;
           const forged = forgeShutdownCheckpoint({

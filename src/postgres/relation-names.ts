@@ -20,7 +20,7 @@ export interface NamedRelation {
   readonly isCatalog: boolean;
   readonly role: RelationRole;
   readonly relation: string;
-  /** True if the relation now uses a different file. */
+  /** True if the relation that this file belonged to now uses a different file. */
   readonly wasReplaced: boolean;
   /** True if the relation has been rewritten, so its current file is not its original file. */
   readonly isRewritten: boolean;
@@ -30,7 +30,7 @@ export interface CatalogNames<File extends RelationFile = RelationFile> {
   find(file: File): NamedRelation | undefined;
   /** Returns the database's name, or undefined if the database is unknown. */
   databaseName(oid: number): string | undefined;
-  /** True if all databases are known, so an unknown database does not exist. */
+  /** True if the names of all the cluster's databases were loaded, so a database OID without a name does not exist. */
   readonly isComplete: boolean;
 }
 
@@ -117,7 +117,8 @@ function addRelations(
       wasReplaced: isFirst,
       isRewritten: isMapped !== 't' && filenode !== oid,
     });
-  // Add current file numbers last, so that they take precedence over original file numbers (OIDs).
+  // Add each relation's current file number to the lookup map last, so that it takes precedence over another relation's
+  // original file number (its OID).
   for (const row of rows) add(row, true);
   for (const row of rows) if (row[1] !== null) add(row, false);
 }

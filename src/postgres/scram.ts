@@ -225,8 +225,8 @@ function sha256(bytes: Buffer): Buffer {
 }
 
 /**
- * Caches the last salted password. Every wake logs in with the same password and salt, and hashing would block the
- * agent's thread each time.
+ * Caches the last SCRAM salted password. Every wake logs in with the same password and salt, and hashing would block
+ * the compute agent's thread each time.
  */
 let lastSalted: { readonly input: string; readonly salted: Buffer } | undefined;
 

@@ -6,8 +6,8 @@ import type { Client } from 'pg';
 import { literal } from './sql-text.ts';
 
 /**
- * SQL for the size of a step: 100,000 values, or 1,000,000 for a sequence wider than int. An int sequence has room for
- * thousands of steps.
+ * SQL for the size of a step, the range of sequence values reserved for one copy of a database: 100,000 values, or
+ * 1,000,000 for a sequence wider than int. An int sequence has room for thousands of steps.
  */
 export const STEP = 'CASE WHEN seqmax > 2147483647 THEN 1000000 ELSE 100000 END * seqincrement::numeric';
 
@@ -24,7 +24,10 @@ const MOVE_FORMAT =
   'SELECT setval(%s::regclass, (last_value + %s)::bigint, is_called) ' +
   'FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s';
 
-/** Cyclic sequences, and sequences without room for the steps (such as smallint sequences), are not advanced. */
+/**
+ * Cyclic sequences, and sequences too close to their limit to skip ahead (such as smallint sequences), are not
+ * advanced.
+ */
 const moves = (steps: number): string => `
   SELECT format('${MOVE_FORMAT}',
     seqrelid::int8, move, seqrelid::regclass, move, seqrelid::int8,
@@ -33,8 +36,8 @@ const moves = (steps: number): string => `
   WHERE NOT seqcycle AND c.relpersistence <> 't'`;
 
 /**
- * Advances the database's sequences by `steps` steps. The session's search_path must not let other functions shadow
- * pg_catalog.
+ * Advances the database's sequences by `steps` fixed-size ranges, so that copies of the database generate different
+ * values. The session's search_path must not let other functions shadow pg_catalog.
  */
 export async function moveSequences(client: Client, steps: number): Promise<void> {
   const { rows } = await client.query<{ statement: string }>(moves(steps));

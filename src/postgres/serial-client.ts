@@ -43,7 +43,10 @@ export class SerialClient extends ExplicitClient {
     return result.catch((error: Error) => Promise.reject(this.#withLimit(error)));
   }
 
-  /** As in `pg`, `query_timeout` includes the wait, and a query that times out while it waits is never sent. */
+  /**
+   * As in `pg`, `query_timeout` includes the time spent in the queue, and a query that times out while queued is never
+   * sent.
+   */
   #sendLater(args: readonly unknown[]): Promise<unknown> {
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
     const send = (): void => void (this.#send(args) as Promise<unknown>).then(resolve, reject);

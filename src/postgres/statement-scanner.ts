@@ -26,7 +26,10 @@ type Quoted =
   | { readonly kind: 'dollar'; readonly tag: string }
   | { readonly kind: 'comment'; readonly depth: number };
 
-/** The alternatives of TOKEN. Quoted text and block comments are represented by their opening marks. */
+/**
+ * The alternatives of the regular expression for SQL tokens (TOKEN). Quoted text and block comments are represented by
+ * their opening delimiters.
+ */
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y;
 const OPENING = /[eE]?'|"|\/\*/;
 const WORD = /[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*/;
@@ -50,7 +53,10 @@ export class StatementScanner {
   #quoted: Quoted | undefined;
   #parenthesisDepth = 0;
   #bodyDepth = 0;
-  /** The initials of the statement's first words, with a space for a word that is not in ROUTINE_WORD. */
+  /**
+   * The initials of the statement's first words, used to recognize CREATE FUNCTION or PROCEDURE. A word that is not in
+   * ROUTINE_WORD gives a space.
+   */
   #initials = '';
   #isRoutine = false;
   /**
@@ -69,7 +75,7 @@ export class StatementScanner {
     return this.#hasText;
   }
 
-  /** The innermost construct that is not closed yet. */
+  /** The innermost SQL construct, such as a quote or comment, that is not closed yet. */
   get open(): Quoted['kind'] | 'parenthesis' | undefined {
     return this.#quoted?.kind ?? (this.#parenthesisDepth > 0 ? 'parenthesis' : undefined);
   }
@@ -159,8 +165,8 @@ export function skipBlanks(text: string, from: number): number {
 }
 
 /**
- * Returns the index after the closing mark, or undefined if the text has none. In a comment, it also stops after an
- * opening mark, because comments nest.
+ * Returns the index after the delimiter that closes a quote or comment, or undefined if the text has none. In a
+ * comment, it also stops after an opening delimiter, because comments nest.
  */
 function endOfQuoted(quoted: Quoted, text: string, from: number): number | undefined {
   if (quoted.kind === 'comment') return endOfMatch(COMMENT_MARK, text, from);

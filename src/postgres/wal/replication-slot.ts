@@ -27,7 +27,8 @@ export function restartLsnOf(slot: Buffer): Lsn | undefined {
 }
 
 /**
- * Returns the slot's state file marked as invalidated, as Postgres writes it after removing WAL that the slot needs.
+ * Returns a replication slot's state file marked as invalidated, as Postgres writes it after removing WAL that the slot
+ * needs.
  */
 export function invalidatedSlot(slot: Buffer, pgVersion: number): Buffer {
   const lost = Buffer.from(slot);

@@ -12,7 +12,7 @@ import { WalReader, type WalReaderOptions } from './reader.ts';
 import type { WalRecord } from './record.ts';
 
 export interface WholeRecordsOptions extends WalReaderOptions {
-  /** Called for each record that is passed on. */
+  /** Called for each WAL record that passes verification. */
   readonly onRecord?: (record: WalRecord) => void;
 }
 
@@ -35,12 +35,12 @@ export class WholeRecords {
     return this.#lsn;
   }
 
-  /** The start of the last record that was passed on. */
+  /** The start LSN of the last WAL record that passed verification. */
   get lastRecordStart(): Lsn | undefined {
     return this.#reader.lastRecordStart;
   }
 
-  /** The error found after `endLsn`, if any. After an error, nothing more is passed on. */
+  /** The error found in the WAL after `endLsn`, if any. After an error, no more WAL is returned. */
   get damage(): WalError | undefined {
     return this.#damage;
   }

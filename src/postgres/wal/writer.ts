@@ -146,7 +146,7 @@ function longestZeroes(page: Buffer): { start: number; end: number } {
   return longest;
 }
 
-/** A sparse 16 MiB segment file that contains only these writes. */
+/** A sparse 16 MiB WAL segment file, described by the byte ranges that are written to it. */
 export interface SparseSegment {
   readonly name: string;
   readonly startLsn: Lsn;
