@@ -57,7 +57,7 @@ async function commitUntil(step: (typeof STEPS)[number]): Promise<string> {
   return decider;
 }
 
-test('after a crash at any step, either all transactions are committed or none', async () => {
+test('after a crash at any step of a cross-database commit, all databases commit or none', async () => {
   const expected = { 'PREPARE 1': 0, 'PREPARE 2': 0, told: 0, 'COMMIT 0': 3, 'COMMIT PREPARED 1': 3, none: 3 };
   for (const step of STEPS) {
     const xid = await commitUntil(step);
@@ -77,7 +77,7 @@ test('after a crash at any step, either all transactions are committed or none',
   }
 });
 
-test('the xid of a single transaction that is lost in a crash is not reused', async () => {
+test('the xid reported for a one-database commit is not reused if a crash loses the commit', async () => {
   const client = await open('one');
   await client.query('BEGIN');
   let xid = '';
@@ -102,7 +102,7 @@ const count = async (name: string): Promise<number> => {
   return found;
 };
 
-test('if a deferred trigger rejects the deciding commit, no prepared transaction remains', async () => {
+test('if a deferred trigger rejects a cross-database commit, no prepared transaction remains', async () => {
   const clients = await Promise.all(DATABASES.map((name) => open(name)));
   await clients[0]!.query(
     `CREATE TABLE refused (id int); CREATE FUNCTION refuse() RETURNS trigger
@@ -120,7 +120,7 @@ test('if a deferred trigger rejects the deciding commit, no prepared transaction
   assert.equal(await count('refused'), 0);
 });
 
-test('a joint commit is undecided until the deciding commit is durable, then commits fully', async () => {
+test('a cross-database commit completes only once its deciding transaction is durable', async () => {
   const admin = await open();
   const setStandby = async (name: string): Promise<void> => {
     await admin.query(`ALTER SYSTEM SET synchronous_standby_names = '${name}'`);
@@ -153,7 +153,7 @@ test('a joint commit is undecided until the deciding commit is durable, then com
   assert.equal(await count('waiting'), 3);
 });
 
-test("another role's prepared transaction with a matching name is not touched", async () => {
+test("commit recovery ignores another role's prepared transaction with a matching name", async () => {
   const admin = await open();
   await admin.query('CREATE ROLE somebody LOGIN');
   const somebody = await postgres.connect('one', 'somebody');

@@ -43,7 +43,7 @@ test('an invalid LSN is rejected with an error that quotes it', () => {
     assert.throws(() => lsnFromHex(text), RangeError);
 });
 
-test('page and segment arithmetic is exact above 32 bits', () => {
+test('LSN arithmetic on WAL pages and segments is exact above 32 bits', () => {
   fc.assert(
     fc.property(anyLsn, (lsn) => {
       assert.equal(pageOffset(lsn), lsn % 8192);
@@ -62,7 +62,7 @@ test('page and segment arithmetic is exact above 32 bits', () => {
   assert.deepEqual([0, 1, 7, 8, 9].map(maxAlign), [0, 8, 8, 8, 16]);
 });
 
-test('a segment file is named by timeline, high 32 bits and segment', () => {
+test('a WAL segment file is named by timeline, high 32 bits of the LSN and segment', () => {
   assert.equal(walFileName(1, parseLsn('0/1A6C54C0')), '00000001000000000000001A');
   assert.equal(walFileName(1, parseLsn('1/FF000000')), '0000000100000001000000FF');
   assert.deepEqual(parseWalFileName('0000000100000001000000FF'), { tli: 1, startLsn: parseLsn('1/FF000000') });
@@ -85,7 +85,7 @@ test('advancing an LSN accounts for page headers', () => {
   assert.equal(advanceLsn(100, 0), 100);
 });
 
-test('an insert position just after a page header maps back to the page boundary', () => {
+test('a WAL insert position just after a page header maps back to the page boundary', () => {
   assert.equal(withoutPageHeader(0x200_0000 + 40), 0x200_0000);
   assert.equal(withoutPageHeader(0x200_0000 + 24), 0x200_0000 + 24, 'within the long header');
   assert.equal(withoutPageHeader(0x200_2000 + 24), 0x200_2000);

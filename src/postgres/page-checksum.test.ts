@@ -16,7 +16,7 @@ test("checksums match pageinspect's page_checksum for low and high block numbers
   assert.equal(computePageChecksum(madePage(), 4_000_000_000), 6_669);
 });
 
-test('a stamped page verifies, but not after a bit flip or at another block number', () => {
+test("a page's checksum verifies, but not after a bit flip or at another block number", () => {
   const page = madePage();
   assert.equal(verifyPageChecksum(page, 7), false);
   stampPageChecksum(page, 7);

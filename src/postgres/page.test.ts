@@ -145,7 +145,7 @@ test('operations on an inconsistent page throw and leave it unchanged', () => {
   assert.ok(page.equals(before));
 });
 
-test('offset numbers to delete must be ascending and exist', () => {
+test('deleting index page items requires offset numbers that are ascending and exist', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 16);
   for (let i = 0; i < 5; i++) pageAddItem(page, Buffer.alloc(24, i), 0, 0);
@@ -155,7 +155,7 @@ test('offset numbers to delete must be ascending and exist', () => {
   assert.throws(() => pageIndexTupleDelete(page, 0), PageError);
 });
 
-test('random operations produce the same bytes as Postgres 17', () => {
+test('random page operations produce the same bytes as Postgres 17', () => {
   // The expected hashes cover the page after each operation, as produced by bufpage.c from Postgres 17.
   for (const { seed, kind, sha256 } of PINNED) {
     const page = Buffer.alloc(8192);
@@ -168,7 +168,7 @@ test('random operations produce the same bytes as Postgres 17', () => {
   }
 });
 
-test('removing items preserves the bytes of all other items', () => {
+test('removing items from a page preserves the bytes of all other items', () => {
   fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 1, max: 120 }), { minLength: 4, maxLength: 60 }),

@@ -10,7 +10,7 @@ const STATEMENTS = [
   'CREATE OR REPLACE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT CASE WHEN true THEN 1 END; SELECT 2; END',
 ];
 
-test('a statement ends at the same semicolon wherever its text is split', () => {
+test('the SQL scanner ends a statement at the same semicolon however the text is chunked', () => {
   for (const statement of STATEMENTS) {
     const text = `${statement}; SELECT 1;`;
     for (let length = 0; length <= statement.length; length++) {

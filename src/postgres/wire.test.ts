@@ -82,7 +82,7 @@ test('malformed startup packets are rejected', () => {
   assert.throws(() => encodeStartupPacket(new Map([['user', 'a\0b']])), ProtocolError);
 });
 
-test('messages are reassembled for any chunking of the stream', () => {
+test('Postgres protocol messages are reassembled for any chunking of the stream', () => {
   const message = fc.record(
     { type: fc.constantFrom('Q', 'd', 'R', 'Z'), payload: fc.uint8Array({ maxLength: 400 }) },
     { noNullPrototype: true },
@@ -113,7 +113,7 @@ test('an oversized message is rejected before it is buffered', () => {
   assert.throws(() => short.next(), ProtocolError);
 });
 
-test('takeRest returns the unparsed bytes for a relay', () => {
+test("takeRest returns a message reader's unparsed bytes, so that they can be forwarded", () => {
   const reader = new MessageReader();
   reader.push(Buffer.concat([encodeMessage('Z', 'I'), Buffer.from('Q\0')]));
   assert.equal(reader.next()?.type, 'Z');
@@ -122,7 +122,7 @@ test('takeRest returns the unparsed bytes for a relay', () => {
   assert.equal(reader.takeRest().length, 0);
 });
 
-test('an error has the fields that drivers read', () => {
+test('an encoded ErrorResponse has the fields that Postgres drivers read', () => {
   const error = {
     severity: 'FATAL',
     code: '57P03',

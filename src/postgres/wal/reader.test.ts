@@ -84,7 +84,7 @@ test('records are reassembled across pages and segments for any chunking of the 
   );
 });
 
-test('a boundary tracker restarted at its last record end finds the same later boundaries', () => {
+test("a WAL record boundary tracker restarted at a record's end finds the same boundaries", () => {
   fc.assert(
     fc.property(starts, lengths, chunkLengths, fc.nat(), (start, sizes, cuts, pick) => {
       const wal = makeWal(start, sizes);
@@ -99,7 +99,7 @@ test('a boundary tracker restarted at its last record end finds the same later b
   );
 });
 
-test('a tracker that starts mid-record at a page boundary reports every later record end', () => {
+test('a WAL boundary tracker started mid-record at a page start finds every later record end', () => {
   const wal = makeWal(BASE + 8000, [20_000, 10, 30_000, 10]);
   const ends = wal.records.map((record) => record.endLsn);
   for (let page = BASE + 8192; page < ends.at(-1)!; page += 8192) {
@@ -159,7 +159,7 @@ test('a record with the wrong prev-link, as in stale WAL, is rejected', () => {
   assert.ok(free.next() !== undefined, 'without knowing the record before, any earlier one will do');
 });
 
-test('bytes that were already pushed are skipped, and a gap is rejected', () => {
+test('the WAL reader skips bytes that it has already received, and rejects a gap', () => {
   const wal = makeWal(BASE + 40, [10, 200, 30]);
   const reader = new WalReader(BASE + 40, TEST_VERSION);
   reader.push(BASE + 40, wal.bytes.subarray(0, 60));
@@ -278,7 +278,7 @@ test('a 1021 MB record, which Postgres 15 can write, is accepted, but not a 1 Gi
   assert.throws(() => begin(2 ** 30), /record length 1073741824/);
 });
 
-test('the writer produces one valid record with the given fields', () => {
+test('the WAL writer produces one valid record with the given fields', () => {
   const lsn = parseLsn('0/30FFFFF8');
   const { bytes, startLsn, endLsn } = encodeRecordAt({
     lsn,

@@ -18,7 +18,7 @@ import {
 } from './records.test-data.ts';
 import type { RealRecord } from './records.test-data.ts';
 
-test('two blocks of one relation are decoded as pg_waldump shows them', () => {
+test('a WAL record with two blocks of one relation decodes as pg_waldump shows it', () => {
   const record = decode(HASH_INSERT_17);
   assert.equal(rmgrName(record.rmid), 'Hash');
   assert.deepEqual([record.rmid, record.xid, record.info, record.totalLength], [RM_HASH, 21437, 0x10, 56]);
@@ -34,7 +34,7 @@ test('two blocks of one relation are decoded as pg_waldump shows them', () => {
   assert.equal(mainData(record).toString('hex'), '0010');
 });
 
-test('images, holes, WILL_INIT blocks, long main data and a top-level xid are decoded', () => {
+test('the WAL decoder reads page images, WILL_INIT blocks, long data and a top-level xid', () => {
   const image = decode(FPI_WITH_HOLE_17).blocks[0]!;
   assert.ok(image.hasImage && image.applyImage && !image.willInit);
   assert.deepEqual([image.imageLength, image.holeOffset, image.holeLength], [24, 24, 8168]);
@@ -67,7 +67,7 @@ test('the CRC of every real record is correct and covers the whole record', () =
   }
 });
 
-test('a corrupt record is rejected with its LSN or decodes to in-bounds offsets', () => {
+test('a corrupt WAL record is rejected with its LSN or decodes to in-bounds offsets', () => {
   fc.assert(
     fc.property(
       fc.constantFrom(...REAL_RECORDS),
@@ -82,7 +82,7 @@ test('a corrupt record is rejected with its LSN or decodes to in-bounds offsets'
   );
 });
 
-test('arbitrary bytes are rejected with the LSN or decode to in-bounds offsets', () => {
+test('the WAL decoder rejects arbitrary bytes, or returns only in-bounds offsets', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 120 }), (content) => {
       const bytes = Buffer.concat([Buffer.alloc(24), content]);
@@ -93,7 +93,7 @@ test('arbitrary bytes are rejected with the LSN or decode to in-bounds offsets',
   );
 });
 
-test('a truncated record is rejected, or decodes in bounds if its length field matches', () => {
+test('a truncated WAL record is rejected, or decodes in bounds if its length field matches', () => {
   for (const real of REAL_RECORDS) {
     const bytes = Buffer.from(real.hex, 'hex');
     for (let length = 0; length < bytes.length; length++) {
