@@ -14,9 +14,14 @@ import type { Lsn } from '../postgres/lsn.ts';
 
 const MB = 1024 * 1024;
 
-/** The allowed rate at the soft limit, in WAL bytes per second. It is higher than storage can ingest. */
+/**
+ * The rate that backpressure allows when storage lag is at the soft limit, in WAL bytes per second. It is higher than
+ * storage can ingest.
+ */
 export const RATE_MAX = 200 * MB;
-/** The longest single delay of WAL. The lag is checked again after each delay. */
+/**
+ * The longest single pause that backpressure puts on reading WAL. The storage lag is checked again after each pause.
+ */
 export const DELAY_MS_MAX = 1_000;
 
 export interface Lag {

@@ -12,20 +12,21 @@
  */
 
 /**
- * An eager peer is replaced after it has been late at this many consecutive checks. An occasional slow flush must not
- * cause a replacement.
+ * A safekeeper in the quorum that gets WAL first is replaced after it has been late at this many consecutive checks. An
+ * occasional slow flush must not cause a replacement.
  */
 const LATE_PAUSES_MAX = 4;
 
 export class EagerPeers {
-  /** Peers in the order of preference. */
+  /** The safekeepers, in the order of preference for getting WAL first. */
   #order: readonly number[];
   readonly #quorum: number;
   /** For each peer, the number of consecutive calls of `choose` at which it had a response outstanding. */
   readonly #latePauses: number[];
 
   /**
-   * `first` can be any number. It selects the initially preferred peers, so that different timelines spread their load.
+   * `first` can be any number. It selects the safekeepers that initially get WAL first, so that different timelines
+   * spread their load.
    */
   constructor(peerCount: number, first: number) {
     this.#order = Array.from({ length: peerCount }, (_, index) => (first + index) % peerCount);
@@ -38,15 +39,16 @@ export class EagerPeers {
   }
 
   /**
-   * Replaces eager peers that are repeatedly late. Call each time the proposer's pause timer fires. `isPrompt` reports
-   * whether a peer has acknowledged everything sent before the timer started.
+   * Replaces repeatedly late safekeepers in the quorum that gets WAL first. Call each time the proposer's batching
+   * timer fires. `isPrompt` reports whether a safekeeper has acknowledged everything sent before the timer started.
    */
   choose(isPrompt: (index: number) => boolean): void {
     const late = this.#order.filter((index) => {
       this.#latePauses[index] = isPrompt(index) ? 0 : this.#latePauses[index]! + 1;
       return this.#latePauses[index]! >= LATE_PAUSES_MAX;
     });
-    // Only late peers move to the back, so an eager peer stays eager while it responds.
+    // Only late safekeepers move to the back of the preference order, so one that gets WAL first keeps that role while
+    // it responds in time.
     if (late.length > 0) this.#order = [...this.#order.filter((index) => !late.includes(index)), ...late];
   }
 }

@@ -39,8 +39,8 @@ import { WholeRecords } from '../postgres/wal/whole-records.ts';
 import type { WalBuffer } from './wal-buffer.ts';
 
 /**
- * The most small appends that may be unacknowledged. More would only add messages and writes; WAL that arrives
- * meanwhile is batched.
+ * The most small WAL appends that one safekeeper may leave unacknowledged. More would only add messages and writes; WAL
+ * that arrives meanwhile is batched.
  */
 const MAX_SMALL_APPENDS = 1;
 const SMALL_APPEND_BYTES = 64 * 1024;
@@ -50,8 +50,8 @@ const RECONNECT_MIN_MS = 20;
 const RECONNECT_MAX_MS = 1_000;
 const RECOVERY_RETRY_MS = 100;
 /**
- * How long a recovery source that was corrupt or silent is avoided. It may be repaired by then, or the corruption may
- * have happened in transit.
+ * How long a safekeeper that was corrupt or unresponsive is avoided as the source for catching up another. It may be
+ * repaired by then, or the corruption may have happened in transit.
  */
 const SOURCE_RETRY_MS = 10_000;
 const NEWCOMER_RETRY_MS = 50;
@@ -72,11 +72,14 @@ export interface ProposerPeerOptions {
   readonly token: Token;
   readonly timeline: TimelineIdentity;
   readonly yieldsToLeader: boolean;
-  /** The timeout for a safekeeper that has a response outstanding or is the source of a recovery. */
+  /** The timeout for a safekeeper that has a response outstanding, or that is supplying WAL to catch up another. */
   readonly stallMs: number;
   readonly state: ProposerState;
   readonly buffer: () => WalBuffer;
-  /** Returns true if a small append may be sent to this peer now. Otherwise the append waits for `catchUp`. */
+  /**
+   * Returns true if a small WAL append may be sent to this safekeeper now. Otherwise the WAL is batched until `catchUp`
+   * is called.
+   */
   readonly mayBegin: () => boolean;
   readonly perform: (actions: readonly ProposerAction[]) => void;
   /** Returns the address of a connected peer. */
@@ -97,9 +100,12 @@ export class ProposerPeer {
   #reconnectTimer: NodeJS.Timeout | undefined;
   #reconnectDelayMs = RECONNECT_MIN_MS;
   #recovery: AbortController | undefined;
-  /** Recovery sources that failed to supply WAL because they were corrupt or silent, with the time of each failure. */
+  /**
+   * The safekeepers that failed to supply WAL for catching up this one, because they were corrupt or unresponsive, with
+   * the time of each failure.
+   */
   readonly #failedSources = new Map<number, number>();
-  /** The source of the running recovery, and the time since which it has sent nothing. */
+  /** The safekeeper that is supplying WAL to catch up this one, and the time since which it has sent nothing. */
   #source = -1;
   #sourceSilentSinceMs = Infinity;
   #waitingForDrain = false;
@@ -107,7 +113,7 @@ export class ProposerPeer {
   #unacknowledged: Lsn[] = [];
   #roomWaiter: (() => void) | undefined;
   #heardAtMs = 0;
-  /** The LSN up to which WAL had been sent to this peer when the proposer's pause timer last fired. */
+  /** The LSN up to which WAL had been sent to this safekeeper when the proposer's batching timer last fired. */
   #sentLsn: Lsn = 0;
   #wasUnconfirmed = false;
   #lastError: StrataError | undefined;
@@ -150,7 +156,10 @@ export class ProposerPeer {
     this.#connection?.write(encodeProposerMessage(message));
   }
 
-  /** Creates an empty log on a safekeeper that reported the log missing in the given incarnation. */
+  /**
+   * Creates an empty log on a safekeeper that reported the log missing. `incarnation` identifies the safekeeper process
+   * that sent the report.
+   */
   create(incarnation: string, state: AcceptorState): void {
     const connection = this.#connection;
     const give = (given: AcceptorState): void => {
@@ -199,8 +208,8 @@ export class ProposerPeer {
   }
 
   /**
-   * Sends as much buffered WAL to the peer as is allowed now. `what` gives the occasion: a new round of appends, the
-   * release of held-back WAL, or closing, which sends all remaining WAL.
+   * Sends as much buffered WAL to the safekeeper as is allowed now. `what` gives the occasion: a new round of appends,
+   * the release of WAL that was delayed for batching, or closing, which sends all remaining WAL.
    */
   pump(what: 'round' | 'held-back' | 'rest' = 'round'): void {
     const { state, index, mayBegin } = this.#options;
@@ -220,15 +229,17 @@ export class ProposerPeer {
     }
   }
 
-  /** True if the peer has acknowledged all WAL that had been sent when the proposer's pause timer last fired. */
+  /**
+   * True if the safekeeper has acknowledged all WAL that had been sent when the proposer's batching timer last fired.
+   */
   get isPrompt(): boolean {
     const peer = this.#options.state.peer(this.index);
     return peer.state === 'streaming' && this.#recovery === undefined && peer.writtenLsn >= this.#sentLsn;
   }
 
   /**
-   * Called when the proposer's pause timer fires. Sends held-back WAL if `maySend`, and the commit LSN if no new WAL
-   * has arrived. Returns true if the peer is still behind, so that the timer must run again.
+   * Called when the proposer's batching timer fires. Sends the delayed WAL if `maySend`, and the commit LSN if no new
+   * WAL has arrived. Returns true if the safekeeper is still behind, so that the timer must run again.
    */
   catchUp(maySend: boolean, isQuiet: boolean): boolean {
     this.pump(maySend ? 'held-back' : 'round');
@@ -352,7 +363,8 @@ export class ProposerPeer {
       perform(state.absent(index, greeting.incarnation));
       const { timelineId } = this.#options.timeline;
       if (state.peer(index).state !== 'absent') return;
-      // A safekeeper that is joining the configuration gets its log from the membership change.
+      // Do not create the log on a safekeeper that is joining the configuration: the code that changes the membership
+      // does that.
       const isNewcomer = state.isNewcomer(index);
       if (isNewcomer || state.phase !== 'electing') {
         const connection = this.#connection;
@@ -416,8 +428,8 @@ export class ProposerPeer {
   }
 
   /**
-   * Starts copying the WAL that is no longer in memory from another safekeeper's disk, until the peer reaches the
-   * buffer.
+   * Starts catching up a lagging safekeeper from another safekeeper's disk, until it reaches the WAL that the proposer
+   * still has in memory.
    */
   #startRecovery(): void {
     const recovery = new AbortController();
@@ -427,7 +439,7 @@ export class ProposerPeer {
     this.#recover(source, recovery.signal)
       .catch((error: unknown) => {
         const { code, message } = toStrataError(error);
-        // These errors mean that the source cannot read the requested WAL from its disk.
+        // These errors mean that the safekeeper that supplies WAL for a catch-up cannot read that WAL from its disk.
         const isUnreadable = code === 'internal' || code === 'history-gone';
         if (source !== undefined && isUnreadable && !recovery.signal.aborted) this.#foundCorruption(source, message);
         this.#options.log?.info({ safekeeper: this.#name, err: error }, 'recovery must restart');
@@ -464,7 +476,8 @@ export class ProposerPeer {
         lsn += bytes.length;
         if (needed.length === 0) continue;
         while (!this.#hasRoom() && !signal.aborted) {
-          // The recovery source is not being read during this wait, so its timeout is suspended.
+          // While the proposer waits for the lagging safekeeper, it does not read from the safekeeper that supplies the
+          // WAL, so the supplier's timeout is suspended.
           this.#sourceSilentSinceMs = Infinity;
           await new Promise<void>((resolve) => {
             this.#roomWaiter = resolve;

@@ -402,9 +402,11 @@ test('recovery switches to another safekeeper if its source hangs', async (conte
   await append(wal.ends[10]!);
   await cluster.stopOne(0);
   for (let record = 11; record < 300; record++) await append(wal.ends[record]!);
-  // Of two sources that have the WAL, recovery normally picks the lower index.
+  // Of two safekeepers that have the WAL, the proposer normally catches up the third from the one with the lower index.
   for (const index of [1, 2]) await cluster.reaches(index, wal.ends[299]!);
-  hanging.arm(); // Make the relay hang only now: safekeepers 1 and 2 may have recovered from each other.
+  // Make the TCP relay hang only now, because until now safekeepers 1 and 2 may have needed it to catch up from each
+  // other.
+  hanging.arm();
   await cluster.startOne(0);
   await Promise.race([hanging.hangs, cluster.flushes(0, wal.ends[299]!)]);
   await append(wal.endLsn);
@@ -649,7 +651,7 @@ test('the term history is pruned, and a safekeeper that missed those terms catch
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };
   const cluster = await Cluster.start(context, 3, { objectStore, offload });
-  // Registered after the cluster's cleanup, because the safekeepers write to the store until they are closed.
+  // Register this cleanup after that of the safekeepers, because they write to the object store until they are closed.
   context.after(() => rm(objectStore, { recursive: true }));
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(50).fill(3_000));
   for (const [wake, endLsn] of wal.ends.slice(0, 12).entries()) {
@@ -678,7 +680,7 @@ test('the term history is pruned, and a safekeeper that missed those terms catch
   await last.waitCommitted(wal.endLsn);
   await cluster.reaches(2, wal.endLsn);
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
-  // One safekeeper may still have a history entry that another has pruned.
+  // One safekeeper may still have an old entry of the term history that another has pruned.
   const [told, known] = [(await cluster.status(2)).history, (await cluster.status(0)).history];
   const sharedCount = Math.min(told.length, known.length) - 1;
   assert.equal(told.at(-1)?.term, (await cluster.status(0)).term);

@@ -76,16 +76,16 @@ export interface ProposerEvents {
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const RETAINED_BYTES = 8 * 1024 * 1024;
 /**
- * The period of the pause timer, which checks whether a round of appends is late. It is also how long a new commit LSN
- * waits for WAL that could carry it.
+ * The period of the proposer's batching timer, which checks whether a quorum is late in acknowledging the last WAL
+ * sent. It is also how long a new commit LSN waits for WAL that could carry it.
  */
 const PAUSE_MS = 5;
 /**
- * If a round of appends has taken this long when the pause timer fires, the WAL is also sent to the safekeepers from
- * which it was held back.
+ * WAL is first sent only to a quorum. If that quorum has taken this long when the batching timer fires, the WAL is also
+ * sent to the other safekeepers.
  */
 const LATE_ROUND_MS = 2;
-/** How long WAL is held back from non-eager safekeepers while more WAL keeps arriving. */
+/** How long WAL is batched for the safekeepers outside the quorum that gets it first, while more WAL keeps arriving. */
 const HOLD_BACK_MS = 20;
 const RETRY_MIN_MS = 20;
 /**
@@ -134,7 +134,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   readonly #peers: ProposerPeer[];
   /** The indexes of the peers that have not been removed. */
   #active: readonly number[] = [];
-  /** The eager subset of `#active`. It identifies peers by their position in `#active`. */
+  /** Chooses the quorum of safekeepers that gets WAL first. It identifies them by their position in `#active`. */
   #eager: EagerPeers;
   readonly #waiters = new Set<Waiter>();
   readonly #stallTimer: NodeJS.Timeout;
@@ -147,11 +147,11 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   #pumpScheduled = false;
   #isBeginning = false;
   #roundBeganAtMs = 0;
-  /** The LSN that a quorum must write before the next round of appends can begin. */
+  /** The LSN that a quorum of safekeepers must write before the proposer sends the next batch of small appends. */
   #roundEndLsn: Lsn = 0;
-  /** The time at which held-back WAL was last sent to the non-eager safekeepers. */
+  /** The time at which batched WAL was last sent to the safekeepers outside the quorum that gets WAL first. */
   #heldBackAtMs = 0;
-  /** The value of `endLsn` when the pause timer last fired. */
+  /** The end of the appended WAL (`endLsn`) when the proposer's batching timer last fired. */
   #pauseEndLsn: Lsn = 0;
   #full = false;
   #feedback: { readonly ingestedLsn: Lsn; readonly remoteLsn: Lsn } | undefined;
@@ -191,7 +191,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     this.#elected.then(finish, finish);
   }
 
-  /** Resolves when the election is won and established. */
+  /** Resolves when the election is won and a quorum has the WAL up to the start of the new term. */
   elected(): Promise<void> {
     return this.#elected;
   }
@@ -248,7 +248,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
     this.#buffer.append(bytes);
     this.#schedulePump();
-    // The limit counts unwritten WAL rather than uncommitted WAL, because a single record can exceed the limit.
+    // The buffer limit counts WAL that a quorum has not written, rather than uncommitted WAL, because a single record
+    // can exceed the limit.
     this.#full = this.#pendingBytes() >= this.#maxPendingBytes;
     return !this.#full;
   }
@@ -347,7 +348,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
           this.#peers[action.peer]!.reconnect(action.reason);
           break;
         case 'stream':
-          // Send to all peers, because another peer may have been waiting for this one as a recovery source.
+          // Try sending to all safekeepers, because one that lags may have been waiting to catch up from this one.
           this.#pump();
           break;
         case 'leading': {
@@ -404,7 +405,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       onAcknowledged: () => this.#acknowledged(),
       onFeedback: (told) => {
         const { ingestedLsn, remoteLsn } = this.#feedback ?? told;
-        // Each safekeeper relays the last feedback that it received. The highest LSNs are the newest.
+        // Each safekeeper relays the last progress report that it received from the pageserver. The highest LSNs are
+        // the newest.
         this.#feedback = {
           ingestedLsn: Math.max(told.ingestedLsn, ingestedLsn),
           remoteLsn: Math.max(told.remoteLsn, remoteLsn),
@@ -421,14 +423,18 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return new EagerPeers(this.#active.length, Number.parseInt(this.#options.timeline.timelineId.slice(-4), 16));
   }
 
-  /** Returns true if the peer gets small appends immediately. During a membership change, all peers do. */
+  /**
+   * Returns true if the safekeeper gets small WAL appends immediately instead of in batches. During a membership
+   * change, all safekeepers do.
+   */
   #isEager(index: number): boolean {
     return this.#state.configuration.newMembers !== undefined || this.#eager.has(this.#active.indexOf(index));
   }
 
   /**
-   * Returns true if the peer may get a small append now. An eager peer may at the start of a round of appends. It may
-   * also join the current round late, if other peers completed the previous round's quorum while it was still busy.
+   * Returns true if the safekeeper may get a small WAL append now. Such appends go in rounds to a preferred quorum. A
+   * member of that quorum may get one at the start of a round. It may also join the current round late, if others
+   * completed the previous round while it was still busy.
    */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
@@ -448,7 +454,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Sends WAL to the peers. Small appends go to the eager safekeepers in rounds: the next round begins when a quorum
+   * Sends WAL to the safekeepers. Small appends go to a preferred quorum in rounds: the next round begins when a quorum
    * has written the previous one. A commit needs the whole quorum, so letting one safekeeper run ahead would only split
    * the same WAL into more messages and writes.
    */
@@ -475,8 +481,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Sends held-back WAL to the non-eager peers if `HOLD_BACK_MS` has passed, no new WAL has arrived, or a round is
-   * late.
+   * Sends batched WAL to the safekeepers outside the preferred quorum if `HOLD_BACK_MS` has passed, no new WAL has
+   * arrived, or that quorum is late.
    */
   #pauseOver(): void {
     const nowMs = performance.now();
@@ -505,7 +511,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const retainedLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
     this.#buffer.trim(Math.min(lsn, retainedLsn), ackedByAll);
     this.#startPause();
-    this.#schedulePump(); // A peer that needs recovery may now have a source.
+    this.#schedulePump(); // A lagging safekeeper may now have another safekeeper to catch up from.
   }
 
   #pendingBytes(): number {

@@ -26,7 +26,7 @@ const MAX_SPARE_BLOCKS = 16;
 export class WalBuffer {
   /** Each block has `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`. */
   #blocks: Buffer[] = [];
-  /** Trimmed blocks that are available for reuse. */
+  /** Memory blocks whose WAL has been dropped from the buffer, and that are available for reuse. */
   readonly #spare: Buffer[] = [];
   #baseLsn: Lsn;
   #startLsn: Lsn;
