@@ -5,7 +5,7 @@ import { allowedRate, DELAY_MS_MAX, delayMs, lagOf } from './backpressure.ts';
 
 const MB = 1024 * 1024;
 
-test('the WAL rate is unlimited below the soft limit and falls smoothly to 0 at the hard one', () => {
+test('backpressure allows any WAL rate below the soft lag limit, falling to 0 at the hard one', () => {
   const { softBytes, hardBytes } = BACKPRESSURE_LIMITS.ingest;
   const rate = (ingestBytes: number): number => allowedRate({ ingestBytes, keepBytes: 0 });
   assert.equal(rate(0), Infinity);
@@ -31,7 +31,7 @@ test('the soft limit on safekeeper WAL scales with the configured hard limit', (
   assert.deepEqual(limits.ingest, BACKPRESSURE_LIMITS.ingest);
 });
 
-test('the worse of ingest lag and upload lag sets the rate, and a negative lag counts as 0', () => {
+test('backpressure follows the worse of ingest and upload lag, and counts a negative lag as 0', () => {
   const { ingest, keep } = BACKPRESSURE_LIMITS;
   const half = { ingestBytes: (ingest.softBytes + ingest.hardBytes) / 2, keepBytes: 0 };
   assert.equal(allowedRate({ ...half, keepBytes: keep.hardBytes }), 0);
@@ -39,7 +39,7 @@ test('the worse of ingest lag and upload lag sets the rate, and a negative lag c
   assert.deepEqual(lagOf(100, { ingestedLsn: 150, remoteLsn: 40 }), { ingestBytes: 0, keepBytes: 60 });
 });
 
-test('the delay is the byte count divided by the rate, capped at DELAY_MS_MAX', () => {
+test('the backpressure delay is the WAL bytes divided by the allowed rate, up to a maximum', () => {
   assert.equal(delayMs(1_000, Infinity), 0);
   assert.equal(delayMs(1_000, 10_000), 100);
   assert.equal(delayMs(1, 0), DELAY_MS_MAX);

@@ -13,7 +13,7 @@ test('the safekeepers that get WAL first form exactly a quorum, and differ betwe
   assert.equal(eagerOf(new EagerPeers(5, 3), 5).length, 3);
 });
 
-test('a preferred safekeeper that is late at several checks in a row is replaced permanently', () => {
+test('a safekeeper that gets WAL first loses that role if it is late several times in a row', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   peers.choose(() => true); // Peer 0 responds in time again, which resets its lateness count.

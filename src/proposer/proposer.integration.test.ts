@@ -257,7 +257,7 @@ test('appended WAL is committed, and all safekeepers get the WAL and the commit 
   }
 });
 
-test('closing a proposer sends all WAL to every safekeeper, including held-back WAL', async (context) => {
+test('closing a proposer sends all WAL to every safekeeper, even WAL delayed for batching', async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -333,7 +333,7 @@ test('a restarted safekeeper catches up from another one while commits continue'
 });
 
 for (const where of ['in a small record', 'in a large record that is already partly copied']) {
-  test(`recovery does not copy a flipped byte ${where}`, async (context) => {
+  test(`safekeeper catch-up does not copy a flipped byte ${where}`, async (context) => {
     const cluster = await Cluster.start(context);
     const proposer = await cluster.elect({ retainedBytes: 10_000 });
     const wal = makeWal(MID_SEGMENT_LSN, [
@@ -370,7 +370,7 @@ for (const where of ['in a small record', 'in a large record that is already par
   });
 }
 
-test('recovery tries another safekeeper if the source has lost a segment', async (context) => {
+test('a safekeeper catches up from a second peer if the first has lost a WAL segment', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect({ retainedBytes: 10_000 });
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(400).fill(50_000));
@@ -389,7 +389,7 @@ test('recovery tries another safekeeper if the source has lost a segment', async
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
 });
 
-test('recovery switches to another safekeeper if its source hangs', async (context) => {
+test('a safekeeper catches up from a second peer if the first hangs', async (context) => {
   const cluster = await Cluster.start(context);
   const hanging = await hangAfter(context, cluster.addresses[1]!.port, 200_000);
   const safekeepers = cluster.addresses.with(1, hanging);
@@ -442,7 +442,7 @@ test('a single record larger than maxPendingBytes is committed', async (context)
   await proposer.waitCommitted(wal.endLsn);
 });
 
-test("invalid WAL emits 'unfit' and is not sent, and earlier WAL is committed", async (context) => {
+test('a proposer reports invalid WAL and does not send it, but commits the earlier WAL', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const { bytes, ends } = makeWal(MID_SEGMENT_LSN, [100, 200]);
@@ -478,7 +478,7 @@ test('an election replicates WAL that only one safekeeper has to a quorum', asyn
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
 });
 
-test('a proposer commits after its second election has dropped the WAL that it was copying', async (context) => {
+test('a proposer can commit after a re-election discards WAL it was copying to a safekeeper', async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 1_000]);
   const gates = await Promise.all(cluster.addresses.map((address) => gateTo(context, address)));
@@ -547,7 +547,7 @@ test('at most one of two concurrent proposers remains the leader', async (contex
   assert(next.term > Math.max(a.term, b.term));
 });
 
-test('a safekeeper that lost its disk is refilled, and only then votes again', async (context) => {
+test('a safekeeper that lost its disk gets the WAL back, and only then votes again', async (context) => {
   const cluster = await Cluster.start(context);
   const first = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 50_000, 1_000]);
@@ -573,7 +573,7 @@ test('a safekeeper that lost its disk is refilled, and only then votes again', a
   assert.equal(third.startLsn, wal.endLsn, 'it votes again');
 });
 
-test('a safekeeper that loses its disk under a running leader is refilled', async (context) => {
+test('a safekeeper that loses its disk gets the WAL back from the running leader', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 50_000, 1_000]);
@@ -646,7 +646,7 @@ test('a proposer with yieldsToLeader raises no term until the leader disconnects
   assert.equal(next.term, leader.term + 1);
 });
 
-test('the term history is pruned, and a safekeeper that missed those terms catches up', async (context) => {
+test('old terms are pruned from the term history, and a safekeeper that missed them catches up', async (context) => {
   const objectStore = await mkdtemp(join(tmpdir(), 'strata-proposer-store-'));
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { WalBuffer } from './wal-buffer.ts';
 
-test('the buffer returns all untrimmed WAL, and never overwrites a view that is in use', () => {
+test('the WAL buffer returns all retained WAL, and never overwrites bytes that are in use', () => {
   const step = fc.oneof(
     fc.record({ kind: fc.constant('append' as const), length: fc.integer({ min: 0, max: 400_000 }) }),
     fc.record({
@@ -46,7 +46,7 @@ test('the buffer returns all untrimmed WAL, and never overwrites a view that is 
   );
 });
 
-test('append copies its input, so the caller may reuse the memory', () => {
+test('appending to the WAL buffer copies the input, so the caller may reuse the memory', () => {
   const buffer = new WalBuffer(0);
   const bytes = Buffer.from('abc');
   buffer.append(bytes);
@@ -54,7 +54,7 @@ test('append copies its input, so the caller may reuse the memory', () => {
   assert.equal(buffer.view(0).toString(), 'abc');
 });
 
-test('a trimmed block is reused only if no view of it is still in use', () => {
+test('the WAL buffer reuses a released memory block only if no view of it is still in use', () => {
   const block = 256 * 1024;
   const buffer = new WalBuffer(0);
   buffer.append(Buffer.alloc(3 * block, 1));
