@@ -176,9 +176,10 @@ test('a log that lost acknowledged WAL cannot vote until repaired; a torn tail i
   const client = new SafekeeperClient(served.endpoint);
   while ((await client.status(timeline.tenantId, timeline.timelineId)).flushLsn !== acknowledged) await sleep(10);
   client.close();
-  await sleep(500); // Wait for the flush mark to be written.
+  await sleep(500); // Wait until the safekeeper has recorded on disk how far its WAL is durable (the flush mark).
 
-  // Restart from a crash image of the data directory: first intact, then with a corrupt byte in the third record.
+  // Restart from a copy of the data directory as a crash would leave it: first intact, then with a corrupt byte in the
+  // third WAL record.
   for (const isDamaged of [false, true]) {
     const dataDir = `${served.dataDir}-${isDamaged}`;
     cpSync(served.dataDir, dataDir, { recursive: true });

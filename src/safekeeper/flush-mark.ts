@@ -47,7 +47,10 @@ export class FlushMark {
     this.#onError = onError;
   }
 
-  /** Returns the newest valid mark, or undefined if the file is missing or has no valid slot. */
+  /**
+   * Returns the newest valid flush mark (the recorded end of the durable WAL), or undefined if its file is missing or
+   * has no valid slot.
+   */
   async read(): Promise<LogPosition | undefined> {
     let file: Buffer;
     try {
@@ -69,7 +72,10 @@ export class FlushMark {
     return newest;
   }
 
-  /** Records that the WAL is durable up to `position`. The mark is written within `INTERVAL_MS`. */
+  /**
+   * Records that the WAL is durable up to `position`. The position is written to the flush mark file within
+   * `INTERVAL_MS`.
+   */
   note(position: LogPosition): void {
     this.#wanted = position;
     this.#timer ??= setTimeout(() => {
@@ -78,13 +84,13 @@ export class FlushMark {
     }, INTERVAL_MS);
   }
 
-  /** Durably lowers the mark. Call before truncating the WAL. */
+  /** Durably lowers the recorded end of the durable WAL. Call before truncating the WAL. */
   async lower(position: LogPosition): Promise<void> {
     this.#wanted = position;
     await this.#write();
   }
 
-  /** Writes any pending mark and closes the file. The next write reopens it. */
+  /** Writes any pending WAL position to the flush mark file, and closes the file. The next write reopens it. */
   async release(): Promise<void> {
     clearTimeout(this.#timer);
     this.#timer = undefined;

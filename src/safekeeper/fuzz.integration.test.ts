@@ -55,8 +55,8 @@ interface Tokens {
 }
 
 /**
- * Returns valid conversations for a timeline. Use a new timeline each time, because a log that already had a leader
- * rejects almost every message.
+ * Returns valid sequences of client messages for a timeline, for the fuzzer to mutate. Use a new timeline each time,
+ * because a log that already had a leader rejects almost every message.
  */
 function conversations(
   timeline: TimelineIdentity,
@@ -141,7 +141,7 @@ function conversations(
   ];
 }
 
-/** Returns the conversation's bytes with one random mutation. */
+/** Returns the bytes of a valid sequence of client messages, with one random mutation. */
 function mutate(conversation: Conversation, random: (below: number) => number): Buffer {
   const messages = conversation.map((message) => Buffer.from(message));
   const at = random(messages.length);
@@ -222,7 +222,7 @@ test(
     const one = async (): Promise<void> => {
       const isNoise = random(20) === 0;
       const known = conversations(fuzzed, incarnation, tokens);
-      // Favour the proposer conversation, which has the most messages.
+      // Fuzz the proposer's message sequence most often, because it has the most messages.
       const conversation = known[random(2) === 0 ? 0 : random(known.length)]!;
       const bytes = isNoise ? randomBytes(1 + random(5_000)) : mutate(conversation, random);
       await send(port, bytes, random(3) === 0);

@@ -412,7 +412,7 @@ test('an impossible term history is rejected without crashing the safekeeper', a
   for (const history of histories) {
     const proposer = new RawProposer(served.endpoint, newTimeline());
     assert.equal(await proposer.next(), 'greeted');
-    // Send both messages together. The acceptor handles `elected` once the vote is durable.
+    // Send the vote request and `elected` together. The acceptor handles `elected` once the vote is durable.
     proposer.send({ kind: 'vote', term: 8, generation: 0, configuration: NO_CONFIGURATION });
     proposer.send({ kind: 'elected', term: 8, startLsn: begin, history });
     const answer = await Promise.race([

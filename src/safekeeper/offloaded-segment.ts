@@ -45,7 +45,7 @@ const MAGIC = Buffer.from('STRATAWL');
 const VERSION = 1;
 const FIXED_BYTES = 20;
 const CRC_BYTES = 4;
-/** Use large chunks, because each chunk costs a round trip to the thread pool. */
+/** Process the WAL in large chunks, because each chunk costs a round trip to the thread pool. */
 const ZSTD_OPTIONS = { chunkSize: 1024 * 1024, params: { [constants.ZSTD_c_compressionLevel]: 1 } };
 /** The number of leading hex digits that all LSNs of one segment share. */
 const SEGMENT_DIGITS = 10;

@@ -30,7 +30,10 @@ import { WalFileReader } from './wal-store.ts';
 export interface OffloaderOptions {
   readonly wal: OffloadedWal;
   readonly nodeId: number;
-  /** The number of safekeepers, whose node IDs normally run from 1 to this value. It determines the order of turns. */
+  /**
+   * The number of safekeepers, whose node IDs normally run from 1 to this value. It determines the order in which they
+   * take turns to offload WAL.
+   */
   readonly safekeeperCount: number;
   readonly log: Logger;
   readonly limits?: Partial<OffloadLimits>;
@@ -61,7 +64,8 @@ interface Pending {
   notBeforeMs: number;
   isFailing: boolean;
   /**
-   * True if this safekeeper uploaded the last object in place of a peer with an earlier turn, which is presumably down.
+   * True if this safekeeper uploaded the last WAL object in place of a peer that should have done so first, and is
+   * presumably down.
    */
   isStandIn: boolean;
   readonly check: SegmentCheck;
@@ -70,7 +74,10 @@ interface Pending {
 /** The next range to offload. It lies within one segment. */
 interface Due {
   readonly endLsn: Lsn;
-  /** If false, this safekeeper may only check whether the object exists, and must not upload it yet. */
+  /**
+   * If false, it is not yet this safekeeper's turn to offload the WAL range: it may only check whether another has
+   * uploaded it.
+   */
   readonly isOurTurn: boolean;
 }
 
@@ -95,7 +102,10 @@ export class Offloader {
     this.#limits = { ...DEFAULT_OFFLOAD_LIMITS, ...options.limits };
   }
 
-  /** Schedules a check of the timeline. Call when it is loaded, advances, or receives pageserver feedback. */
+  /**
+   * Schedules a check of the timeline for WAL to offload or delete. Call when it is loaded, advances, or receives a
+   * progress report from the pageserver.
+   */
   notice(timeline: Timeline): void {
     if (timeline.commitLsn > timeline.kept.offloadedLsn && !this.#pending.has(timeline)) {
       const nowMs = performance.now();
@@ -143,7 +153,7 @@ export class Offloader {
     this.#timer.unref();
   }
 
-  /** Runs one pass over the timelines with pending work. Never rejects. */
+  /** Runs one pass over the timelines that have WAL to offload or delete. Never rejects. */
   async #runPass(): Promise<void> {
     const queue = [...this.#pending];
     const work = async (): Promise<void> => {
@@ -219,8 +229,8 @@ export class Offloader {
   }
 
   /**
-   * Ensures that the due range is in the store. Returns false if it is missing and it is not yet this safekeeper's
-   * turn.
+   * Ensures that the next WAL range to offload is in the object store. Returns false if it is missing and it is not yet
+   * this safekeeper's turn to upload.
    */
   async #offload(timeline: Timeline, { endLsn, isOurTurn }: Due, pending: Pending): Promise<boolean> {
     const { identity, kept: retained } = timeline;

@@ -14,7 +14,7 @@ export const STREAM_SCOPES = {
   readUncommitted: WRITERS,
   readForRebuild: ['control', 'safekeeper'],
   watch: ['control', 'pageserver'],
-  /** Feedback allows the safekeeper to delete WAL, so only a pageserver may send it. */
+  /** A report of ingest and upload progress allows the safekeeper to delete WAL, so only a pageserver may send it. */
   feedback: ['pageserver'],
   /** The scopes that may use Postgres' streaming replication protocol. */
   replication: TIMELINE_READERS,
@@ -42,7 +42,7 @@ export function isMethod(name: string): name is SafekeeperMethod {
   return Object.hasOwn(METHOD_SCOPES, name);
 }
 
-/** Throws `forbidden` unless the claims permit this stream. */
+/** Throws `forbidden` unless the token's claims permit this kind of streaming connection to the safekeeper. */
 export function authorizeStream(claims: Claims, stream: SafekeeperStream, target?: Target): void {
   authorize(claims, STREAM_SCOPES[stream], stream, target);
 }

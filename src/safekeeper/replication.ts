@@ -51,7 +51,10 @@ import { WalCursor } from './wal-cursor.ts';
 
 export interface ReplicationContext {
   readonly identity: Identity;
-  /** The service that verifies passwords of earlier releases. If undefined, such passwords are rejected. */
+  /**
+   * The service that verifies passwords for WAL streaming that earlier Strata releases issued. If undefined, such
+   * passwords are rejected.
+   */
   readonly supervisor: ServiceAddress | undefined;
   readonly timelines: Timelines;
   readonly readerTimeoutMs: number | undefined;

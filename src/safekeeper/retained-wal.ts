@@ -59,7 +59,7 @@ export class RetainedWal {
   readonly #onLetGo: () => void;
   readonly #readers = new Set<{ readonly lsn: Lsn }>();
   #extent: WalExtent;
-  /** The extent that is stored in the extent file. */
+  /** The ranges of local and offloaded WAL, as last saved in the extent file. */
   #savedExtent: WalExtent;
   #saving: Promise<void> = Promise.resolve();
   #removing: Promise<unknown> = Promise.resolve();
@@ -127,7 +127,7 @@ export class RetainedWal {
     this.#extent = { ...this.#extent, offloadedLsn: Math.max(this.#extent.logStartLsn, this.#extent.localStartLsn) };
   }
 
-  /** Durably writes the current extent to the extent file. */
+  /** Durably writes the current ranges of local and offloaded WAL to the extent file. */
   save(): Promise<void> {
     const saved = this.#saving.catch(() => {}).then(() => this.#write());
     this.#saving = saved;
@@ -141,7 +141,10 @@ export class RetainedWal {
     return removed;
   }
 
-  /** Waits for pending I/O. Afterwards this object no longer touches the directory, so another log may use it. */
+  /**
+   * Waits for pending I/O. Afterwards this object no longer touches the timeline's directory, so a rebuilt copy of the
+   * timeline's WAL may use it.
+   */
   async close(): Promise<void> {
     this.#isClosed = true;
     await Promise.allSettled([this.#saving, this.#removing]);

@@ -14,7 +14,7 @@ import type { Timeline } from './timeline.ts';
 import { WalFileReader } from './wal-store.ts';
 
 const CHECK_BYTES = 1024 * 1024;
-/** The factor by which each attempt extends the backward search for a record's start. */
+/** The factor by which each attempt extends the backward search for a WAL record's start. */
 const BACK_FACTOR = 8;
 
 interface Part {

@@ -100,7 +100,10 @@ class Connection implements ProposerLink {
   #timeline: Timeline | undefined;
   /** The timeline that the proposer named in its greeting, if this safekeeper does not have it. */
   #offered: TimelineIdentity | undefined;
-  /** The last processed piece of a large append, and the number of its bytes still to arrive. */
+  /**
+   * For a large WAL append that is processed in pieces as it arrives: the last piece, and the number of bytes still to
+   * arrive.
+   */
   #append: (Append & { readonly leftBytes: number }) | undefined;
   #busy = false;
   /** True while the timeline's buffer of unwritten WAL is full. */
@@ -163,12 +166,15 @@ class Connection implements ProposerLink {
     if (this.#socket.writable && !this.#socket.writableNeedDrain) this.#socket.write(PONG);
   }
 
-  /** True while the hello's token is being verified. Later frames are not parsed until the client is authenticated. */
+  /**
+   * True while the token in the client's first message is being verified. Later frames are not parsed until the client
+   * is authenticated.
+   */
   get #isBeingVerified(): boolean {
     return this.#busy && this.#claims === undefined;
   }
 
-  // Implements `ProposerLink`.
+  // Part of `ProposerLink`, the interface through which a timeline reaches a proposer's connection.
 
   send(message: AcceptorMessage): void {
     if (this.#socket.destroyed || this.#socket.write(encodeAcceptorMessage(message))) return;
@@ -197,7 +203,7 @@ class Connection implements ProposerLink {
     this.#take(timeline, append);
   }
 
-  /** Processes the further pieces of a large append that have arrived. */
+  /** Processes the newly arrived bytes of a large WAL append, which is handled in pieces. */
   #readAppend(): void {
     while (this.#append !== undefined) {
       const bytes = this.#reader.rest(this.#append.leftBytes);
@@ -287,7 +293,10 @@ class Connection implements ProposerLink {
     this.#socket.write(encodeHelloReply(this.#context.nodeId, version));
   }
 
-  /** Assigns the connection its role. Throws if it already has one. */
+  /**
+   * Records which kind of client uses the connection, such as a proposer or a WAL reader. Throws if that is already
+   * set.
+   */
   #begin(use: 'proposer' | 'reader' | 'watcher'): void {
     if (this.#use !== undefined)
       throw new StrataError('bad-request', `a ${this.#use}'s connection cannot be used for anything else`);
@@ -354,7 +363,7 @@ class Connection implements ProposerLink {
     const flush = (): void => {
       timer = undefined;
       flushedAtMs = performance.now();
-      // The socket's 'drain' event schedules the next flush.
+      // The socket's write buffer is full. Its 'drain' event schedules the next send.
       if (this.#socket.destroyed || this.#socket.writableNeedDrain) return;
       const batch = Array.from(moved, progressOf);
       moved.clear();

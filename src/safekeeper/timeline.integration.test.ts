@@ -12,10 +12,16 @@ import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { newTimeline, RawProposer, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 
-/** The size of a flush mark. It identifies mark writes, which are the only small writes through a FileHandle. */
+/**
+ * The size of a flush mark, the record of how far the WAL is durable. The test recognizes writes of that record by this
+ * size, because they are the only small writes through a FileHandle.
+ */
 const MARK_BYTES = 32;
 
-/** Delays each flush mark write by `ms`. The returned function resolves when the next such write begins. */
+/**
+ * Delays by `ms` each write of the flush mark, the record of how far the WAL is durable. The returned function resolves
+ * when the next such write begins.
+ */
 async function slowFlushMarks(context: TestContext, ms: number): Promise<() => Promise<void>> {
   const handle = await open('/dev/null');
   const prototype = Object.getPrototypeOf(handle) as typeof handle;
@@ -96,7 +102,7 @@ test('a truncation that failed midway is completed when the disk recovers', asyn
   second.send({ kind: 'vote', term: 2, generation: 0, configuration: { version: 0, members: [] } });
   const vote = await second.next();
   assert(vote !== 'greeted' && vote.kind === 'vote-reply' && vote.flushLsn === wal.endLsn);
-  // Make the truncation delete the second segment and then fail to open the first.
+  // Make the WAL truncation delete the second segment and then fail to open the first.
   const path = segmentPath(join(served.dataDir, tenantId, timelineId), startLsn);
   await rename(path, `${path}.away`);
   await mkdir(path);

@@ -63,22 +63,22 @@ export class Timeline {
   #state: AcceptorState;
   #savedCommitLsn: Lsn;
   #acceptor: Acceptor<ProposerLink> | undefined;
-  /** The connection that sent the latest `elected` message. */
+  /** The connection of the proposer that most recently announced its election as leader. */
   #leader: ProposerLink | undefined;
   #opening: Promise<void> | undefined;
   #failure: StrataError | undefined;
   #isDamaged = false;
   #isDeleted = false;
   /**
-   * True once the timeline is closed, deleted or retired. It must then not touch its directory, which another log may
-   * own.
+   * True once the timeline is closed, deleted or replaced. It must then not touch its directory, which may belong to
+   * its replacement.
    */
   #isOver = false;
   /** Describes the acknowledged WAL that was found missing when the timeline was opened. */
   #loss: string | undefined;
   #reviveTimer: NodeJS.Timeout | undefined;
   #reviving: Promise<void> | undefined;
-  /** The target LSN of a truncation that is in progress or has failed. */
+  /** The target LSN of a WAL truncation that is in progress or has failed. */
   #cutLsn: Lsn | undefined;
   #markedLsn: Lsn = 0;
 
@@ -221,7 +221,7 @@ export class Timeline {
       this.#rest().catch((error: unknown) => this.#ioFailed(error));
   }
 
-  /** Handles a message from an attached link. Returns false if the caller should pause until `onWritable` fires. */
+  /** Handles a message from a connected proposer. Returns false if the caller should pause until `onWritable` fires. */
   receive(link: ProposerLink, message: ProposerMessage): boolean {
     this.throwIfFailed();
     const acceptor = this.#acceptor!;
@@ -270,7 +270,7 @@ export class Timeline {
     for (const name of [FLUSH_MARK_NAME, EXTENT_FILE_NAME]) await rm(join(this.directory, name), { force: true });
   }
 
-  /** Shuts the timeline down for replacement, and leaves its files in place. */
+  /** Shuts the timeline down so that a rebuilt copy can replace it, and leaves its files in place. */
   async retire(): Promise<void> {
     await this.#end(new StrataError('unavailable', `timeline ${this.identity.timelineId} is being rebuilt`));
   }
@@ -306,7 +306,8 @@ export class Timeline {
   }
 
   async #releaseMark(): Promise<void> {
-    await this.#mark.release().catch(() => {}); // A failed write only leaves the flush mark too low, which is safe.
+    // A failed write only leaves the recorded end of the durable WAL (the flush mark) too low, which is safe.
+    await this.#mark.release().catch(() => {});
   }
 
   async #recover(): Promise<void> {
@@ -318,7 +319,7 @@ export class Timeline {
       if (mark !== undefined && isLoss(flushLsn)) this.#noteLoss(flushLsn, mark);
       // Rewrite the control file. A rename just before a kill may not be durable yet, and later steps rely on it.
       await this.#writeControl();
-      // Close the segment, because a status request opens the timeline without writing to it.
+      // Close the WAL segment file, because a status request opens the timeline without writing to it.
       await this.#store.release();
       this.#opened(flushLsn);
     } catch (error) {
@@ -396,7 +397,7 @@ export class Timeline {
           for (const link of this.#links) {
             if (link !== action.by) link.send({ kind: 'term-notice', term: action.term });
           }
-          this.#progressed(); // Wake the readers of the old term, which must stop.
+          this.#progressed(); // Wake the WAL readers that stream for the deposed leader's term, so that they stop.
           break;
       }
     }
@@ -494,7 +495,7 @@ export class Timeline {
     if (acceptor === undefined) {
       this.#opening = undefined; // Opening the timeline failed, so let the next `open` retry.
     } else {
-      // A failed truncation may have removed only part of the tail, so complete it.
+      // A failed truncation may have removed only part of the WAL's tail, so complete it.
       const endLsn = this.#cutLsn ?? acceptor.flushLsn;
       if (this.#cutLsn === undefined) await this.#store.truncate(endLsn);
       else await this.#cut(endLsn);

@@ -51,8 +51,8 @@ export interface Offloading {
 
 export class Timelines {
   /**
-   * A random ID (16 hex digits) for this run of the safekeeper. A proposer may create a log only in the incarnation
-   * that reported it missing.
+   * A random ID (16 hex digits) for this start of the safekeeper process. A proposer may create a timeline's log only
+   * in the same process that reported it missing.
    */
   readonly incarnation = randomBytes(8).toString('hex');
   readonly #nodeId: number;
@@ -193,7 +193,7 @@ export class Timelines {
     if (!isId(tenantId) || !isId(timelineId))
       throw new StrataError('bad-request', 'IDs must be 32 lower-case hex digits');
     const key = keyOf(tenantId, timelineId);
-    // The in-memory tombstone blocks any further creation of this timeline.
+    // The in-memory record of the timeline's deletion blocks any further creation of this timeline.
     this.#tombstones.add(key);
     const timeline = this.#timelines.get(key) ?? (await this.#creations.get(key)?.catch(() => undefined));
     this.#timelines.delete(key);
@@ -211,7 +211,8 @@ export class Timelines {
     this.#unsaved.delete(timeline);
     this.#offloading?.offloader.forget(timeline);
     await timeline.delete();
-    // If another safekeeper uploads an object after this, its own deletion of the timeline removes that object.
+    // If another safekeeper uploads a WAL object after this cleanup, it removes that object when it deletes the
+    // timeline itself.
     await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
     this.#log.info({ tenantId, timelineId }, 'timeline deleted');
   }
@@ -395,8 +396,8 @@ export class Timelines {
   }
 
   /**
-   * Replaces a log. The old log is served until the new one is complete, and a crash leaves one or the other
-   * (`finishReplacements`).
+   * Replaces a timeline's WAL with a rebuilt copy. The old WAL is served until the copy is complete, and a crash leaves
+   * one or the other (`finishReplacements`).
    */
   async #replace(
     identity: TimelineIdentity,
@@ -407,7 +408,7 @@ export class Timelines {
     const directory = join(this.#dataDir, identity.tenantId, identity.timelineId);
     const made = `${directory}${REPLACEMENT_SUFFIX}`;
     const extent = await this.#make(made, identity, acceptor, makeWal);
-    // From here on, a concurrent deletion waits for this replacement.
+    // From here on, a concurrent deletion of the timeline waits until its WAL has been replaced by the rebuilt copy.
     this.#assertNotDeleted(keyOf(identity.tenantId, identity.timelineId));
     await this.#putAside(identity);
     await rename(made, directory);
@@ -541,8 +542,8 @@ function keyOf(tenantId: string, timelineId: string): string {
 }
 
 /**
- * Finishes log replacements that a crash interrupted. A complete replacement is installed if the old log was already
- * moved aside. Any other replacement is deleted.
+ * Finishes the replacements of a timeline's WAL by a rebuilt copy that a crash interrupted. A complete copy is
+ * installed if the old WAL was already moved aside. Any other copy is deleted.
  */
 async function finishReplacements(tenantDirectory: string): Promise<void> {
   const names = await readdir(tenantDirectory);
@@ -556,7 +557,7 @@ async function finishReplacements(tenantDirectory: string): Promise<void> {
   await syncDirectory(tenantDirectory);
 }
 
-/** Removes the files that an unfinished deletion has left next to the tombstone. */
+/** Removes the files that an unfinished deletion of a timeline has left next to its tombstone file. */
 async function removeDeleted(directory: string): Promise<void> {
   for (const name of await readdir(directory)) {
     if (/^[0-9A-F]{24}(\.cut.*)?$/.test(name) || name === FLUSH_MARK_NAME || name.startsWith(EXTENT_FILE_NAME))

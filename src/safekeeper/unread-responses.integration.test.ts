@@ -23,7 +23,10 @@ const SOCKET_BUFFER_BYTES_MAX = 300_000;
 /** Enough vote requests to fill several megabytes. */
 const VOTES_AT_ONCE = 300_000;
 const PIECE_BYTES = 16_000;
-/** More than the kernel buffers for a Unix socket in both directions, and less than `ASKED_BYTES`. */
+/**
+ * A byte count above what the kernel buffers for a Unix socket in both directions, and below the total that the test
+ * sends (`ASKED_BYTES`).
+ */
 const TAKEN_BYTES_MAX = 1_000_000;
 
 /** Starts a safekeeper that listens on a Unix socket and has one timeline with a leader. */

@@ -1,4 +1,7 @@
-/** Tests `resumePoint`, which finds the LSN on a safekeeper's disk at which a replacement log can begin. */
+/**
+ * Tests `resumePoint`, which finds the LSN on a safekeeper's disk from which another safekeeper's lost WAL can be
+ * recreated.
+ */
 import assert from 'node:assert/strict';
 import { mkdtemp, open, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';

@@ -21,7 +21,7 @@ import { firstSegmentHead, WalFileReader } from './wal-store.ts';
 export interface WalCursorOptions {
   readonly timeline: Timeline;
   readonly fromLsn: Lsn;
-  /** Aborts any wait of the cursor. */
+  /** Aborts any wait of this WAL reader for new WAL. */
   readonly signal: AbortSignal;
   readonly term?: number | undefined;
   readonly isRebuild?: boolean | undefined;
@@ -182,7 +182,7 @@ export async function resumePoint(
         const endLsn = tracker.push(bytes);
         if (endLsn > localStartLsn) reader = new WalReader(endLsn, toPgVersion(identity.pgVersion));
       }
-      reader?.push(lsn, bytes); // The reader skips the bytes before its start LSN.
+      reader?.push(lsn, bytes); // The WAL record reader ignores the bytes that are pushed from before its start LSN.
       if (reader?.next() !== undefined) return tracker.endLsn;
     }
   } finally {

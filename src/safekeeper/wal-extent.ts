@@ -36,7 +36,7 @@ const VERSION = 1;
 const HEADER_BYTES = 16;
 const CRC_BYTES = 4;
 
-/** Returns the extent of a log that is entirely on this disk and has not been offloaded. */
+/** Returns the local and offloaded ranges for WAL that is entirely on this disk and has not been offloaded. */
 export function wholeExtent(startLsn: Lsn): WalExtent {
   return { logStartLsn: startLsn, localStartLsn: startLsn, offloadedLsn: startLsn };
 }
@@ -52,7 +52,10 @@ export function encodeWalExtent(extent: WalExtent): Buffer {
   return file;
 }
 
-/** Decodes an extent file. Throws an Error that describes the defect if the bytes are invalid. */
+/**
+ * Decodes the file that records which WAL is local and which is offloaded. Throws an Error that describes the defect if
+ * the bytes are invalid.
+ */
 export function decodeWalExtent(file: Buffer): WalExtent {
   const end = file.length - CRC_BYTES;
   const isSound =
@@ -68,12 +71,12 @@ export function decodeWalExtent(file: Buffer): WalExtent {
   return JSON.parse(file.toString('utf8', HEADER_BYTES, end)) as WalExtent;
 }
 
-/** Durably replaces the extent file. */
+/** Durably replaces the extent file, which records which WAL is local and which is offloaded. */
 export async function writeWalExtent(directory: string, extent: WalExtent): Promise<void> {
   await replaceFile(join(directory, EXTENT_FILE_NAME), encodeWalExtent(extent));
 }
 
-/** Returns undefined if the directory has no extent file. */
+/** Reads which WAL is local and which is offloaded. Returns undefined if the directory has no extent file. */
 export async function readWalExtent(directory: string): Promise<WalExtent | undefined> {
   return readDecoded(join(directory, EXTENT_FILE_NAME), decodeWalExtent);
 }

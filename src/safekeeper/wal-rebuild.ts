@@ -104,7 +104,8 @@ export async function copyWal(
         `not ${formatLsn(end.flushLsn)} (${found.join('; ')})`,
     );
   }
-  // Write the flush mark, so that a later loss of this WAL is detected as corruption.
+  // Record how far the copied WAL is durable (the flush mark), so that a later loss of this WAL is detected as
+  // corruption.
   const mark = new FlushMark(directory, () => {});
   await mark.lower(end);
   await mark.release();

@@ -34,7 +34,7 @@ export interface RepairOptions {
   readonly sources: readonly WalSource[];
   /** The token for reading from `sources`. */
   readonly token: Token;
-  /** Returns false once the timeline has failed, or its directory belongs to another log. */
+  /** Returns false once the timeline has failed, or a rebuilt copy of its WAL has taken over its directory. */
   readonly isHere: () => boolean;
   /** Called for each corrupt location. The WAL before `lsn` is intact. */
   readonly onDamage: (lsn: Lsn, reason: string) => void;
@@ -67,7 +67,8 @@ export async function repairWal(options: RepairOptions): Promise<number> {
     for (;;) {
       const sound = await intactPrefix(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
-      // Corruption that starts within the last repaired range is the same corruption, extending beyond that range.
+      // Corruption that starts within the WAL range just repaired counts as the same corrupt location, which extends
+      // beyond that range.
       const isNew = sound.endLsn > repairedLsn;
       if (!isNew && sound.endLsn === lsn && repairBytes > commitLsn - lsn) {
         const { timelineId } = identity;
@@ -209,7 +210,8 @@ async function writeWal({ timeline, isHere }: RepairOptions, fromLsn: Lsn, bytes
       (found) => found.size,
       () => undefined,
     );
-    // Do not recreate the active segment: the writer has the deleted file open, and would continue writing to it.
+    // Do not recreate a deleted WAL segment that is still being appended to: the writer has the deleted file open, and
+    // would continue writing to it.
     if (size === undefined && segmentStart(lsn) + WAL_SEGMENT_SIZE > timeline.commitLsn)
       throw new StrataError('unavailable', `${path} was removed while it was being written`);
     // Recreate the first segment with the page headers that precede the log's start.

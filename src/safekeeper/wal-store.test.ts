@@ -64,7 +64,7 @@ test('a short write, as on a nearly full disk, is continued with the remaining b
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000, 300]);
   const first = wal.ends[0]! - wal.startLsn;
-  // Freeze the clock: after a slow write, the store would not write synchronously.
+  // Freeze the clock, because after a slow write the WAL store would switch from synchronous writes to the thread pool.
   context.mock.method(performance, 'now', () => 0);
   await store.write(wal.startLsn, [wal.bytes.subarray(0, first)]);
   const { writevSync } = fs;

@@ -44,7 +44,7 @@ const syncFile = promisify(fsync);
 
 /** The suffix of a segment copy that is saved before acknowledged WAL is truncated, for manual recovery. */
 const CUT_SUFFIX = '.cut';
-/** Writes of at least this size are not followed by preallocated zeros. */
+/** Zeros are written after a small WAL write to preallocate disk blocks. Writes of at least this size get none. */
 const LARGE_WRITE_BYTES = 64 * 1024;
 const ZERO_AHEAD = Buffer.alloc(256 * 1024);
 /** The most buffers in one writev call (IOV_MAX is 1024). */
@@ -62,8 +62,8 @@ const writtenBytes = counters(
 ).of();
 
 /**
- * The directory of the store that last wrote in this process. While only one store writes, it writes on the main
- * thread. A round trip to the thread pool costs about half a flush of a fast disk, and blocking delays no other
+ * The directory of the timeline whose WAL this process wrote last. While only one timeline writes, it writes on the
+ * main thread. A round trip to the thread pool costs about half a flush of a fast disk, and blocking delays no other
  * timeline.
  */
 let lastWriter: string | undefined;
@@ -106,8 +106,8 @@ export class WalStore {
     if (segmentOffset(startLsn) === 0) return; // At a segment boundary, the WAL stream itself includes the page header.
     const handle = await openHandle(segmentPath(this.#directory, startLsn), 'w', 0o600);
     try {
-      // Leave a hole between the headers. Otherwise a branch that starts late in its segment would use megabytes of
-      // zeros.
+      // Leave the file sparse between the WAL page headers. Otherwise a branch that starts late in its segment would
+      // use megabytes of zeros.
       for (const { offset, bytes } of firstPageHeaders(this.#identity, startLsn)) {
         await handle.write(bytes, 0, bytes.length, offset);
       }

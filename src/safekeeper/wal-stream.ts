@@ -20,7 +20,7 @@ const GATHER_BYTES = 256 * 1024;
 /** The LSN up to which a reader wants WAL without the batching delay, because a request is waiting for it. */
 export class Hurry {
   #lsn: Lsn = 0;
-  /** Called when the LSN rises. */
+  /** Called when the reader raises the LSN up to which it wants WAL without delay. */
   onRaised: (() => void) | undefined;
 
   get lsn(): Lsn {
