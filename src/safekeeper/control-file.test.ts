@@ -43,7 +43,7 @@ test('a control file survives an encode and decode round trip', () => {
   assert.deepEqual(decodeControlFile(encodeControlFile(control)), control);
 });
 
-test('a version 2 control file is read with an empty configuration', () => {
+test('a safekeeper control file of version 2 is read as having no membership configuration', () => {
   const { configuration, ...acceptor } = control.acceptor;
   assert(configuration.version > 0);
   const bytes = encodeControlFile({ ...control, acceptor: acceptor as typeof control.acceptor });

@@ -28,7 +28,7 @@ import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { newTimeline, RawProposer, SECRET, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 
-test('a watcher gets the state of all timelines, and then each commit', async (context) => {
+test('a client that watches a safekeeper gets the state of all timelines, then each commit', async (context) => {
   const served = await serve(context);
   const client = new SafekeeperClient(served.endpoint);
   const [a, b] = [newTimeline(), newTimeline()];
@@ -242,7 +242,7 @@ test('pings keep an idle reader connected, and the reader detects a silent safek
   assert(answers > 10);
 });
 
-test('a client is disconnected for a missing hello, an oversized frame or an unknown protocol', async (context) => {
+test('a safekeeper drops a client for a missing hello, oversized frame or unknown protocol', async (context) => {
   const served = await serve(context);
   const { address, token } = served.endpoint;
   const openings = [
@@ -427,7 +427,7 @@ test('an impossible term history is rejected without crashing the safekeeper', a
   }
 });
 
-test('a connection that is already a watcher rejects a second watch request', async (context) => {
+test('a safekeeper rejects a second request to watch its timelines on the same connection', async (context) => {
   const served = await serve(context);
   let refused: (error: StrataError) => void = () => {};
   const closed = new Promise<StrataError>((resolve) => (refused = resolve));

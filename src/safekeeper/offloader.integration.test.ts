@@ -70,7 +70,7 @@ test('an offloaded segment round-trips, and any flipped byte is rejected', async
   await assert.rejects(decodeOffloaded(offloadedName({ ...segment, endLsn: segment.endLsn + 8 }), object), /name/);
 });
 
-test('the extent file round-trips, and any flipped byte is rejected', () => {
+test('the file recording local and offloaded WAL ranges round-trips, and detects corruption', () => {
   const extent = { logStartLsn: 1000, localStartLsn: WAL_SEGMENT_SIZE, offloadedLsn: 3 * WAL_SEGMENT_SIZE };
   const file = encodeWalExtent(extent);
   assert.equal(file.toString('latin1', 0, 8), 'STRATAWX');
@@ -103,7 +103,7 @@ test('offloadAgain re-uploads WAL that the object store has lost and the disk st
   assert.deepEqual(await objectsOf(store), before);
 });
 
-test('the removal horizon never passes WAL that is still needed', () => {
+test('a safekeeper never deletes local WAL that is still needed', () => {
   const lsn = fc.integer({ min: 0, max: 100 * WAL_SEGMENT_SIZE });
   const input = fc.record({
     localStartLsn: lsn,

@@ -86,7 +86,7 @@ test('a leader that reconnects while the timeline is closing its files can still
   }
 });
 
-test('a truncation that failed midway is completed when the disk recovers', async (context) => {
+test('a WAL truncation that failed midway is completed when the disk recovers', async (context) => {
   const served = await serve(context);
   const startLsn = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE - 8_192 * 3 + 1_000;
   const timeline = { ...newTimeline(), startLsn };

@@ -43,7 +43,7 @@ async function trimmedLog(
   };
 }
 
-test('resumePoint returns the first record boundary on disk at or below the commit LSN', async (context) => {
+test('resumePoint returns the first WAL record boundary on disk, at or below the commit LSN', async (context) => {
   const { resume } = await trimmedLog(context);
   assert.equal(await resume(WAL.endLsn), FIRST_END);
   assert.equal(await resume(FIRST_END), FIRST_END);

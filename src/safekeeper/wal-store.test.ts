@@ -37,7 +37,7 @@ async function readBack(directory: string, from: number, to: number): Promise<Bu
   return reader.readAll(from, to).finally(() => reader.close());
 }
 
-test("the first segment has page headers that direct a reader to the timeline's start", async (context) => {
+test("the first WAL segment has page headers that direct a reader to the timeline's start", async (context) => {
   const { directory } = await newStore(context);
   const file = await readFile(segmentPath(directory, MID_SEGMENT_LSN));
   assert.equal(file.length, WAL_SEGMENT_SIZE);
@@ -48,7 +48,7 @@ test("the first segment has page headers that direct a reader to the timeline's 
   assert.equal(pageStart(MID_SEGMENT_LSN) + 24 + pageHeaderRemaining(file, at), MID_SEGMENT_LSN);
 });
 
-test('chunks are written consecutively, across segment boundaries', async (context) => {
+test('WAL chunks are written consecutively, across segment boundaries', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 9_000_000, 9_000_000, 50, 0, 7]);
   const cuts = [0, 1, 700_000, 700_001, 15_000_000, wal.bytes.length];
@@ -92,7 +92,7 @@ test('a write with more buffers than one writev call accepts is stored completel
   assert((await readBack(directory, wal.startLsn, wal.endLsn)).equals(wal.bytes));
 });
 
-test('recovery ends at the last complete record and zeroes everything after it', async (context) => {
+test('WAL recovery ends at the last complete record and zeroes everything after it', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000, 400]);
   await store.write(wal.startLsn, [wal.bytes]);
@@ -130,7 +130,7 @@ test('recovery fails if the WAL before the commit LSN is missing', async (contex
   await assert.rejects(store.recover(MID_SEGMENT_LSN + WAL_SEGMENT_SIZE), /is not in/);
 });
 
-test('truncate works both inside a segment and at a segment boundary', async (context) => {
+test('WAL can be truncated both inside a segment and at a segment boundary', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [5_000, 17_000_000, 300]);
   await store.write(wal.startLsn, [wal.bytes]);
