@@ -35,7 +35,7 @@ export interface RunningPostgres {
 interface ComputeTraits {
   /** Names the compute in log messages. */
   readonly kind: 'compute' | 'replica';
-  /** Whether the pages that clients used last are fetched in the background. */
+  /** Whether the compute prefetches, in the background, the pages that clients used most recently. */
   readonly prewarms: boolean;
 }
 
@@ -43,7 +43,10 @@ export abstract class BaseCompute {
   /** Resolves when the compute has exited: to undefined if it was asked to stop, and otherwise to the reason. */
   readonly exited: Promise<string | undefined>;
   readonly cacheLimit: CacheLimit;
-  /** The shard's fence. Undefined unless the compute's branch is sharded. */
+  /**
+   * The file through which the agent opens and closes this shard's buckets. Undefined unless the compute's branch is
+   * sharded.
+   */
   readonly fence: ShardFence | undefined;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
@@ -96,7 +99,7 @@ export abstract class BaseCompute {
     return this.options.environment.pageserver;
   }
 
-  /** True once the compute accepts no more clients. Its last WAL may still be in transit. */
+  /** True once the compute accepts no more clients. Its last WAL may still be on the way to the safekeepers. */
   get isStopping(): boolean {
     return this.#isStopping;
   }
@@ -136,7 +139,10 @@ export abstract class BaseCompute {
     return this.postgres.pid;
   }
 
-  /** Returns the cache's counters, or undefined if the page map is missing or from an earlier release. */
+  /**
+   * Returns the counters of the compute's page cache, or undefined if the page map is missing or from an earlier
+   * release.
+   */
   cacheUse(): CacheUse | undefined {
     return readCacheUse(join(this.instanceDir, 'pages.map'));
   }
@@ -152,7 +158,7 @@ export abstract class BaseCompute {
     return path;
   }
 
-  /** Installs the certificate for new connections. Returns false if it was already installed. */
+  /** Installs the TLS certificate for new connections to Postgres. Returns false if it was already installed. */
   renewCertificate(certificate: Certificate): boolean {
     const isNew = writeCertificate(this.instanceDir, certificate, this.options.environment.user);
     if (isNew) this.postgres.reload();
@@ -249,7 +255,7 @@ export abstract class BaseCompute {
     await this.#warming?.stop();
   }
 
-  /** Once the cache has a limit, makes changed pages evictable until the compute stops. */
+  /** Once the compute's page cache has a size limit, keeps making modified pages evictable until the compute stops. */
   protected cleanPages(changesEnd: PageCleaningOptions['changesEnd']): void {
     const { cacheLimit } = this;
     const cleaning: PageCleaningOptions = {

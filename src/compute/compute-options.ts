@@ -41,12 +41,15 @@ export interface ComputeEnvironment {
   readonly bases: Bases;
   /** Other ports of the platform's services, to which sessions may not connect. */
   readonly servicePorts?: readonly number[];
-  /** CPU affinity shared with the proposer. Undefined leaves placement to the kernel's scheduler. */
+  /** The CPU affinity that Postgres shares with the proposer. Undefined leaves placement to the kernel's scheduler. */
   readonly processors?: SharedCpu | undefined;
-  /** The tokens of the compute's timeline. */
+  /** The tokens that give the compute access to its timeline in storage. */
   readonly access: TimelineAccess;
   readonly adminPassword: string;
-  /** Limits on how far storage may lag. Defaults to those of api/settings/backpressure-limits.ts. */
+  /**
+   * Limits on how far storage may lag behind the compute's WAL before writes are throttled. Defaults to those of
+   * api/settings/backpressure-limits.ts.
+   */
   readonly backpressure?: BackpressureLimits;
   /** On a test platform, computes are short-lived, and a commit does not survive a crash of the machine. */
   readonly isForTests?: boolean;
@@ -56,7 +59,9 @@ export interface ComputeEnvironment {
 
 export interface ComputeOptions {
   readonly spec: ComputeSpec;
-  /** The directory for this endpoint's instances. It must exist and belong to the Postgres user. */
+  /**
+   * The parent of the directories that this endpoint's computes run in. It must exist and belong to the Postgres user.
+   */
   readonly cacheDir: string;
   /** The socket directory, whose path must be short. It must exist and belong to the Postgres user. */
   readonly socketDir: string;
@@ -65,7 +70,7 @@ export interface ComputeOptions {
   /** The certificate that Postgres presents to TLS clients. */
   readonly certificate: Promise<Certificate>;
   readonly environment: ComputeEnvironment;
-  /** Cancels the start. It has no effect once the compute is running. */
+  /** Cancels the compute's start. It has no effect once the compute is running. */
   readonly signal?: AbortSignal;
   /** Returns whether read replicas currently follow this compute. */
   readonly isFollowed?: () => boolean;

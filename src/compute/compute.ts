@@ -71,8 +71,8 @@ const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /**
- * A cache that exceeds its limit by more than this factor is discarded at suspend. That is the only way to evict
- * unlogged tables.
+ * A compute's page cache that exceeds its limit by more than this factor is discarded at suspend. That is the only way
+ * to evict unlogged tables.
  */
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
@@ -92,11 +92,17 @@ export class Compute extends BaseCompute {
   readonly #startedAtMs: number;
   #adoption: AdoptionReport | undefined;
   #startCatalog: ClusterCatalog | undefined;
-  /** The subscriptions that this start disabled. Undefined unless that was requested. */
+  /**
+   * The logical replication subscriptions that were disabled when this compute started. Undefined unless disabling was
+   * requested.
+   */
   readonly disabledSubscriptions: readonly string[] | undefined;
   /** The transfer of the final WAL to the safekeepers, once it has begun. */
   #lastWal: Promise<boolean> | undefined;
-  /** The endpoint's settings, and the naptime that overrides them during maintenance. */
+  /**
+   * The endpoint's Postgres settings, and the `autovacuum_naptime` that overrides them while autovacuum runs before a
+   * suspend.
+   */
   #pgSettings: PgSettings;
   #naptime: string | undefined;
 
@@ -135,7 +141,8 @@ export class Compute extends BaseCompute {
     const giveUp = new AbortController();
     const signal = options.signal === undefined ? giveUp.signal : AbortSignal.any([options.signal, giveUp.signal]);
     signal.throwIfAborted();
-    // Yield first, so that a Postgres with a kept cache, the slowest step, starts before any request is sent.
+    // Yield before sending any request to storage, so that Postgres can be spawned first on a kept cache. Its start is
+    // the slowest step of a wake.
     const timeline = yieldToOthers().then(() => environment.pageserver.timelineIdentity(spec.timelineId, signal));
     const election = elect(options, timeline, signal);
     const branch = { options, timeline, election };
@@ -171,15 +178,17 @@ export class Compute extends BaseCompute {
       const { instanceDir, isKept } = instance;
       const hasSlot = existsSync(join(instanceDir, 'data', 'pg_replslot', PROPOSER_SLOT));
       const streaming = walPush.start(hasSlot && environment.ownWal !== undefined ? FIRST_CLIENT_MS : 0);
-      streaming.catch(() => {}); // A failure also closes the WAL push, which ends the compute.
+      // A failure to start streaming also closes the WAL stream to the proposer, which ends the compute.
+      streaming.catch(() => {});
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
-      // Connect early: a branch comparison lists this compute's databases as soon as its other computes are up.
+      // Open the admin session early: a diff or merge of branches lists this compute's databases as soon as its other
+      // computes are up.
       if (spec.hasNoClients) compute.sessions.shared().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
-        // Run a checkpoint, so that a replica that starts at the earlier shutdown checkpoint learns the locks of
-        // prepared transactions.
+        // Run a checkpoint. A replica that starts at the shutdown checkpoint from which this primary started would
+        // otherwise not learn the locks of prepared transactions.
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
       if (spec.adoption !== undefined) await times.lap('adoption', compute.#adopt(spec.adoption.owner));
@@ -210,12 +219,12 @@ export class Compute extends BaseCompute {
     }
   }
 
-  /** The adoption report, if this start adopted an imported cluster. */
+  /** The report on converting an imported cluster to the platform's roles, if this start of the compute did that. */
   get adoption(): AdoptionReport | undefined {
     return this.#adoption;
   }
 
-  /** The cluster's roles and databases after this start applied its catalog changes. */
+  /** The cluster's roles and databases, after the changes to them that were requested for this start of the compute. */
   get startCatalog(): ClusterCatalog | undefined {
     return this.#startCatalog;
   }
@@ -341,7 +350,10 @@ export class Compute extends BaseCompute {
     );
   }
 
-  /** Lets another process open admin sessions. The address contains a password. */
+  /**
+   * Returns an address with which another process can open superuser sessions on this compute. The address contains a
+   * password.
+   */
   get adminAddress(): AdminAddress {
     return this.sessions.address;
   }
@@ -389,8 +401,9 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Appends the state that Postgres keeps outside WAL. Returns the LSN at which both the branch and the data directory
-   * then end, or undefined if they differ. A failure loses no acknowledged commit.
+   * Appends to the branch's WAL the state that Postgres keeps outside WAL, such as statistics. Returns the LSN at which
+   * both the branch and the data directory then end, or undefined if they differ. A failure loses no acknowledged
+   * commit.
    */
   async #saveShutdownState(timeoutMs: number): Promise<Lsn | undefined> {
     const proposer = this.#proposer;
@@ -486,7 +499,7 @@ interface Instance extends RunningPostgres {
   readonly isKept: boolean;
   /** A time before Postgres wrote anything to the directory, in milliseconds since 1970. */
   readonly startedAtMs: number;
-  /** Serves WAL from before the start to logical decoding. Undefined without logical replication. */
+  /** Serves WAL from before the compute's start to logical decoding. Undefined without logical replication. */
   readonly earlierWal: EarlierWal | undefined;
   /** The names of the subscriptions that were disabled. Undefined unless that was requested. */
   readonly disabledSubscriptions: readonly string[] | undefined;
@@ -598,8 +611,8 @@ async function startConfirmed(
 }
 
 /**
- * Kills a speculatively started Postgres. Its directory is no longer a kept cache, because `takeCache` removed the
- * mark, so the next start removes it.
+ * Kills a Postgres that was started before the election confirmed its LSN. `takeCache` has removed the kept cache's
+ * marker file, so the next start deletes the directory.
  */
 async function discard(instance: Instance | undefined): Promise<void> {
   instance?.lease.release();
@@ -661,8 +674,8 @@ async function prepareDirectory(
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // If the kept cache is unusable, wait for the election instead of guessing the LSN, because this is the only chance
-  // to move its unlogged relations.
+  // If the kept cache is unusable, wait for the election to give the branch's end LSN instead of guessing it. This is
+  // the only chance to move the cache's unlogged relations to the new data directory.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);

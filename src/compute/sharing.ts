@@ -19,7 +19,7 @@ export async function writeSharedInstance(
   const relations = basebackup.relations.map(toRelationFork);
   const attaching = basesOf(options)?.attach(userOf(options), basebackup.lsn, relations, signal);
   try {
-    await ownTurn(); // Let the request to the pageserver be sent.
+    await ownTurn(); // Yield to the event loop, so that the request to choose a base is sent to the pageserver.
     writeDirectory();
     const shared = (await attaching) ?? { base: undefined, relations };
     await ownTurn();

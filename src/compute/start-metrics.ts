@@ -15,7 +15,10 @@ const parts = histograms('strata_compute_start_part_duration_seconds', 'Duration
 const kept = starts.of('kept');
 const fresh = starts.of('none');
 
-/** Records a start. `laps` has each phase's duration in milliseconds, and the total as `totalMs`. */
+/**
+ * Records the duration of a compute's start. `laps` has each phase's duration in milliseconds, and the total as
+ * `totalMs`.
+ */
 export function countStart(laps: Readonly<Record<string, number>>, isKept: boolean): void {
   for (const [name, ms] of Object.entries(laps)) {
     if (name === 'totalMs') (isKept ? kept : fresh).observe(ms / 1000);
@@ -23,7 +26,7 @@ export function countStart(laps: Readonly<Record<string, number>>, isKept: boole
   }
 }
 
-/** Measures the phases of a start in milliseconds, for logging. Phases can overlap. */
+/** Measures the phases of a compute's start in milliseconds, for logging. Phases can overlap. */
 export class Stopwatch {
   readonly laps: Record<string, number> = {};
   readonly #startMs = performance.now();
@@ -43,7 +46,7 @@ function roundMs(ms: number): number {
   return Math.round(ms * 10) / 10;
 }
 
-/** Converts a lap's name to a metric label, such as `walPushMs` to `wal_push`. */
+/** Converts the name of a compute start phase to a metric label, such as `walPushMs` to `wal_push`. */
 function partName(lap: string): string {
   return lap.replace(/Ms$/, '').replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 }

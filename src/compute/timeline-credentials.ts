@@ -18,7 +18,10 @@ export interface TimelineCredentialsOptions {
 export interface TimelineAccess {
   readonly read: TokenHolder;
   readonly write: TokenHolder;
-  /** Calls `listener` with the read token, now and after each renewal. It replaces the previous listener. */
+  /**
+   * Calls `listener` with the token for reading the timeline, now and after each renewal. It replaces the previous
+   * listener.
+   */
   follow(listener: (readToken: string) => void): void;
   release(): void;
 }
@@ -30,7 +33,10 @@ export class TimelineCredentials {
     this.#options = options;
   }
 
-  /** Holds the timeline's tokens until they are released. `given` are the tokens that came with the request, if any. */
+  /**
+   * Keeps the timeline's storage tokens renewed until they are released. `given` are the tokens that came with the
+   * request, if any.
+   */
   async hold(timelineId: string, given?: TimelineTokens): Promise<TimelineAccess> {
     const { fetch, identity, log } = this.#options;
     let tokens = given ?? (await fetch(timelineId));
@@ -63,7 +69,7 @@ export class TimelineCredentials {
     };
   }
 
-  /** Holds the timeline's tokens while `work` runs. */
+  /** Keeps the timeline's storage tokens renewed while `work` runs. */
   async during<T>(timelineId: string, work: (access: TimelineAccess) => Promise<T>): Promise<T> {
     const access = await this.hold(timelineId);
     try {

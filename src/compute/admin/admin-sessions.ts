@@ -57,14 +57,14 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Samples and visits run one at a time. */
+  /** Activity samples and short admin sessions (`visit`) run one at a time. */
   readonly #mutex = new Semaphore(1);
 
   constructor(address: AdminAddress) {
     this.address = address;
   }
 
-  /** Opens a separate session, which the caller must end. */
+  /** Opens a superuser session apart from the shared one. The caller must end it. */
   open(database?: string): Promise<Client> {
     return openAdminSession(this.address, database);
   }
@@ -78,7 +78,7 @@ export class AdminSessions {
     return this.#mutex.run(async () => (await this.#monitoring()).activity.sample());
   }
 
-  /** Runs `use` in a short session that does not count as activity. */
+  /** Runs `use` in a short superuser session that does not count as client activity on the compute. */
   visit<T>(database: string, use: (client: Client) => Promise<T>): Promise<T> {
     return this.#mutex.run(async () => {
       const { activity } = await this.#monitoring();

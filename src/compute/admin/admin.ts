@@ -27,9 +27,12 @@ const CONNECT_TIMEOUT_MS = 60_000;
  * Postgres enforces this timeout first. The client times out slightly later, in case Postgres does not respond at all.
  */
 const STATEMENT_TIMEOUT_MS = 20_000;
-/** How much longer the client waits than Postgres' own statement timeout. */
+/** How much longer the platform's SQL client waits for a response than Postgres' own statement timeout. */
 const ANSWER_MARGIN_MS = 2_000;
-/** Lock timeout for activity sampling. Login lookups and catalog reads share that session, and may be slow. */
+/**
+ * Lock timeout for the query that samples a compute's activity. Login lookups and catalog reads use the same admin
+ * session, and may be slow.
+ */
 const SAMPLE_LOCK_TIMEOUT_MS = 3_000;
 
 export interface AdminSessionOptions {
@@ -192,8 +195,8 @@ export async function readCatalog(client: Client): Promise<ClusterCatalog> {
 }
 
 /**
- * SQL for the role that a default `role` setting names. The setting applies only while the login role may switch to
- * that role.
+ * SQL for the role that a session assumes at login through a default `role` setting. The setting applies only while the
+ * login role may switch to that role.
  */
 const DEFAULT_ROLE = `
   SELECT string_agg(target.oid::text, ',') FROM unnest(setconfig) AS setting, pg_authid AS target
@@ -244,8 +247,8 @@ export async function readRoleLogin(client: Client, user: string, database: stri
 }
 
 /**
- * Role 10 is the platform's own. A session that has not authenticated yet has no role. A background worker with a
- * user's role, such as a pg_cron job, counts as a client.
+ * The role with OID 10 is the platform's superuser. A session that has not authenticated yet has no role. A background
+ * worker with a user's role, such as a pg_cron job, counts as a client.
  */
 const ACTIVITY_QUERY = `
   SELECT count(*) FILTER (WHERE usesysid <> 10

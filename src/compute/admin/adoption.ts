@@ -39,7 +39,7 @@ import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
 /** The comment on the owners' group that marks adoption as complete. */
 const ADOPTED = 'group of owners; the cluster was adopted';
-/** The maximum number of names listed in one note. */
+/** The maximum number of names listed in one message of the report on adopting an imported cluster. */
 const NAMES_SHOWN = 8;
 
 /**
@@ -87,8 +87,8 @@ export async function prepareAdoption(
 }
 
 /**
- * Returns the SQL that renames the bootstrap superuser and creates its heir. It is one transaction, so that a role with
- * the original name always exists.
+ * Returns the SQL that renames the bootstrap superuser and creates an ordinary role with its old name. It is one
+ * transaction, so that a role with that name always exists.
  */
 function createHeirSql(bootstrap: string): string {
   const heir = escapeIdentifier(bootstrap);
@@ -114,7 +114,10 @@ export interface AdoptOptions {
   readonly owner: RoleSpec;
 }
 
-/** Revokes all privileges beyond a project owner's, and gives former superusers an owner's privileges. */
+/**
+ * Revokes from an imported cluster's roles all privileges beyond a project owner's, and gives former superusers an
+ * owner's privileges.
+ */
 export async function adoptCluster(options: AdoptOptions): Promise<AdoptionReport> {
   const { connect, pgVersion, owner } = options;
   const ownerName = owner.name;
@@ -168,7 +171,10 @@ async function findHeir(client: Client): Promise<string | undefined> {
   return rows[0]?.rolname;
 }
 
-/** Revokes memberships in the roles that reach the server's files and programs. Returns a note for each. */
+/**
+ * Revokes memberships in the roles that can access the server's files and programs. Returns a message for the user
+ * about each revocation.
+ */
 async function revokeServerRoles(client: Client): Promise<string[]> {
   const notes: string[] = [];
   const members = await client.query<{ role: string; member: string }>(
@@ -185,8 +191,8 @@ async function revokeServerRoles(client: Client): Promise<string[]> {
 }
 
 /**
- * Demotes all superusers except the platform's, and returns their names and the heir's. Predefined roles that
- * `createOwnerGroup` marks as superusers before Postgres 16 are skipped.
+ * Demotes all superusers except the platform's. Returns their names, and that of the role that replaces the bootstrap
+ * superuser. Predefined roles that `createOwnerGroup` marks as superusers before Postgres 16 are skipped.
  */
 async function demoteSuperusers(client: Client, heir: string | undefined): Promise<string[]> {
   const { rows } = await client.query<{ rolname: string }>(

@@ -71,7 +71,8 @@ const RENEW_FUNCTIONS = FUNCTIONS.map(
 ).join(';\n');
 
 /**
- * Privileges are granted before the functions join the extension, so that they are recorded as its initial privileges.
+ * Privileges on the functions are granted before the functions become extension members, so that Postgres records them
+ * as initial privileges, which dumps omit.
  */
 const CREATE_FUNCTIONS = [
   RENEW_FUNCTIONS,
@@ -84,8 +85,8 @@ const CREATE_FUNCTIONS = [
 ].join(';\n');
 
 /**
- * Creates or updates the branch functions in the client's database. Does nothing if the database lacks the platform's
- * schema.
+ * Creates or updates the SQL functions that compare branches, in the client's database. Does nothing if the database
+ * lacks the platform's schema.
  */
 export async function createBranchFunctions(client: Client): Promise<void> {
   const { rows } = await client.query<{ are_there: boolean }>(

@@ -8,8 +8,8 @@ import { type ErrorCode, StrataError } from '../../base/errors.ts';
 import { OWNER_GROUP, OWNER_ROLE_OPTIONS, readCatalog } from './admin.ts';
 
 /**
- * Applies the change and returns the new catalog. Rejects with a StrataError if the change failed or its outcome is
- * unknown.
+ * Applies a change to roles or databases, and returns the new list of both. Rejects with a StrataError if the change
+ * failed or its outcome is unknown.
  */
 export async function changeCatalog(client: Client, change: CatalogChange): Promise<ClusterCatalog> {
   try {
@@ -22,7 +22,7 @@ export async function changeCatalog(client: Client, change: CatalogChange): Prom
   return readCatalog(client);
 }
 
-/** Applies the change in the caller's transaction block, so it cannot create or drop a database. */
+/** Applies a change to roles or databases in the caller's transaction block, so it cannot create or drop a database. */
 export function changeInTransaction(client: Client, change: CatalogChange): Promise<void> {
   return apply(client, change).catch((error: unknown) => Promise.reject(refusal(error, change)));
 }

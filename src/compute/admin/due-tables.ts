@@ -7,7 +7,10 @@
 import type { Client } from 'pg';
 import type { PgVersion } from '../../postgres/version.ts';
 
-/** Returns table OIDs. Work that autovacuum has done since `since` is left out, even if the table still needs it. */
+/**
+ * Returns the OIDs of the tables that are due for autovacuum. Work that autovacuum has done since `since` is left out,
+ * even if the table still needs it.
+ */
 export async function findDueTables(client: Client, pgVersion: PgVersion, since: Date): Promise<number[]> {
   const { rows } = await client.query<{ oid: number }>(dueTablesQuery(pgVersion), [since]);
   return rows.map(({ oid }) => oid);

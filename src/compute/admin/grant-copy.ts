@@ -11,7 +11,10 @@ import { OWNER_GROUP } from './admin.ts';
 interface Membership {
   readonly role: string;
   readonly member: string;
-  /** The grantor. Null for the platform's role, and before Postgres 16, where the grantor has no effect. */
+  /**
+   * The role that granted the membership. Null for the platform's role, and before Postgres 16, where the grantor has
+   * no effect.
+   */
   readonly grantor: string | null;
   readonly admin: boolean;
   /** The membership's INHERIT option. Null before Postgres 16. */
@@ -85,7 +88,7 @@ export async function copyDatabasePrivileges(source: Client, target: Client, dat
   if (acl === '{}') await target.query(`REVOKE ALL ON DATABASE ${escapeIdentifier(database)} FROM PUBLIC, ${owner}`);
 }
 
-/** Omits parameters that the target's version has removed. */
+/** Omits grants on parameters that the target cluster's Postgres version has removed. */
 export async function copyParameterPrivileges(source: Client, target: Client): Promise<void> {
   for (const { name, sql } of (await source.query<{ name: string; sql: string }>(PARAMETER_GRANTS)).rows) {
     const known = await target.query('SELECT WHERE current_setting($1, true) IS NOT NULL', [name]);

@@ -30,7 +30,7 @@ export interface MaintenanceOptions {
 interface Database {
   readonly oid: number;
   readonly name: string;
-  /** A database's version string changes with its rows, its transaction ID ages and the autovacuum settings. */
+  /** A fingerprint of a database, which changes with its rows, its transaction ID ages and the autovacuum settings. */
   readonly version: string;
   readonly nears_wraparound: boolean;
 }
@@ -38,7 +38,10 @@ interface Database {
 const CHECKED_FILE = 'maintenance.json';
 const SHORTEST_NAPTIME = '1s';
 const POLL_MS = 400;
-/** How long one round keeps the naptime low. The launcher starts at most one worker in 110 ms. */
+/**
+ * How long one round of autovacuum before a suspend keeps `autovacuum_naptime` low. The launcher starts at most one
+ * worker in 110 ms.
+ */
 const ROUND_MS = 5_000;
 const ROUND_MS_PER_DATABASE = 200;
 /** Postgres forces vacuums when half of the multixact member space is in use: 2^31 members, 52,352 in each file. */
@@ -66,7 +69,7 @@ const DATABASES_QUERY = `
 
 export class Maintenance {
   readonly #options: MaintenanceOptions;
-  /** Identifies the last idle period in which maintenance was started. */
+  /** Identifies the compute's last idle period in which pending autovacuum work was started. */
   #idleSinceMs: number | undefined;
   #isRunning = false;
 
@@ -96,7 +99,10 @@ export class Maintenance {
     return this.#isRunning;
   }
 
-  /** Repeats rounds while they make progress, so a table whose vacuum fails cannot keep the compute active. */
+  /**
+   * Repeats rounds of autovacuum only while they make progress, so a table whose vacuum fails cannot keep the compute
+   * active.
+   */
   async #run(onDue: () => void): Promise<void> {
     const { sessions, log } = this.#options;
     const search = new DueWorkSearch(this.#options);
@@ -120,7 +126,8 @@ export class Maintenance {
   }
 
   /**
-   * Runs one round. Resolves to the autovacuum work that is still pending, or to undefined if a client has connected.
+   * Lets autovacuum run for one round with a low naptime. Resolves to the work that is still pending, or to undefined
+   * if a client has connected.
    */
   async #round(search: DueWorkSearch, lastVisitMs: number | undefined): Promise<Set<string> | undefined> {
     const { sessions, setNaptime, signal } = this.#options;
@@ -139,7 +146,8 @@ export class Maintenance {
         if (left.size === 0) return left;
       }
     } finally {
-      // After a stop, the directory may already belong to the next compute, which rewrites its settings.
+      // After the compute has stopped, its data directory may already belong to the next compute, which rewrites the
+      // settings.
       if (!signal.aborted) setNaptime(undefined);
     }
     for (;;) {
@@ -158,7 +166,10 @@ class DueWorkSearch {
   readonly #options: MaintenanceOptions;
   readonly #since = new Date();
   readonly #path: string;
-  /** For each database OID, the version at which the database had no pending autovacuum work. */
+  /**
+   * For each database OID, the fingerprint (`version`) that the database had when it last had no pending autovacuum
+   * work.
+   */
   readonly #checked: Map<number, string>;
   #databases: readonly Database[] = [];
 
@@ -172,7 +183,10 @@ class DueWorkSearch {
     return this.#databases.length;
   }
 
-  /** Returns a key for each table, and for each database that needs a worker regardless of its tables. */
+  /**
+   * Returns a key for each table that is due for autovacuum, and for each database that needs an autovacuum worker
+   * regardless of its tables.
+   */
   async find(): Promise<Set<string>> {
     const { sessions, pgVersion, signal } = this.#options;
     this.#databases = (await (await sessions.shared()).query<Database>(DATABASES_QUERY)).rows;
@@ -191,7 +205,10 @@ class DueWorkSearch {
     return due;
   }
 
-  /** Records all databases as checked, including those whose work failed. Their next change starts another attempt. */
+  /**
+   * Records all databases as checked for autovacuum work, including those whose vacuum failed. The next change to a
+   * database starts another attempt.
+   */
   save(): void {
     this.#options.signal.throwIfAborted();
     const versions = this.#databases.map(({ oid, version }) => [oid, version]);

@@ -78,7 +78,10 @@ export async function readUpgradeInventory(address: AdminAddress): Promise<Upgra
   };
 }
 
-/** Adds what no dump contains: the platform's objects, the owner privileges of the new major, and extension owners. */
+/**
+ * After a major upgrade, adds what no dump contains: the platform's objects, the project owners' privileges on the new
+ * major, and extension owners.
+ */
 export async function finishUpgrade(
   address: AdminAddress,
   from: number,
@@ -95,7 +98,10 @@ export async function finishUpgrade(
   });
 }
 
-/** Resolves to a note for each table that could not be analyzed. ANALYZE runs a table's functions as its owner. */
+/**
+ * Runs ANALYZE after a major upgrade, and resolves to a message for each table that could not be analyzed. ANALYZE runs
+ * a table's functions as its owner.
+ */
 export function analyzeMissing(address: AdminAddress): Promise<string[]> {
   return inEachDatabase(address, async (client, database) => {
     const notes: string[] = [];

@@ -10,8 +10,8 @@ const SETTING = 'output_plugin_libraries';
 const BUILT_IN = ['pgoutput', 'test_decoding'];
 
 /**
- * Caches whether each Postgres binary has the setting. The key includes the file's change time, because a package
- * update can replace the binary while the platform runs.
+ * Caches whether each Postgres binary has `output_plugin_libraries`. The key includes the file's change time, because a
+ * package update can replace the binary while the platform runs.
  */
 const knowsSetting = new Map<string, boolean>();
 
@@ -25,8 +25,8 @@ export function outputPluginSettings(installation: PostgresInstallation, allowed
 }
 
 /**
- * Asks the Postgres binary whether it has the setting, because distributions backport security fixes without changing
- * the version.
+ * Asks the Postgres binary whether it has `output_plugin_libraries`, because distributions backport security fixes
+ * without changing the version.
  */
 function hasSetting(installation: PostgresInstallation): boolean {
   const program = join(installation.binDir, 'postgres');

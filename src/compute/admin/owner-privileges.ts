@@ -52,7 +52,9 @@ const SETTINGS = [
   'track_wal_io_timing',
 ];
 
-/** Library settings that owners may change. The grant does not require the library to be loaded. */
+/**
+ * Settings of loadable libraries that project owners may change. The grant does not require the library to be loaded.
+ */
 const LIBRARY_SETTINGS = [
   'auto_explain.log_analyze',
   'auto_explain.log_buffers',
@@ -112,8 +114,8 @@ export async function grantOwnerPrivileges(client: Client, connect: Connect, pgV
 }
 
 /**
- * Grants all owner privileges regardless of the recorded revision. A major upgrade keeps the revision but loses some of
- * the privileges.
+ * Grants all privileges of project owners, even if the cluster's recorded revision of them is current. A major upgrade
+ * keeps that revision number but loses some of the privileges.
  */
 export async function renewOwnerPrivileges(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);

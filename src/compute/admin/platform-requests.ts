@@ -12,9 +12,11 @@ import type { Logger } from '../../base/log.ts';
 import type { UnixUser } from '../process/installation.ts';
 import { listenFor } from '../process/user-socket.ts';
 
-/** The maximum size of a response. The SQL function reads no more than this. */
+/**
+ * The maximum size of the platform's response to a request from a SQL function. The function reads no more than this.
+ */
 export const ANSWER_BYTES_MAX = 50_000_000;
-/** The maximum size of a request, before hex encoding. */
+/** The maximum size of a SQL function's request to the platform, before hex encoding. */
 export const QUESTION_BYTES_MAX = 50_000;
 
 export interface QuestionsOptions {

@@ -9,7 +9,7 @@ import { OWNER_GROUP } from './admin.ts';
 const IS_MEMBER = `EXISTS (SELECT FROM pg_depend
   WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e')`;
 
-/** The schema's objects, in the order in which they can be dropped. */
+/** The objects of the platform's SQL schema, in the order in which they can be dropped. */
 const OBJECTS = `ARRAY['VIEW neon_local_pg.compute_nodes']
   || ARRAY(SELECT 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE pronamespace = to_regnamespace('neon_local_pg'))
   || ARRAY['SCHEMA neon_local_pg']`;
@@ -28,7 +28,9 @@ export const REMOVE_PLATFORM_SCHEMA = `DO $$ DECLARE name text; BEGIN
   END;
 END $$`;
 
-/** Hides a schema that REMOVE_PLATFORM_SCHEMA had to keep in the client's database. */
+/**
+ * Hides the platform's schema from dumps again, if REMOVE_PLATFORM_SCHEMA could not drop it from the client's database.
+ */
 export async function hidePlatformSchema(client: Client): Promise<void> {
   const { rows } = await client.query<{ name: string }>(
     `SELECT unnest(${OBJECTS}) AS name FROM pg_class, pg_extension

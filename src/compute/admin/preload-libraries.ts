@@ -54,7 +54,8 @@ export function preloadSettings(
     ...(names.includes(JOB_SCHEDULER) && {
       'cron.use_background_workers': 'on',
       'cron.enable_superuser_jobs': 'off',
-      // Job statements may contain secrets. Their owners can read them in cron.job_run_details.
+      // The statements of pg_cron jobs may contain secrets, so they are not logged. Their owners can read them in
+      // cron.job_run_details.
       'cron.log_statement': 'off',
     }),
   };

@@ -33,8 +33,8 @@ const ACL_COLUMNS = `
      AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'oid')`;
 
 /**
- * For each catalog, the condition for rows to reassign, if it is not IS_USER_OBJECT. Indexes and serial sequences
- * follow their table.
+ * For each system catalog, the SQL condition for the objects that get a new owner, if it is not IS_USER_OBJECT. Indexes
+ * and serial sequences follow their table.
  */
 const CONDITIONS: Readonly<Record<string, string>> = {
   pg_class: `${IS_USER_OBJECT} AND relkind NOT IN ('i', 'I') AND NOT (relkind = 'S' AND EXISTS (SELECT FROM pg_depend
@@ -57,7 +57,9 @@ interface OwnedObject {
   readonly objid: number;
 }
 
-/** Resolves to a note for each object that could not be reassigned. */
+/**
+ * Reassigns the bootstrap superuser's objects, and resolves to a message for each object that could not be reassigned.
+ */
 export async function reassignOwned(client: Client, heir: string): Promise<string[]> {
   // Set a lock timeout: no client is connected, but prepared transactions keep their locks.
   await client.query(`SET lock_timeout = '${LOCK_TIMEOUT_MS}ms'`);
@@ -86,7 +88,10 @@ function ownedObjects({ catalog, column }: CatalogColumn): string {
        WHERE classid = ${classid} AND objid = o.oid AND objsubid = 0 AND deptype IN ('e', 'i'))`;
 }
 
-/** Only a superuser can receive a foreign-data wrapper or an event trigger, so the heir is one until the commit. */
+/**
+ * Only a superuser can own a foreign-data wrapper or an event trigger, so the new owner is made a superuser until the
+ * commit.
+ */
 async function reassign(client: Client, objects: readonly OwnedObject[], heir: string) {
   const [holder, name] = [`strata_import_${randomBytes(8).toString('hex')}`, escapeIdentifier(heir)];
   const dependencies = objects.map(

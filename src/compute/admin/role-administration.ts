@@ -27,15 +27,19 @@ const MEMBERSHIP_CYCLE = '0LP01';
 const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM owners AS owner
   ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
 
-/** The memberships that make a role an owner, and those of the group in predefined roles, remain the platform's. */
+/**
+ * The platform's role stays the grantor of the memberships that make a role a project owner, and of the owner group's
+ * memberships in predefined roles.
+ */
 const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
   WHERE grantor = 10 AND member >= ${FIRST_NORMAL_OID}
     AND NOT (roleid = ${GROUP} AND member IN (SELECT oid FROM (${OWNERS}) AS owners))
     AND NOT (member = ${GROUP} AND roleid < ${FIRST_NORMAL_OID})`;
 
 /**
- * The owner group cannot be the grantor if another role with ADMIN might be nearer to an owner. The group gets no ADMIN
- * at all if a role that cannot act as an owner would gain it too.
+ * REVOKE acts as the nearest role with ADMIN in the membership graph, so the owner group cannot be the grantor if
+ * another such role might be nearer to an owner. The group gets no ADMIN at all if a role that cannot act as an owner
+ * would gain it too.
  */
 const MANAGED_ROLES = `
   SELECT rolname AS name,
@@ -51,7 +55,10 @@ const MANAGED_ROLES = `
        OR oid <> ${GROUP} AND (oid >= ${FIRST_NORMAL_OID} OR pg_has_role(${GROUP}, oid, 'USAGE')))
    ORDER BY oid`;
 
-/** The owners that have ADMIN on the role `$1` from the platform, and then the group if it has. */
+/**
+ * Selects the project owners to which the platform granted ADMIN on the role `$1`, followed by the owner group if it
+ * has that grant too.
+ */
 const ADMINS = `SELECT name FROM unnest(ARRAY(${RANKED_OWNERS}) || '${OWNER_GROUP}'::name)
     WITH ORDINALITY AS candidates (name, rank)
   WHERE EXISTS (SELECT FROM pg_auth_members
@@ -84,13 +91,13 @@ export async function letOwnersManageRoles(client: Client): Promise<void> {
  */
 export async function repairGrantors(client: Client): Promise<void> {
   for (const membership of await readPlatformGrants(client)) {
-    // Postgres itself gives the creator of a role such a membership.
+    // Postgres itself makes the creator of a role a member of that role, with the bootstrap superuser as the grantor.
     if (!membership.inherit && !membership.set) continue;
     const { rows } = await client.query<{ name: string }>(ADMINS, [escapeIdentifier(membership.role)]);
     if (rows.length === 0) continue;
     const admins = rows.map(({ name }) => name);
     await grantAgain(client, membership, admins).catch((error: unknown) => {
-      // The membership stays as it is, and the compute starts.
+      // If granting the membership again fails, it keeps its grantor, and the compute still starts.
       if (!(error instanceof DatabaseError)) throw error;
     });
   }
@@ -105,7 +112,10 @@ async function readPlatformGrants(client: Client): Promise<Membership[]> {
   return rows;
 }
 
-/** Grants ADMIN on each managed role. Resolves to a map from each role to the roles that got ADMIN on it. */
+/**
+ * Grants ADMIN on each role that project owners should manage. Resolves to a map from each role to the roles that got
+ * ADMIN on it.
+ */
 async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
   const { rows: owners } = await client.query<{ name: string }>(RANKED_OWNERS);
   const { rows: roles } = await client.query<{ name: string; suitsGroup: boolean }>(MANAGED_ROLES, [

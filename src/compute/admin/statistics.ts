@@ -21,7 +21,9 @@ export interface PostgresStatistics {
   readonly receivableLsn: Lsn | null;
 }
 
-/** Excludes the platform's own activity: the sessions of role 10, and the transactions in its database. */
+/**
+ * Excludes the platform's own activity: the sessions of its superuser (OID 10), and the transactions in its database.
+ */
 const QUERY = `
   SELECT databases.*, sessions.*, current_setting('max_connections')::int AS "maxConnections",
          CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_flush_lsn() - '0/0')::float8 END AS "flushLsn",

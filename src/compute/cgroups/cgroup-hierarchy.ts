@@ -1,5 +1,6 @@
 /**
- * The interface to the place where a platform creates its computes' cgroups, and helpers shared by cgroup v1 and v2.
+ * The interface to the cgroup hierarchy in which a platform creates its computes' cgroups, and helpers shared by cgroup
+ * v1 and v2.
  */
 import { readdir, readFile, rmdir, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -9,15 +10,21 @@ import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
 
 export interface CgroupHierarchy {
-  /** Returns the named cgroup's directories, one in each hierarchy that enforces part of its size. */
+  /** Returns the named cgroup's directories, one in each cgroup hierarchy that enforces a CPU or memory limit. */
   directories(group: string): readonly string[];
-  /** The files to which a process with one thread writes `0` to join the group. */
+  /** The files to which a single-threaded process writes `0` to join the cgroup. */
   entrances(group: string): readonly string[];
-  /** The group's memory.stat. Undefined if Strata does not limit its memory. */
+  /** The path of the cgroup's memory.stat. Undefined if Strata does not limit the cgroup's memory. */
   memoryStatistics(group: string): string | undefined;
-  /** Undefined: as large as the machine. The kernel throttles memory only while the size can grow to `greatestCu`. */
+  /**
+   * Sets a cgroup's CPU and memory limits. An undefined size means the whole machine. The kernel throttles memory only
+   * while the size can still grow to `greatestCu`.
+   */
   limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
-  /** Sets the limit at which the kernel kills a process. False if the memory in use still requires a higher one. */
+  /**
+   * Sets the cgroup's memory limit at which the kernel kills a process. Returns false if the memory in use still
+   * requires a higher limit.
+   */
   capMemory(group: string, limitBytes: number | undefined): Promise<boolean>;
   usage(group: string): Promise<GroupUsage>;
   /** Removes the platform's cgroups and restores the original hierarchy. */

@@ -47,7 +47,10 @@ export async function findPlaceV1(name: string): Promise<CgroupHierarchy | undef
   return place;
 }
 
-/** Returns a read-only place for this process's own cgroups, or undefined if the machine does not use cgroup v1. */
+/**
+ * Returns a read-only hierarchy for measuring this process's own cgroups, or undefined if the machine does not use
+ * cgroup v1.
+ */
 export async function findContainerV1(): Promise<CgroupHierarchy | undefined> {
   const own = await readOwnGroups();
   const place = own && new PlaceV1(own, '');
@@ -85,7 +88,7 @@ export function groupsIn(groups: string, mounts: string): OwnGroups | undefined 
 class PlaceV1 implements CgroupHierarchy {
   readonly #own: OwnGroups;
   readonly #prefix: string;
-  /** The memory size and last sample of each cgroup, by name. */
+  /** The memory limit and the last usage sample of each cgroup, by name. */
   readonly #sizes = new Map<string, { readonly bytes: number; lastLook?: GroupUsage }>();
 
   constructor(own: OwnGroups, prefix: string) {
@@ -117,7 +120,7 @@ class PlaceV1 implements CgroupHierarchy {
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
     await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'EINVAL') throw error;
-      // The kernel rejects a quota above an ancestor's. The ancestor's quota then applies.
+      // The kernel rejects a cgroup's CPU quota if it is above an ancestor's. The ancestor's quota then applies.
       return write('cpu.cfs_quota_us', NO_LIMIT);
     });
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));

@@ -34,7 +34,10 @@ const WEIGHT_PER_CU = 100;
 const NEXT_STEP = existsSync('/run/systemd/system')
   ? '. Start Strata with: systemd-run --scope -p "Delegate=cpu memory" (add --user if you are not root)'
   : '';
-/** Above the memory in use, for shared buffers that fill, new sessions and the kernel. */
+/**
+ * Headroom of the kernel's memory limit above the memory in use, for shared buffers that fill, new sessions and the
+ * kernel.
+ */
 const CAP_ROOM_BYTES = 256 * 2 ** 20;
 const CONTROLLERS = ['cpu', 'memory'];
 /** The child of the platform's own cgroup to which the platform's processes move. */
@@ -54,7 +57,7 @@ export async function findPlaceV2(name: string): Promise<CgroupHierarchy> {
   throw new Error(`Strata has no cgroup of its own: ${other} is also in ${own}${why}${NEXT_STEP}`);
 }
 
-/** Returns a read-only place for this process's own cgroup. */
+/** Returns a read-only hierarchy for measuring this process's own cgroup. */
 export async function findContainerV2(): Promise<CgroupHierarchy> {
   const place = placeIn(join(await mountPoint(), await ownPath()), '', async () => {});
   return readOnlyPlace(() => place.usage(''));
@@ -114,7 +117,7 @@ async function mountPoint(): Promise<string> {
   throw new Error(`the cgroup v2 hierarchy in ${found} does not provide ${missing} on this machine`);
 }
 
-/** Names the required controllers that the list in `file` lacks. Returns undefined if none is missing. */
+/** Names the required cgroup controllers that the list in `file` lacks. Returns undefined if none is missing. */
 async function missingIn(file: string): Promise<string | undefined> {
   const has = (await readFile(file, 'utf8')).trim().split(' ');
   const missing = CONTROLLERS.filter((each) => !has.includes(each));

@@ -16,17 +16,17 @@ import { type GroupUsage, moveWithChildren, type CgroupHierarchy, remove } from 
 import { findContainerV1, findPlaceV1 } from './cgroups-v1.ts';
 import { findContainerV2, findPlaceV2 } from './cgroups-v2.ts';
 
-/** What a Postgres is started with. */
+/** The cgroup and memory limit settings with which a Postgres is started. */
 export interface ComputeGroup {
-  /** See `CgroupHierarchy.entrances`. Empty if the compute starts without a cgroup. */
+  /** The files through which Postgres joins its cgroups. Empty if the compute starts without a cgroup. */
   readonly entrances: readonly string[];
-  /** For the shim. It exists while the compute has a memory limit. */
+  /** The file from which the shim reads the compute's memory limit. It exists only while there is a limit. */
   readonly memoryLimitFile: string;
 }
 
 interface HeldGroup {
   readonly place: CgroupHierarchy;
-  /** Set while the kernel's memory limit is still above the size. */
+  /** Set while the cgroup's hard memory limit has not yet been lowered to the compute's size. */
   capRetry?: NodeJS.Timeout;
 }
 
@@ -43,22 +43,31 @@ export class Cgroups {
   readonly #locks = new KeyedMutex();
   readonly #changes = new Set<Promise<void>>();
 
-  /** The name of `runDir` is unique on this machine. In a pod, Kubernetes enforces sizes, and this only measures. */
+  /**
+   * The name of `runDir` is unique on this machine. In a pod, Kubernetes enforces compute sizes, and this class only
+   * measures usage.
+   */
   constructor(runDir: string, log: Logger, isInPod = false) {
     const name = basename(runDir).replace('strata-', '');
     this.#findPlace = async () =>
       isInPod ? ((await findContainerV1()) ?? findContainerV2()) : ((await findPlaceV1(name)) ?? findPlaceV2(name));
     this.#limitsDir = join(runDir, 'memory-limits');
     this.#log = log;
-    rmSync(this.#limitsDir, { recursive: true, force: true }); // Left by a platform that was killed.
+    rmSync(this.#limitsDir, { recursive: true, force: true }); // Remove what a killed platform left behind.
   }
 
-  /** Why sizes are not enforced. Known once a compute has had a size. */
+  /**
+   * The reason why the CPU and memory limits of computes cannot be enforced. It is known only after a compute has been
+   * given a size.
+   */
   get refusal(): string | undefined {
     return this.#refusal;
   }
 
-  /** Before a Postgres starts. Creates its cgroup if it has a size. Must be followed by `release`. */
+  /**
+   * Call before a Postgres starts. Creates its cgroup if the compute has a CPU and memory size. Must be followed by
+   * `release`.
+   */
   async prepare(group: string, greatestCu: number | undefined): Promise<ComputeGroup> {
     let entrances: readonly string[] = [];
     await this.#enforce(group, async () => {
@@ -87,12 +96,12 @@ export class Cgroups {
     return this.#groups.get(group) !== undefined;
   }
 
-  /** Undefined if there is no such cgroup. */
+  /** Returns undefined if the named compute has no cgroup. */
   async usage(group: string): Promise<GroupUsage | undefined> {
     return this.#groups.get(group)?.place.usage(group);
   }
 
-  /** After its Postgres has exited, or has failed to start. */
+  /** Releases a compute's cgroup. Call after its Postgres has exited, or has failed to start. */
   release(group: string): Promise<void> {
     const release = async (): Promise<void> => {
       const held = this.#groups.get(group);
@@ -105,7 +114,7 @@ export class Cgroups {
     return this.#change(group, release, (reason) => this.#notRemoved(reason));
   }
 
-  /** After all Postgres servers have exited. Restores the cgroups of the machine. */
+  /** Restores the machine's original cgroups. Call after all Postgres servers have exited. */
   async close(): Promise<void> {
     await Promise.all(this.#changes);
     const place = await this.#place;
@@ -124,7 +133,7 @@ export class Cgroups {
     return held;
   }
 
-  /** The shim's limit comes first, so that memory no longer grows when the kernel's limit is chosen. */
+  /** Set the shim's memory limit first, so that memory use no longer grows when the cgroup's hard limit is chosen. */
   async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
     const statistics = held.place.memoryStatistics(group);
     if (statistics === undefined) return;
@@ -135,7 +144,10 @@ export class Cgroups {
     await this.#capMemory(group, held, limitBytes);
   }
 
-  /** A kernel limit below the memory in use would kill a process, so it follows that memory down to `limitBytes`. */
+  /**
+   * A hard cgroup limit below the memory in use would kill a process, so the limit is lowered step by step as usage
+   * falls, down to `limitBytes`.
+   */
   async #capMemory(group: string, held: HeldGroup, limitBytes: number | undefined): Promise<void> {
     clearTimeout(held.capRetry);
     delete held.capRetry;
@@ -171,7 +183,7 @@ export class Cgroups {
   }
 }
 
-/** Replaces a file at once. Postgres may run as another user, which must be able to read it. */
+/** Replaces a file atomically. Postgres may run as another user, which must be able to read it. */
 function publish(file: string, text: string): void {
   if (mkdirSync(dirname(file), { recursive: true }) !== undefined) chmodSync(dirname(file), 0o711);
   writeFileSync(`${file}.new`, text);

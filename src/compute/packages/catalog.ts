@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { PackageBuild } from '../../api/settings/extensions.ts';
 
-/** The installable packages. Each is named after its main extension. */
+/** The installable extension packages. Each is named after its main extension. */
 export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
 /** The `pg_upgrade` package is a whole Postgres build, which computes do not run. */
 export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
@@ -36,7 +36,7 @@ export interface Lock {
 
 let lock: Lock | undefined;
 
-/** The builds for this machine, in ascending order of major. */
+/** The package's builds for this machine's architecture, in ascending order of Postgres major. */
 export function buildsOf(name: PackageName): Build[] {
   lock ??= JSON.parse(readFileSync(join(import.meta.dirname, 'lock.json'), 'utf8')) as Lock;
   const { builds, archives } = lock;

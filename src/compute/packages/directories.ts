@@ -9,7 +9,9 @@ import { homedir } from 'node:os';
 import { isAbsolute, join, resolve } from 'node:path';
 import type { PackageName } from './catalog.ts';
 
-/** Root's cache is outside its home, so that the user who runs Postgres can read it. */
+/**
+ * The download cache of the root user is outside its home directory, so that the user who runs Postgres can read it.
+ */
 export function cacheDirectory(): string {
   const { XDG_CACHE_HOME: chosen = '' } = process.env;
   if (isAbsolute(chosen)) return join(chosen, 'strata');

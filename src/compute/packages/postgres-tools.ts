@@ -6,7 +6,10 @@ import { StrataError } from '../../base/errors.ts';
 import { findBuild } from './catalog.ts';
 import { packagePath } from './directories.ts';
 
-/** Whether a build is pinned for this major and machine. Does not use the network. */
+/**
+ * Whether a downloadable build of the Postgres tools is listed for this major and architecture. Does not use the
+ * network.
+ */
 export function hasPostgresTools(pgVersion: number): boolean {
   return findBuild('pg_upgrade', pgVersion) !== undefined;
 }

@@ -14,9 +14,9 @@ import type { Archive } from './catalog.ts';
 import { cacheDirectory } from './directories.ts';
 
 export interface Source {
-  /** Describes the source in messages. Contains no credentials. */
+  /** Describes the source of package archives in messages. Contains no credentials. */
   readonly name: string;
-  /** Returns whether the source has the archive. Only local sources implement this. */
+  /** Returns whether this source has the conda archive. Only sources on the local disk implement this. */
   has?(archive: Archive): boolean;
   /** `onProgress` receives the number of bytes downloaded so far. */
   read(archive: Archive, onProgress: (doneBytes: number) => void, signal?: AbortSignal): Promise<Buffer>;
@@ -160,7 +160,7 @@ async function saveInCache(path: string, bytes: Buffer): Promise<void> {
     makeDirectories(dirname(path), 0o755);
     await writeFile(path, bytes);
   } catch {
-    // A failure to write the cache is ignored: a read-only or full cache only costs another download.
+    // A failure to write the download cache is ignored: a read-only or full cache only costs another download.
   }
 }
 

@@ -115,8 +115,8 @@ export function readBaseDescription(directory: string): BaseDescription | undefi
 }
 
 /**
- * Adds to each fork where the base has its pages, and which of them have changed. `relations` and `changed` are in
- * ascending order. Throws if the base's list of forks is corrupt.
+ * Annotates each relation fork with the position of its pages in the base, and with the blocks that have changed since
+ * the base's LSN. `relations` and `changed` are in ascending order. Throws if the base's list of forks is corrupt.
  */
 export function shareForks(
   directory: string,

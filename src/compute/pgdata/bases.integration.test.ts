@@ -83,7 +83,8 @@ test('a page map shares the unchanged blocks that the base covers, in every segm
     { rel: 5, basePage: 0, baseBlocks: 0, unshared: [] },
   ]);
 
-  // An interrupted claim must become unshared, because it may belong to a written page that was being evicted.
+  // A page whose claim was interrupted must no longer be read from the base, because it may be a modified page that was
+  // being evicted.
   const claimed = entries[3]!.statesOffset;
   writeFileSync(path, bytes.fill(1, claimed, claimed + 1));
   assert.equal(reusePageMap(path, user).kind, 'ready');

@@ -67,7 +67,7 @@ export interface BaseUser {
 
 export interface SharedStart {
   readonly base: BaseUse | undefined;
-  /** The compute's forks, each with its place in the base. */
+  /** The compute's relation forks, each with the position of its pages in the base. */
   readonly relations: readonly RelationFork[];
 }
 
@@ -80,10 +80,11 @@ interface Base extends BaseDescription {
   isObsolete: boolean;
 }
 
-/** The smallest limit of a base. Below it, processes would evict each other's pages before they can read them. */
+/** The smallest size limit of a base. Below it, processes would evict each other's pages before they can read them. */
 const LIMIT_PAGES_MIN = 1024;
 /**
- * Listing the changed pages may need layers from the object store. A base is optional, so a wake does not wait long.
+ * Timeout for choosing a base. Listing the pages changed since the base may need layers from the object store. A base
+ * is optional, so a wake does not wait long.
  */
 const CHOICE_TIMEOUT_MS = 10_000;
 const BASE_ID = /^[0-9a-f]{32}$/;
@@ -182,7 +183,7 @@ export class Bases {
     if (base !== undefined) limitBase(base.directory, pages);
   }
 
-  /** The limit that a base gets when it comes into use. */
+  /** The size limit that a base gets when a compute starts to use it. */
   setDefaultLimit(bytes: number | undefined): void {
     this.#defaultLimitBytes = bytes;
   }
@@ -192,8 +193,8 @@ export class Bases {
   }
 
   /**
-   * Applies the pageserver's choice. Returns undefined if the bases have changed since they were offered, and the
-   * pageserver must choose again.
+   * Uses or creates the base that the pageserver chose. Returns undefined if the host's bases have changed since they
+   * were offered, and the pageserver must choose again.
    */
   #accept(
     user: BaseUser,
@@ -235,7 +236,10 @@ export class Bases {
     return base;
   }
 
-  /** Returns whether the base is usable, and retires it if it is not. */
+  /**
+   * Returns whether the base is usable. An unusable base is given to no further compute, and is removed after its last
+   * use.
+   */
   #isIntact(base: Base): boolean {
     if (!base.isObsolete && !isBaseOpen(base.directory)) this.#retire(base);
     return !base.isObsolete;
@@ -251,7 +255,7 @@ export class Bases {
     base.userCount++;
     let isReleased = false;
     const lease = (async () => {
-      await yieldToOthers(); // Let Postgres start before the lease is requested.
+      await yieldToOthers(); // Let Postgres start before the lease on the base's LSN is requested.
       return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: BASE_LEASE_KIND });
     })();
     void lease.then(
@@ -280,7 +284,7 @@ export class Bases {
     void this.remove(base.id);
   }
 
-  /** Deletes the description first, so that a partly deleted directory is not mistaken for a base. */
+  /** Deletes a base, starting with base.json, so that a partly deleted directory is not mistaken for a base. */
   async #delete(directory: string): Promise<void> {
     this.#tolerate(() => rmSync(join(directory, DESCRIPTION_FILE), { force: true }));
     await rm(directory, { recursive: true, force: true, maxRetries: 3 }).catch((error: unknown) =>
@@ -303,8 +307,8 @@ function isSamePoint(a: BasePoint, b: BasePoint): boolean {
 }
 
 /**
- * Lets tests compare against a compute without a base. They create the file that the variable names before starting
- * that compute.
+ * An environment variable names a file whose existence disables bases. Tests create that file to compare against a
+ * compute without a base.
  */
 function areBasesDisabled(): boolean {
   const file = process.env['STRATA_TEST_NO_BASES'];

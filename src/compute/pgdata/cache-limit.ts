@@ -6,7 +6,7 @@ import type { Client } from 'pg';
 import type { Logger } from '../../base/log.ts';
 
 export interface CacheLimitOptions {
-  /** The configured limit, which the shim has from the start. */
+  /** The configured size limit of the compute's page cache, which the shim knows from the start. */
   readonly configuredBytes: number | undefined;
   /** Returns a session of the platform's superuser. */
   readonly session: () => Promise<Client>;
@@ -15,7 +15,7 @@ export interface CacheLimitOptions {
   readonly log: Logger;
 }
 
-/** Relative changes of the limit up to this fraction are not sent to Postgres. */
+/** A new cache size limit is not sent to Postgres if it differs from the current one by at most this fraction. */
 const TOLERANCE = 0.03;
 
 export class CacheLimit {
@@ -31,12 +31,12 @@ export class CacheLimit {
     if (this.#bytes !== undefined) this.#needed.resolve();
   }
 
-  /** Resolves when the cache first has a limit. */
+  /** Resolves when the compute's page cache first gets a size limit. */
   get needed(): Promise<void> {
     return this.#needed.promise;
   }
 
-  /** The current limit, or undefined if there is none yet. */
+  /** The current size limit of the compute's page cache, or undefined if there is none yet. */
   get bytes(): number | undefined {
     return this.#bytes;
   }
@@ -53,7 +53,10 @@ export class CacheLimit {
     if (!isSame || this.#isTrimDue) this.trim();
   }
 
-  /** Sends the limit to the shim, which evicts whatever exceeds it or the limit of its base (shim/pages/clean.c). */
+  /**
+   * Sends the cache size limit to the shim, which evicts the pages that exceed it or the limit of the compute's base
+   * (shim/pages/clean.c).
+   */
   trim(): void {
     const { session, signal, log } = this.#options;
     this.#isTrimDue = this.#isTrimming;

@@ -23,9 +23,9 @@ import { pageMapCrc } from './page-map.ts';
 
 export type CacheCondition =
   | { readonly kind: 'intact' }
-  /** The cache is from an earlier release, and has no manifest or page checksums. */
+  /** The kept cache is from an earlier release, and has no manifest or page checksums. */
   | { readonly kind: 'unverifiable' }
-  /** The files in `paths` have changed, or are missing or new. */
+  /** The kept cache's files in `paths` have changed since the suspend, or are missing or new. */
   | { readonly kind: 'corrupt'; readonly paths: readonly string[] };
 
 type Descriptions = Record<string, string>;
@@ -37,11 +37,14 @@ const VERSION = 1;
 const DATA_PREFIX = 'data/';
 const LEFT_OUT = /^data\/(pg_wal|[^/]+\.conf)$/;
 const STICKY_BIT = 0o1000;
-/** The work yields to the event loop at this interval, because the same process also admits all connections. */
+/**
+ * Checksumming a kept cache yields to the event loop at this interval, because the same process also admits all
+ * connections.
+ */
 const TURN_MS = 5;
 const buffer = Buffer.allocUnsafeSlow(256 * 1024);
 
-/** Writes the manifest of a cleanly stopped instance, and returns its CRC. */
+/** Writes the manifest of a cleanly stopped compute's directory, and returns the manifest's CRC. */
 export async function writeManifest(instanceDir: string): Promise<number> {
   const files = await describeInstance(instanceDir);
   const unreadable = Object.keys(files).find((path) => files[path]!.startsWith('unreadable'));

@@ -24,7 +24,7 @@ export interface CacheKey {
 }
 
 export interface CacheMark extends CacheKey {
-  /** The name of the instance's directory. */
+  /** The name of the directory that holds the compute's data directory and page map. */
   readonly instance: string;
   readonly keptAtMs: number;
   /** The CRC of the cache's manifest. Absent if an earlier release wrote the cache. */
@@ -33,7 +33,7 @@ export interface CacheMark extends CacheKey {
 
 export const CACHE_FILE = 'cache.json';
 const INSTANCE_PREFIX = 'instance-';
-/** The suffix of an instance directory that is being removed. */
+/** The name suffix of a compute's directory that is being removed. */
 export const ASIDE_SUFFIX = '.old';
 
 let knownBootId: string | undefined;
@@ -42,7 +42,7 @@ function bootId(): string {
   return (knownBootId ??= readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim());
 }
 
-/** A kept instance, and the LSN at which it exactly matches its branch. */
+/** The directory of a kept cache, and the LSN at which it exactly matches its branch. */
 export interface KeptCache {
   readonly instanceDir: string;
   readonly endLsn: Lsn;
@@ -51,7 +51,7 @@ export interface KeptCache {
 
 /**
  * Returns the kept cache if it matches `key`. If `key.endLsn` is undefined, any LSN matches, and the caller must verify
- * that it is the end of the branch. Always removes the cache's mark.
+ * that it is the end of the branch. Always removes cache.json, the file that marks the cache as reusable.
  */
 export function takeCache(
   cacheDir: string,
@@ -69,7 +69,10 @@ export function takeCache(
   return { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn, manifestCrc: kept.manifestCrc };
 }
 
-/** Reads the kept cache's mark. Returns undefined if it is missing, unreadable or from before the last reboot. */
+/**
+ * Reads cache.json, which marks a kept cache as reusable. Returns undefined if it is missing, unreadable or from before
+ * the last reboot.
+ */
 export function readCacheMark(cacheDir: string): CacheMark | undefined {
   const file = join(cacheDir, CACHE_FILE);
   try {
@@ -81,8 +84,8 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
 }
 
 /**
- * Marks a cleanly stopped instance as the kept cache. The mark is not fsynced: it is invalid after a reboot anyway, and
- * an fsync could be slow because nothing else on this disk is synced.
+ * Marks a cleanly stopped compute's directory as the kept cache. The marker file is not fsynced: it is invalid after a
+ * reboot anyway, and an fsync could be slow because nothing else on this disk is synced.
  */
 export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, manifestCrc: number): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
@@ -92,7 +95,10 @@ export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, 
   renameSync(`${file}.new`, file);
 }
 
-/** Creates an empty instance directory. Removes the instances of earlier starts, except `sparedDir`. */
+/**
+ * Creates an empty directory for a new compute. Removes the directories of the endpoint's earlier computes, except
+ * `sparedDir`.
+ */
 export function newInstance(cacheDir: string, sparedDir?: string): string {
   for (const name of readdirSync(cacheDir)) {
     if (name.startsWith(INSTANCE_PREFIX) && join(cacheDir, name) !== sparedDir) discardInstance(join(cacheDir, name));
@@ -102,7 +108,7 @@ export function newInstance(cacheDir: string, sparedDir?: string): string {
   return instance;
 }
 
-/** Removes an instance in the background. */
+/** Removes a stopped compute's directory in the background. */
 export function discardInstance(instanceDir: string): void {
   void rm(putAside(instanceDir), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
 }
@@ -116,7 +122,9 @@ export async function removeKeptCache(cacheDir: string): Promise<boolean> {
   return true;
 }
 
-/** Renames an instance that is about to be removed, so that a start neither uses nor renames it. */
+/**
+ * Renames a compute's directory that is about to be removed, so that a starting compute neither uses nor renames it.
+ */
 export function putAside(instanceDir: string): string {
   if (instanceDir.endsWith(ASIDE_SUFFIX)) return instanceDir;
   renameSync(instanceDir, instanceDir + ASIDE_SUFFIX);

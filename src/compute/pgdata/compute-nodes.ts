@@ -26,7 +26,8 @@ const CREATE_VIEW = `
   ALTER EXTENSION plpgsql ADD VIEW neon_local_pg.compute_nodes`;
 
 /**
- * Creates the view in the client's database, unless the database lacks plpgsql or already has a schema of that name.
+ * Creates the compute_nodes view and its schema in the client's database, unless the database lacks plpgsql or already
+ * has a schema of that name.
  */
 export async function createNodesView(client: Client): Promise<void> {
   const { rows } = await client.query(

@@ -91,7 +91,9 @@ export function controlFileOf(instanceDir: string): string {
   return join(instanceDir, 'pg_control');
 }
 
-/** Creates the data directory and the token in an empty instance directory. `writePageMap` completes the instance. */
+/**
+ * Creates the data directory and the storage token file in a new compute's empty directory. `writePageMap` must follow.
+ */
 export function writeDataDirectory(target: InstanceTarget, basebackup: Basebackup): void {
   writeState(target, basebackup, basebackup.decodingFiles);
   const forged = forgeShutdownCheckpoint({
@@ -138,7 +140,9 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
     ...basebackup.parameters,
-    state: DB_SHUTDOWNED, // A shut-down state is consistent, so the standby does not wait for the end of a backup.
+    // The control file says "shut down", which is a consistent state, so the standby does not wait for the end of a
+    // backup.
+    state: DB_SHUTDOWNED,
     time: Math.floor(Date.now() / 1000),
     checkPoint: origin.checkpointLsn,
     checkPointCopy: {
@@ -155,7 +159,7 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   });
   owned.file(controlFileOf(instanceDir), controlFile);
   owned.file(join(instanceDir, 'data', 'standby.signal'), '');
-  // The token is in a file, because users could read it in a setting.
+  // The storage token is passed in a file, because users could read it in a Postgres setting.
   owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token));
   writeStandbySettings(target, target.settings.pgVersion, origin.safekeepers, basebackup.parameters);
 }
@@ -254,8 +258,8 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
 }
 
 /**
- * Prepares a kept instance for another start: rewrites its configuration and token, and releases interrupted page
- * claims. Returns its page map, or undefined if the instance is unusable.
+ * Prepares a kept cache for another start: rewrites its configuration and token, and resets pages whose fetch or
+ * eviction was interrupted. Returns its page map, or undefined if the cache is unusable.
  */
 export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMap | undefined {
   const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {

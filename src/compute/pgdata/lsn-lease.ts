@@ -12,9 +12,9 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 
 export type LeaseClient = Pick<PageserverClient, 'leaseLsn' | 'releaseLsn'>;
 
-/** A lease is renewed after this fraction of its duration, which leaves time for several retries. */
+/** A lease on an LSN is renewed after this fraction of its duration, which leaves time for several retries. */
 const RENEW_FRACTION = 1 / 5;
-/** The longest delay before a failed renewal is retried. */
+/** The longest delay before a failed renewal of an LSN lease is retried. */
 const RETRY_MS = 10_000;
 
 export class LsnLease {

@@ -75,7 +75,8 @@ export function pageChecksum(page: Buffer): number {
       const b = (words.getUint32(stripe + at * 4 + 4, true) + KEY[at + 1]!) >>> 0;
       const productLow = Math.imul(a, b) >>> 0;
       low += productLow;
-      high += Math.round((a * b - productLow) / 2 ** 32); // The floating-point rounding error is far below 2^31.
+      // The floating-point rounding error in this checksum arithmetic is far below 2^31.
+      high += Math.round((a * b - productLow) / 2 ** 32);
     }
     high = (high + Math.floor(low / 2 ** 32)) >>> 0;
     low >>>= 0;

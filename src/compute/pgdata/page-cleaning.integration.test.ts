@@ -28,8 +28,8 @@ chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /**
- * Runs page cleaning until its first failure, and returns the error message. The failure must occur before any request
- * to storage.
+ * Runs the task that makes written pages evictable until it first fails, and returns the error message. The failure
+ * must occur before any request to storage.
  */
 async function firstFailure(
   what: Pick<PageCleaningOptions, 'pageMap' | 'cacheBytes' | 'session' | 'changesEnd'>,

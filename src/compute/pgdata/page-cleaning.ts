@@ -25,7 +25,7 @@ import { readCacheUse } from './page-map.ts';
 
 export interface PageCleaningOptions {
   readonly pageMap: string;
-  /** The cache limit. It is read again for each check, because it can change. */
+  /** The size limit of the compute's page cache. It is read again for each check, because it can change. */
   readonly cacheBytes: number;
   readonly pageserver: PageserverClient;
   readonly timelineId: string;
@@ -40,14 +40,20 @@ export interface PageCleaningOptions {
 }
 
 const LOOK_MS = 500;
-/** The check interval backs off to this while there is little to clean, because each pass costs a commit. */
+/**
+ * The longest interval between checks for written pages to make evictable. The interval backs off to this while there
+ * are few, because each pass costs a commit.
+ */
 const LOOK_MS_MAX = 10_000;
-/** The fraction of the cache limit that makes a pass worthwhile. */
+/** Written pages are made evictable once they fill this fraction of the cache's size limit. */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;
 const STORED_TIMEOUT_MS = 60_000;
 
-/** Cleans pages until `signal` is aborted. Holds its LSN leases until Postgres has exited. Never rejects. */
+/**
+ * Keeps making written pages evictable until `signal` is aborted. Holds its LSN leases until Postgres has exited. Never
+ * rejects.
+ */
 export async function keepCleaning(options: PageCleaningOptions, signal: AbortSignal): Promise<void> {
   const { pageMap, log } = options;
   const leases: LsnLease[] = [];
@@ -90,7 +96,7 @@ async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOption
 }
 
 /**
- * Runs one cleaning pass, and returns the number of pages that became evictable. The last of `leases` is on the LSN at
+ * Runs one pass that makes written pages evictable, and returns their number. The last of `leases` is on the LSN at
  * which absent pages are fetched, unless sending that LSN to Postgres failed.
  */
 async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: AbortSignal): Promise<number> {

@@ -125,7 +125,7 @@ const KEPT_LSN_OFFSET = 24;
 const WRITTEN_BEYOND_OFFSET = 112;
 const SCAN_CHUNK_BYTES = 1 << 20;
 
-/** A relation fork as it is at the start LSN. */
+/** A relation fork as it is at the LSN where the compute starts. */
 export interface RelationFork extends RelationForkKey {
   readonly blocks: number;
   /**
@@ -168,8 +168,8 @@ export interface PageMapOptions {
    */
   readonly grows?: boolean;
   /**
-   * With `grows`: reserves space for fewer new files, and none for the growth of system catalogs. This keeps starts
-   * fast.
+   * With `grows`: the page map reserves space for fewer new files, and none for the growth of system catalogs. This
+   * keeps compute starts fast.
    */
   readonly isCompact?: boolean;
   readonly owner?: FileOwner | undefined;
@@ -181,7 +181,7 @@ export interface PageMapEntry extends RelationForkKey {
   readonly sourceFork: number;
   readonly blocks: number;
   readonly statesOffset: number;
-  /** The page of the base that holds block 0. */
+  /** The index, within the base, of the page that holds block 0 of this relation file. */
   readonly basePage: number;
   readonly gone: boolean;
 }
@@ -194,10 +194,10 @@ export interface PageMap {
   readonly bootId: string;
   readonly baseId: string | undefined;
   readonly filesOnFirstUse: boolean;
-  /** The number of entries that can still be added. */
+  /** The number of relation files that can still be added to the page map. */
   readonly furtherEntries: number;
   readonly namesOffset: number;
-  /** The offset of the usage block. Undefined in maps of earlier versions. */
+  /** The offset in the page map of the cache's limit and counters. Undefined in page maps of earlier versions. */
   readonly useOffset: number | undefined;
   readonly entries: readonly PageMapEntry[];
 }
@@ -225,8 +225,8 @@ export function createPageMap(path: string, options: PageMapOptions): void {
 }
 
 /**
- * Reads the page map's header, name words and entries (all, or those of `rels`). Throws an Error that describes any
- * corruption.
+ * Reads the page map's header, its per-file existence states and its entries (all, or those of `rels`). Throws an Error
+ * that describes any corruption.
  */
 export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
   const file = openSync(path, 'r');
@@ -274,12 +274,14 @@ export function reusePageMap(
   }
 }
 
-/** The CRC-32 of a stopped compute's map, including the parts that change while it runs. Throws like `readPageMap`. */
+/**
+ * The CRC-32 of a stopped compute's page map, including the parts that change while it runs. Throws like `readPageMap`.
+ */
 export function pageMapCrc(path: string): number {
   const file = openSync(path, 'r');
   try {
     const { namesOffset, useOffset, entries } = readOpenPageMap(file);
-    // The entry table is covered indirectly, because the header contains its CRC.
+    // The page map's entries are covered by this checksum indirectly, because the header contains their CRC.
     let crc = crc32(readAt(file, 0, HEADER_BYTES));
     crc = crc32(readAt(file, namesOffset, entries.length * 4), crc);
     if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
@@ -320,7 +322,7 @@ export class LocalPages {
     this.#entries = new Map(readPageMap(path, rels).entries.map((entry) => [fileKey(entry), entry]));
   }
 
-  /** Returns true if the file existed at the start LSN. */
+  /** Returns true if the relation file existed at the LSN where the compute started. */
   has(file: RelationFile): boolean {
     return this.#entries.has(fileKey(file));
   }
@@ -348,7 +350,7 @@ function fileKey({ spc, db, rel, fork, segment }: RelationFile): string {
   return `${spc}/${db}/${rel}/${fork}/${segment}`;
 }
 
-/** Counts the present blocks and all blocks of the map's files, excluding dropped files. */
+/** Counts the present blocks and all blocks of the files in the page map, excluding dropped files. */
 export function countPresentPages(path: string): { readonly present: number; readonly total: number } {
   const file = openSync(path, 'r');
   try {
@@ -373,7 +375,10 @@ export interface CacheUse {
   readonly hits: number;
   readonly misses: number;
   readonly evictions: number;
-  /** Writes of pages outside the map. `pages` does not count them until the map has grown. */
+  /**
+   * The number of written pages that the page map does not cover yet. `pages` does not count them until the page map
+   * has grown.
+   */
   readonly writtenBeyond: number;
 }
 
@@ -464,14 +469,14 @@ function makeDirectory(directory: string, owner: FileOwner | undefined): void {
   }
 }
 
-// --- writing ---
+// --- writing the page map ---
 
 interface Segment extends RelationForkKey {
   readonly segment: number;
   readonly sourceRel: number;
   readonly sourceFork: number;
   readonly blocks: number;
-  /** The segment's shared blocks, numbered from the start of the segment. */
+  /** The blocks of this segment file that are read from the base, numbered from the start of the segment. */
   readonly shared: SharedBlocks | undefined;
 }
 
@@ -519,7 +524,10 @@ function writeAt(file: number, bytes: Buffer, offset: number): void {
   for (let done = 0; done < bytes.length;) done += writeSync(file, bytes, done, bytes.length - done, offset + done);
 }
 
-/** Returns the bytes up to the table end, the length of the file, and the offset of each segment's page states. */
+/**
+ * Returns the page map's header, entries and index as bytes, the length of its file, and the offset of each segment's
+ * page states.
+ */
 function encodeTable(
   options: PageMapOptions,
   segments: readonly Segment[],
@@ -576,7 +584,9 @@ function encodeTable(
   return { bytes, length, statesOffsets };
 }
 
-/** Resets the usage counters. Preserves the LSNs and the count of pages written outside the map. */
+/**
+ * Resets the page map's cache counters. Preserves the LSNs and the count of written pages that the map does not cover.
+ */
 function writeUse(file: number, offset: number, pages: number, keptLsn: Lsn | undefined): void {
   const bytes = Buffer.alloc(USE_BYTES);
   for (const kept of [FETCH_LSN_OFFSET, KEPT_LSN_OFFSET, WRITTEN_BEYOND_OFFSET])
@@ -615,7 +625,7 @@ export function readBootId(): string {
   return readFileSync(BOOT_ID_FILE, 'latin1').trim().replaceAll('-', '');
 }
 
-// --- reading ---
+// --- reading the page map ---
 
 function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
   const header = readAt(file, 0, HEADER_BYTES);
@@ -692,7 +702,10 @@ function resetNames(file: number, map: PageMap): void {
   if (changed) writeSync(file, names, 0, names.length, map.namesOffset);
 }
 
-/** Resets interrupted claims to absent, and returns the number of cached pages. Throws on an unknown page state. */
+/**
+ * Resets pages that a stopped process was fetching, writing or evicting to absent, and returns the number of cached
+ * pages. Throws on an unknown page state.
+ */
 function resetClaims(file: number, map: PageMap): number {
   const counts = new Float64Array(256);
   const reset = (states: Buffer, offset: number): void => {
@@ -717,7 +730,8 @@ function resetClaims(file: number, map: PageMap): number {
 type States = Pick<PageMapEntry, 'statesOffset' | 'blocks'>;
 
 /**
- * Merges the states of adjacent entries, including the zero padding between them, so that they can be read in one call.
+ * Merges the byte ranges that hold the page states of adjacent page map entries, including the padding between them, so
+ * that they can be read in one call.
  */
 function runsOfStates(entries: readonly States[]): States[] {
   const runs: { statesOffset: number; blocks: number }[] = [];

@@ -45,7 +45,7 @@ export class ShardFence {
     return this.#spec;
   }
 
-  /** Opens the buckets of the layout, and closes all others. */
+  /** Lets transactions use the buckets that the layout assigns to this shard, and blocks all other buckets. */
   assign(spec: ShardSpec): void {
     this.#spec = spec;
     const end = Buffer.alloc(4);
@@ -54,7 +54,7 @@ export class ShardFence {
     this.restrict(BUCKETS, false);
   }
 
-  /** Closes the shard's buckets from `from` on. */
+  /** Blocks new transactions on the shard's buckets numbered `from` or higher. */
   restrict(from: number, allowsReads: boolean): void {
     const { first, end } = this.#spec.buckets;
     const states = Buffer.alloc(BUCKETS).fill(STATE.open, first, end);
@@ -62,7 +62,7 @@ export class ShardFence {
     if (this.#fd !== undefined) writeSync(this.#fd, states, 0, BUCKETS, 0);
   }
 
-  /** The process IDs of the backends that use a bucket from `from` on. */
+  /** The process IDs of the backends whose transactions use a bucket numbered `from` or higher. */
   users(from: number, allowsReads: boolean): number[] {
     if (this.#fd === undefined) return [];
     const count = Buffer.alloc(4);

@@ -27,8 +27,8 @@ export interface UnusableCache {
 }
 
 /**
- * Moves the unlogged relations into `target`, a new instance at the cache's LSN with these forks. Resolves to false if
- * the relations are lost.
+ * Moves the kept cache's unlogged relations into `target`, a new compute directory at the same LSN with these forks.
+ * Resolves to false if the relations are lost.
  */
 export async function moveUnloggedRelations(
   { instanceDir, condition }: UnusableCache,

@@ -20,12 +20,12 @@ import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 /** Prewarming is delayed, so that the first clients' own page reads go first. */
 const DELAY_MS = 500;
 /**
- * Signals that the prewarm process blocks while it holds a page claim (`block_signals` in shim/pages/pages.c), so they
- * cannot leak one.
+ * Signals that the prewarm process blocks while it has claimed a page for fetching (`block_signals` in
+ * shim/pages/pages.c), so they cannot leave a page claimed.
  */
 const HARMLESS = new Set<NodeJS.Signals>(['SIGHUP', 'SIGINT', 'SIGTERM']);
 
-/** Returns the deflated page list of a Postgres that was stopped cleanly, or that has just listed its buffers. */
+/** Returns the compressed list of pages in shared buffers, which Postgres wrote at a clean shutdown or on request. */
 export function warmPagesOf(dataDir: string): BasebackupFile[] {
   const list = join(dataDir, 'warm-pages');
   return existsSync(list) ? [{ path: WARM_PAGES_PATH, bytes: deflateRawSync(readFileSync(list)) }] : [];
@@ -53,7 +53,10 @@ export class Warming {
     this.#timer.unref();
   }
 
-  /** Fetches this deflated page list instead of the stored list, or afterwards if prewarming has already begun. */
+  /**
+   * Prewarms the pages of this compressed list instead of the list saved at the last suspend, or after that list if
+   * prewarming has already begun.
+   */
   prefer(list: Uint8Array): void {
     if (this.#isStopped) return;
     this.#newerList = list;
@@ -79,7 +82,8 @@ export class Warming {
     const list = join(dataDir, WARM_PAGES_PATH);
     if (this.#newerList === undefined && !existsSync(list)) return;
     const runs = inflateRawSync(this.#newerList ?? readFileSync(list));
-    // The program does not matter, because the shim exits before the program's main function runs.
+    // The prewarm process can run any program, because the preloaded shim does the work and exits before the program's
+    // main function runs.
     const child: ChildProcess = spawn(join(installation.binDir, 'postgres'), ['--version'], {
       // Use a separate process group, because only the supervisor should handle Ctrl-C from the terminal.
       detached: true,

@@ -305,14 +305,14 @@ export function reachableInstallation(
 ): PostgresInstallation {
   if (user === undefined || isReachableBy(user, join(installation.binDir, 'postgres'))) return installation;
   const origin = createHash('sha256').update(installation.binDir).digest('hex').slice(0, 8);
-  // The copy is not flushed, so it is valid only until the machine restarts.
+  // The copy of the Postgres binaries is not fsynced, so it is valid only until the machine restarts.
   const boot = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').slice(0, 8);
   const staged = join(stagingDir, `postgres-${installation.fullVersion}-${boot}-${origin}`);
   if (!existsSync(staged)) {
     const partial = `${staged}.partial`;
     rmSync(partial, { recursive: true, force: true });
     mkdirSync(stagingDir, { recursive: true });
-    // Remove the copies of versions that were previously installed at the same path.
+    // Remove the staged copies of Postgres versions that were previously installed at the same path.
     for (const name of readdirSync(stagingDir).filter((each) => each.endsWith(`-${origin}`))) {
       rmSync(join(stagingDir, name), { recursive: true, force: true });
     }

@@ -147,7 +147,7 @@ export class PostgresProcess {
           throw new StrataError('unavailable', `Postgres did not start (${this.#describeExit()}): ${this.#logTail()}`);
         }
         if (isReady(this.#options.dataDir, this.#child.pid)) return;
-        // On a slow machine, frequent polls would take the CPU from Postgres.
+        // On a slow machine, frequent polls for Postgres' readiness would take CPU time from its startup.
         await sleep(performance.now() - startedMs < 1_000 ? READY_POLL_MS : SLOW_READY_POLL_MS);
       }
     }).catch((error: unknown) => {
@@ -204,7 +204,7 @@ function spawnPostmaster(options: PostgresProcessOptions, memoryEnv: Readonly<Re
     for (const path of cgroupEntrances) entrances.push(openSync(path, 'w'));
     return spawn(command[0]!, command.slice(1), {
       cwd: dataDir,
-      detached: true, // Its own process group, so that only the supervisor handles a Ctrl-C.
+      detached: true, // Postgres gets its own process group, so that only the supervisor handles a Ctrl-C.
       stdio: ['ignore', log, log, ...entrances],
       env,
       ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),

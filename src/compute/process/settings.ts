@@ -107,8 +107,8 @@ function tlsSettings(certificateFile: string): Settings {
 }
 
 /**
- * Sizes the limits for the existing replication origins and slots, without which Postgres does not start, plus ten
- * more. Up to Postgres 17, one setting covers both.
+ * Sizes the Postgres limits on replication origins and slots to fit the existing ones, without which Postgres does not
+ * start, plus ten more. Up to Postgres 17, one setting covers both.
  */
 export function replicationLimits(pgVersion: PgVersion, count: { origins: number; slots: number }): Settings {
   const most = String(Math.max(count.origins, count.slots) + 10);
@@ -125,7 +125,7 @@ export function standbySettings(options: {
   readonly timelineId: string;
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   readonly passwordFile: string;
-  /** The primary's limits. A standby does not start with lower ones. */
+  /** The primary's settings such as max_connections. A hot standby does not start with lower values. */
   readonly parameters: ControlFileParameters;
 }): Settings {
   const { timelineId, safekeepers, passwordFile, parameters } = options;

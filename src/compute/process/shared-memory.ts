@@ -48,7 +48,7 @@ export function removeSharedMemoryDir(path: string): Promise<void> {
 export interface SharedMemory {
   /** Environment variables for one Postgres, which must have the shim in LD_PRELOAD. */
   readonly env: Readonly<Record<string, string>>;
-  /** Frees the memory. Call after Postgres has exited. Never rejects. */
+  /** Frees one Postgres server's shared memory. Call after Postgres has exited. Never rejects. */
   readonly release: () => Promise<void>;
 }
 

@@ -12,7 +12,7 @@ const NAME = '.s.PGSQL.5432';
 test('a lock file that names an unrelated process is removed, and that process survives', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(directory, { recursive: true }));
-  await clearStaleSocket(directory, NAME); // Clearing an empty directory must succeed.
+  await clearStaleSocket(directory, NAME); // Removing stale sockets from an empty directory must succeed.
   writeFileSync(join(directory, NAME), '');
   writeFileSync(join(directory, `${NAME}.lock`), `${process.pid}\n/some/data\n1700000000\n5432\n`);
   await clearStaleSocket(directory, NAME);

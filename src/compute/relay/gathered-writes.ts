@@ -10,7 +10,7 @@ const GATHERED_BYTES_MAX = 256 * 1024;
 const received = Buffer.allocUnsafeSlow(RECORD_BYTES);
 let gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
 let gatheredBytes = 0;
-/** The socket for which the gathered bytes are meant. */
+/** The target socket to which the buffered, decrypted bytes will be written. */
 let owner: Socket | undefined;
 let isScheduled = false;
 
@@ -38,7 +38,7 @@ export function forwardTo(target: Socket): OnReadOpts {
   return { buffer: received, callback };
 }
 
-/** Flushes the gathered bytes. Must be called before a target socket is ended. */
+/** Writes the buffered, decrypted bytes to their target socket. Must be called before a target socket is ended. */
 export function flushGathered(): void {
   if (owner?.writable === true && owner.writableLength > 0) {
     // The write will be queued, so it needs its own copy of the bytes.

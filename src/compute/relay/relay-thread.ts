@@ -11,18 +11,18 @@ import { certificateProblem, dial, onceEstablished, type RoleAddress } from '../
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import { flushGathered, forwardTo } from './gathered-writes.ts';
 
-/** A timeline's target for each relay port: the page service first, and then the safekeepers. */
+/** For one timeline, the storage address behind each relay port: the pageserver first, and then the safekeepers. */
 export type RelayTargets = readonly RoleAddress[];
 
 /** The relay thread's initial data. Each later message is a RelayUpdate. */
 export interface RelayPlan extends RelayUpdate {
-  /** The ports to listen on, starting with the one for pages. 0 means any free port. */
+  /** The ports on which the storage relay listens, starting with the one for page requests. 0 means any free port. */
   readonly ports: readonly number[];
 }
 
 export interface RelayUpdate {
   readonly roots: string | undefined;
-  /** The targets of each timeline. An empty list removes the timeline. */
+  /** The pageserver and safekeeper addresses of each timeline. An empty list removes the timeline from the relay. */
   readonly targets: ReadonlyMap<string, RelayTargets>;
 }
 
@@ -56,7 +56,10 @@ class Listener {
     return (server.address() as AddressInfo).port;
   }
 
-  /** Closes the connections whose target has moved. Postgres then reconnects, and repeats its request. */
+  /**
+   * Closes the relayed connections whose pageserver or safekeeper address has changed. Postgres then reconnects, and
+   * repeats its request.
+   */
   cutMovedClients(): void {
     for (const [client, { timelineId, target }] of this.#clients) {
       const next = targets.get(timelineId)?.[this.#index];
@@ -74,7 +77,8 @@ class Listener {
         client.setTimeout(0).off('data', read).pause().unshift(hello);
         this.#serve(client, timelineId);
       } catch {
-        client.destroy(); // Disconnect a client whose hello is not in the expected protocol.
+        // Disconnect a client of the storage relay whose first message is not in the expected protocol.
+        client.destroy();
       }
     };
     client.on('data', read).on('error', () => client.destroy());
@@ -109,8 +113,8 @@ class Listener {
   }
 
   /**
-   * Rejects a client. A page client is disconnected without an error, because the shim retries for a minute after a
-   * closed connection, but only for seconds after an error.
+   * Rejects a connection to the storage relay. The shim is disconnected without an error, because it retries for a
+   * minute after a closed connection, but only for seconds after an error.
    */
   #refuse(client: Socket, reason: string): void {
     if (reason !== this.#lastFailure) tell({ kind: 'unreachable', reason });

@@ -76,7 +76,7 @@ test("the relay passes bytes unchanged, follows moved storage, and verifies the 
   const otherId = 'b'.repeat(32);
   relay.point(timelineId, [first, staying]);
   relay.point(otherId, [second, joining]);
-  await sleep(200); // Give the relay thread time to receive the targets.
+  await sleep(200); // Give the relay thread time to receive the storage addresses.
   const ofOther = await open(relay.pageAddress, 'b', encodePageHello({ token: 'token', timelineId: otherId }));
 
   const pages = await open(relay.pageAddress, 'a');

@@ -26,12 +26,15 @@ export interface StorageRelayOptions {
 export interface StorageRelay {
   /** The address from which the shim fetches pages. */
   readonly pageAddress: ServiceAddress;
-  /** The addresses for a standby. Each leads to the safekeeper at the same position in the timeline's group. */
+  /**
+   * The loopback addresses to which a standby connects. Each is relayed to the safekeeper at the same position in the
+   * timeline's list of safekeepers.
+   */
   readonly safekeeperAddresses: readonly ServiceAddress[];
   readonly ports: readonly number[];
   /**
-   * Sets the timeline's targets, and closes its connections whose target has changed. An empty list removes the
-   * timeline.
+   * Sets the timeline's pageserver and safekeeper addresses, and closes its relayed connections whose address has
+   * changed. An empty list removes the timeline.
    */
   point(timelineId: string, targets: RelayTargets): void;
   close(): Promise<void>;

@@ -71,7 +71,7 @@ export class EarlierWal {
   readonly #options: EarlierWalOptions;
   readonly #server: Server;
   readonly #closing = new AbortController();
-  /** Fetches in progress, by segment name. Readers of the same segment share one fetch. */
+  /** WAL segment downloads in progress, by segment name. Readers of the same segment share one download. */
   readonly #bringing = new Map<string, Promise<boolean>>();
 
   private constructor(options: EarlierWalOptions) {
@@ -79,7 +79,10 @@ export class EarlierWal {
     this.#server = createServer((socket) => void this.#serve(socket));
   }
 
-  /** Starts serving earlier WAL. Call before Postgres starts. `endLsn` is the end of the branch's WAL. */
+  /**
+   * Starts serving WAL from before the compute's start to logical decoding. Call before Postgres starts. `endLsn` is
+   * the end of the branch's WAL.
+   */
   static async open(options: EarlierWalOptions, endLsn: Lsn, signal: AbortSignal): Promise<EarlierWal> {
     const { socketPath, user } = options;
     const earlier = new EarlierWal(options);
@@ -133,7 +136,10 @@ export class EarlierWal {
     );
   }
 
-  /** Completes the segment that contains the last checkpoint, from the first page that a slot needs up to `endLsn`. */
+  /**
+   * Fills in the WAL segment that contains the last checkpoint, from the first page that a replication slot needs up to
+   * `endLsn`.
+   */
   async #fillUp(neededLsn: Lsn, endLsn: Lsn, signal: AbortSignal): Promise<void> {
     const { instanceDir, timeline, user } = this.#options;
     const { checkPoint } = decodeControlFile(readFileSync(controlFileOf(instanceDir)));

@@ -68,8 +68,8 @@ class Host {
   }
 
   /**
-   * Simulates a crash: elects a proposer, marks the instance, writes `local` to its pg_wal, sends the WAL up to
-   * `broughtLsn` to the safekeeper, and closes the proposer.
+   * Simulates a crash: elects a proposer, records that the compute's directory may have unsent WAL, writes `local` to
+   * its pg_wal, sends the WAL up to `broughtLsn` to the safekeeper, and closes the proposer.
    */
   async crash(wal: SyntheticWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
     const proposer = await this.lead(mayCreate);

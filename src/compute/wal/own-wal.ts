@@ -32,7 +32,10 @@ import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 import type { TimelineCredentials } from '../timeline-credentials.ts';
 
 export interface OwnWalOptions {
-  /** The directory of the marks. It is created if it is missing. */
+  /**
+   * The directory of the marker files, each of which names a compute directory that may have unsent WAL. It is created
+   * if it is missing.
+   */
   readonly directory: string;
   /** Whether the computes' directories survive a reboot, as the safekeeper's does. */
   readonly isLasting: boolean;
@@ -42,11 +45,11 @@ export interface OwnWalOptions {
   readonly log: Logger;
 }
 
-/** Records an instance whose WAL may be ahead of the safekeeper's. */
+/** The contents of a marker file, which names a compute directory whose WAL may be ahead of the safekeeper's. */
 interface Mark {
   readonly instanceDir: string;
   readonly pgVersion: PgVersion;
-  /** The term in which the instance's proposer leads the timeline. */
+  /** The term in which the compute's proposer leads the timeline. */
   readonly term: number;
 }
 
@@ -59,12 +62,12 @@ const BRING_STALL_MS = 60_000;
  */
 const LAST_BRING_TIMEOUT_MS = 5_000;
 const DEATH_CHECK_MS = 10;
-/** The maximum number of branches whose final WAL is transferred concurrently. */
+/** The maximum number of branches whose stopped computes' unsent WAL is sent to the safekeeper concurrently. */
 const BRINGING_MAX = 8;
 
 export class OwnWal {
   readonly #options: OwnWalOptions;
-  /** Transfers in progress, by timeline ID. */
+  /** Transfers of stopped computes' unsent WAL that are in progress, by timeline ID. */
   readonly #bringing = new Map<string, Promise<void>>();
   readonly #closing = new AbortController();
 
@@ -73,7 +76,7 @@ export class OwnWal {
     mkdirSync(options.directory, { recursive: true, mode: 0o700 });
   }
 
-  /** Ends the transfers that are still waiting for a safekeeper. The next start repeats them. */
+  /** Ends the transfers of unsent WAL that are still waiting for a safekeeper. The next start repeats them. */
   async close(): Promise<void> {
     this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
     await Promise.allSettled(this.#bringing.values());
@@ -86,9 +89,7 @@ export class OwnWal {
     return isLasting && members.length === 1 && newMembers === undefined;
   }
 
-  /**
-   * Fsyncs the WAL with which the instance starts. Call before starting Postgres, which flushes any later WAL itself.
-   */
+  /** Fsyncs the WAL in a new compute's directory. Call before starting Postgres, which flushes any later WAL itself. */
   async prepare(instanceDir: string): Promise<void> {
     const computesDir = dirname(dirname(instanceDir));
     const wal = join(instanceDir, 'data', 'pg_wal');
@@ -97,14 +98,17 @@ export class OwnWal {
     await Promise.all(paths.map((path) => syncDirectory(path)));
   }
 
-  /** Writes the mark. The instance, which must be prepared, may then acknowledge commits that only its own disk has. */
+  /**
+   * Writes the marker file that says that this compute's directory may have unsent WAL. The compute, which must be
+   * prepared, may then acknowledge commits that only its own disk has.
+   */
   begin(timelineId: string, mark: Mark): Promise<void> {
     return this.#write(timelineId, mark);
   }
 
   /**
-   * Removes the mark without sending the WAL. Call if the instance's Postgres did not start, or its branch is
-   * permanently deleted.
+   * Removes the marker file for a compute's unsent WAL without sending that WAL. Call if its Postgres did not start, or
+   * its branch is permanently deleted.
    */
   async abandon(timelineId: string): Promise<void> {
     if (this.#read(timelineId) !== undefined) await this.#end(timelineId);
@@ -121,8 +125,8 @@ export class OwnWal {
   }
 
   /**
-   * Sends the final WAL of a compute whose Postgres has exited, through the proposer that leads its timeline. If this
-   * rejects, the mark stays, and the next use of the branch retries.
+   * Sends the unsent WAL of a compute whose Postgres has exited, through the proposer that leads its timeline. If this
+   * rejects, the WAL stays recorded as unsent, and the next use of the branch retries.
    */
   async flushFinalWalThrough(
     proposer: Proposer,
@@ -150,7 +154,7 @@ export class OwnWal {
 
   /**
    * Resolves when the safekeeper has every acknowledged commit of a branch that has no primary. Throws `conflict` if
-   * the marked instance is missing.
+   * the compute directory that holds the unsent WAL is missing.
    */
   flushFinalWal(timelineId: string): Promise<void> {
     const mark = this.#read(timelineId);
@@ -165,21 +169,21 @@ export class OwnWal {
     return bringing;
   }
 
-  /** Like `bring`, for every marked instance below a directory that is about to be removed. */
+  /** Sends to the safekeeper the unsent WAL of every compute below a directory that is about to be removed. */
   async flushFinalWalIn(directory: string): Promise<void> {
     for (const timelineId of this.#timelines()) {
       if (this.#isIn(timelineId, directory)) await this.flushFinalWal(timelineId);
     }
   }
 
-  /** Whether an instance below the directory may hold commits that no safekeeper has. */
+  /** Whether a compute's directory below this one may hold commits that no safekeeper has. */
   isAheadIn(directory: string): boolean {
     return this.#timelines().some((timelineId) => this.#isIn(timelineId, directory));
   }
 
   /**
-   * Frees disk space for the final WAL by removing the pages of the stopped, marked instances below the directory. No
-   * start reuses those pages.
+   * Frees disk space for the safekeeper to store unsent WAL, by removing the cached pages of the stopped computes below
+   * the directory that have such WAL. No start reuses those pages.
    */
   async removePagesIn(directory: string): Promise<void> {
     const marks = this.#timelines().flatMap((id) => (this.#isIn(id, directory) ? [this.#read(id)!] : []));
@@ -193,7 +197,9 @@ export class OwnWal {
     return this.#read(timelineId)?.instanceDir.startsWith(`${directory}/`) === true;
   }
 
-  /** After a crash, sends the final WAL of every marked instance. Failures are only logged. */
+  /**
+   * After a crash, sends to the safekeeper the WAL that only the computes' directories have. Failures are only logged.
+   */
   async flushAllFinalWal(): Promise<void> {
     const waiting = this.#timelines().values();
     const bringSome = async (): Promise<void> => {
@@ -252,7 +258,9 @@ export class OwnWal {
     return { ...mark, instanceDir: resolve(this.#dataDirectory, mark.instanceDir) };
   }
 
-  /** The platform's data directory, which also contains the instances. It may be moved between two starts. */
+  /**
+   * The platform's data directory, which also contains the computes' directories. It may be moved between two starts.
+   */
   get #dataDirectory(): string {
     return dirname(this.#options.directory);
   }
@@ -263,7 +271,8 @@ export class OwnWal {
 }
 
 /**
- * Appends the instance's WAL that the safekeeper lacks, up to the last complete record. Returns that record's end LSN.
+ * Sends the WAL in a compute's directory that the safekeeper lacks, up to the last complete record. Returns that
+ * record's end LSN.
  */
 async function appendLocalWal(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');

@@ -36,8 +36,9 @@ export interface SealOptions extends Pick<ProposerOptions, 'safekeepers' | 'toke
 }
 
 /**
- * The safekeepers must already have the last primary's own WAL (own-wal.ts). Throws `conflict` if the timeline has a
- * leader. When it resolves, the pageserver has ingested all WAL.
+ * Appends the records that tell standbys which transactions ended with the last primary. The safekeepers must already
+ * have that primary's own WAL (own-wal.ts). Throws `conflict` if the timeline has a leader. When it resolves, the
+ * pageserver has ingested all WAL.
  */
 export async function sealWal(options: SealOptions, timelineId: string, stop: AbortSignal): Promise<void> {
   const { pageserver, ...election } = options;

@@ -53,7 +53,7 @@ class AppendChecker {
   #head = Buffer.alloc(0);
   /** The bytes remaining in the current frame. */
   #leftBytes = 0;
-  /** The LSN of the next byte, or undefined if the current frame is not an append. */
+  /** The LSN of the next byte on the proposer's connection, or undefined if the current frame does not append WAL. */
   #lsn: number | undefined;
   walBytes = 0;
 
@@ -289,7 +289,10 @@ class World {
     }
   }
 
-  /** Waits for the proposer to drain. Stalled links resume after at most 300 ms, so that the test can make progress. */
+  /**
+   * Waits until the proposer's WAL buffer has drained. Stalled test connections resume after at most 300 ms, so that
+   * the test can make progress.
+   */
   async drained(): Promise<void> {
     const drained = once(this.proposer, 'drain');
     await Promise.race([drained, sleep(300)]);

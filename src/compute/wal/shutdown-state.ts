@@ -42,7 +42,7 @@ export interface ShutdownState {
 }
 
 /**
- * Reads the shutdown state of a cleanly stopped Postgres. Skips files that were not written since `sinceMs`
+ * Reads the state that a cleanly stopped Postgres has outside WAL. Skips files that were not written since `sinceMs`
  * (milliseconds since 1970), because storage already has their pages.
  */
 export function readShutdownState(instanceDir: string, timelineId: string, sinceMs: number): ShutdownState {
@@ -59,7 +59,7 @@ export function readShutdownState(instanceDir: string, timelineId: string, since
   return { pages, statistics: readIfThere(join(dataDir, STATISTICS_PATH)), files: kept };
 }
 
-/** The WAL records that follow Postgres' own shutdown checkpoint. */
+/** The WAL records that Strata appends after Postgres' own shutdown checkpoint. */
 export interface ShutdownWal {
   readonly bytes: Buffer;
   /** The appended shutdown checkpoint, which is the last record. The data directory's next start must begin at it. */
@@ -67,8 +67,8 @@ export interface ShutdownWal {
 }
 
 /**
- * Encodes the state as WAL that starts at `lsn`. Throws if the control file's checkpoint does not end at `lsn`, because
- * the records after that checkpoint are unknown.
+ * Encodes a stopped Postgres' non-WAL state, such as statistics, as WAL that starts at `lsn`. Throws if the control
+ * file's checkpoint does not end at `lsn`, because the records after that checkpoint are unknown.
  */
 export function encodeShutdownState(instanceDir: string, lsn: Lsn, state: ShutdownState): ShutdownWal {
   const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
@@ -122,8 +122,8 @@ function mayHaveState({ fork, segment }: RelationFile): boolean {
 }
 
 /**
- * Returns the file's pages to save. For a main fork, that is only the page of a sequence. A corrupt page is skipped, so
- * storage keeps what WAL has recorded.
+ * Returns the pages of a relation file that must be saved in WAL after a shutdown. For a main fork, that is only the
+ * page of a sequence. A corrupt page is skipped, so storage keeps what WAL has recorded.
  */
 function pagesOf(file: RelationFile, path: string, pageMap: string, local: LocalPages): PageImage[] {
   const { spc, db, rel, fork, segment } = file;

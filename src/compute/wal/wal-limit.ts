@@ -11,10 +11,13 @@ import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE, writeLsn } from '../../postgres/lsn.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
 
-/** Several times the size of Postgres' WAL buffers, which is the most that it writes at once. */
+/**
+ * The limit on unreplicated WAL. It is several times the size of Postgres' WAL buffers, which is the most that Postgres
+ * writes at once.
+ */
 const WAL_LIMIT_BYTES = 16 * WAL_SEGMENT_SIZE;
 
-/** Limits the WAL of the Postgres in this instance directory, for as long as the proposer lives. */
+/** Limits the unreplicated WAL of the Postgres that runs in this directory, for as long as the proposer lives. */
 export function limitWal(instanceDir: string, proposer: Proposer): void {
   let endLsn: Lsn = 0;
   const move = (takenLsn: Lsn): void => {
@@ -24,7 +27,8 @@ export function limitWal(instanceDir: string, proposer: Proposer): void {
       writeInPlace(join(instanceDir, 'wal-room'), nextLsn);
       endLsn = nextLsn;
     } catch (error) {
-      // A copy-on-write file system needs free space even for this overwrite. The next acknowledgement retries.
+      // On a full copy-on-write file system, even overwriting the WAL limit file can fail. The safekeepers' next
+      // acknowledgement retries the write.
       if (endLsn === 0 || !isDiskFull(error)) throw error;
     }
   };

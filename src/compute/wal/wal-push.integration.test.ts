@@ -135,7 +135,7 @@ test('commits continue with one of three safekeepers down, wait with two, and su
   await next.close();
 });
 
-/** Waits until the walsender is pinned to the shared CPU. */
+/** Waits until the walsender is pinned to the CPU that it shares with the proposer. */
 async function senderIsKept(socketDir: string): Promise<void> {
   if (cpus === undefined) return;
   const pid = (await query(socketDir, 'SELECT pid FROM pg_stat_replication'))[0]?.['pid'] as number;

@@ -23,7 +23,10 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
   readonly log?: Logger;
   /** The CPU to which both Postgres' walsender and this process are pinned. */
   readonly processor?: SharedCpu | undefined;
-  /** True if no commit waits for the durable LSN. It is then reported only periodically, or when Postgres asks. */
+  /**
+   * True if no commit waits for the safekeepers. The commit LSN is then reported to Postgres only periodically, or when
+   * Postgres asks.
+   */
   readonly isUnhurried?: boolean;
   /**
    * Whether read replicas follow the branch. With `isUnhurried`, WAL is then requested more often than Postgres would
@@ -37,7 +40,10 @@ const RECONNECT_FOR_MS = 5_000;
 const RECONNECT_DELAY_MS = 50;
 /** The interval of status updates. Postgres drops a standby that is silent for wal_sender_timeout. */
 const STATUS_INTERVAL_MS = 10_000;
-/** Shorter throttling delays are skipped, because they are not worth a timer. Later WAL is throttled instead. */
+/**
+ * Delays for throttling WAL that are shorter than this are skipped, because they are not worth a timer. Later WAL is
+ * throttled instead.
+ */
 const SLOW_MS_MIN = 1;
 const FOLLOWED_MS = 5;
 /**
@@ -45,7 +51,7 @@ const FOLLOWED_MS = 5;
  * a status update.
  */
 const BATCH_MS = 500;
-/** CPU pinning is delayed, so that it does not slow down a Postgres that has just started. */
+/** Pinning the walsender to a CPU is delayed, so that it does not slow down a Postgres that has just started. */
 const KEEP_AFTER_MS = 1_000;
 
 /** Resolves when Postgres is streaming WAL. Throws `unavailable` with Postgres' error message. */
@@ -82,7 +88,7 @@ export class WalPush {
    */
   #isAsked = false;
   #laterTimer: NodeJS.Timeout | undefined;
-  /** Set while storage lags. No WAL is read until the timer fires. */
+  /** A timer that is set while storage lags behind the compute. No WAL is read from Postgres until it fires. */
   #slowTimer: NodeJS.Timeout | undefined;
   #keepTimer: NodeJS.Timeout | undefined;
   #followTimer: NodeJS.Timeout | undefined;
@@ -104,7 +110,9 @@ export class WalPush {
     this.#statusTimer.unref();
   }
 
-  /** Starts streaming after `afterMs`, like `startWalPush`. If this throws, the push is closed. */
+  /**
+   * Starts streaming WAL to the proposer after `afterMs`, like `startWalPush`. If this throws, the stream is closed.
+   */
   async start(afterMs = 0): Promise<void> {
     try {
       if (afterMs > 0) await sleep(afterMs);
@@ -124,7 +132,7 @@ export class WalPush {
     return Promise.resolve();
   }
 
-  /** Reports the commit LSN, which also makes Postgres send its pending WAL immediately. */
+  /** Reports the commit LSN to Postgres, which also makes Postgres send its pending WAL immediately. */
   reportStatus(): void {
     clearTimeout(this.#laterTimer);
     this.#laterTimer = undefined;
@@ -193,7 +201,7 @@ export class WalPush {
     if (this.#slowTimer !== undefined) return;
     this.#slowTimer = setTimeout(() => {
       this.#slowTimer = undefined;
-      // At the hard limit, no WAL is read until the lag has decreased.
+      // When storage's lag reaches the hard limit, no WAL is read from Postgres until the lag has decreased.
       if (this.#options.proposer.allowedRate === 0 && !this.#ended) this.#slow(DELAY_MS_MAX);
       else this.#resume();
     }, waitMs);
