@@ -32,7 +32,7 @@ const build = findBuild('vector', 17)!;
 const VECTOR = ['vector', '--pg-version', '17'];
 const quiet = (): void => {};
 
-describe('package installation', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
+describe('installation of extension packages from a conda channel', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
   let archive: Buffer;
   let home: string;
   let directory: string;
@@ -86,7 +86,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     }
   });
 
-  test('a download shows progress, and can be repeated after an interrupt or a kill', async () => {
+  test('a package download shows progress, and can be repeated after an interrupt or kill', async () => {
     respond = (response) => response.write(archive.subarray(0, Math.ceil(archive.length / 2)));
     const interrupted = extensions(['install', ...VECTOR]);
     interrupted.child.stderr!.on('data', (text: string) => text.includes('50 %') && interrupted.child.kill('SIGINT'));
@@ -103,7 +103,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert(existsSync(library()) && !contents().includes('partial'));
   });
 
-  test('a downloaded file installs offline, and only if it is intact', async () => {
+  test('a downloaded package file installs offline, and only if it is intact', async () => {
     await extensions(['download', ...VECTOR, '--to', 'vector.tar']);
     respond = (response) => response.destroy();
     rmSync(join(home, 'cache'), { recursive: true });
@@ -114,7 +114,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert.equal(stdout, `installed vector ${build.version} for Postgres 17\nlocation: ${directory}\n`);
   });
 
-  test('concurrent installs work under any umask; a failed update keeps the old build', async (context) => {
+  test('concurrent package installs work under any umask; a failed update keeps the build', async (context) => {
     const file = join(home, basename(build.archives[0]!.path));
     writeFileSync(file, archive);
     const umask = process.umask(0o077);
@@ -132,7 +132,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert.deepEqual(contents(), installed);
   });
 
-  test('invalid input is named in the error, and nothing is installed', async () => {
+  test('a package install with invalid arguments names them and installs nothing', async () => {
     await assert.rejects(extensions(['install', 'vector', '../x']), /no package "\.\.\/x" \(available: postgis/);
     await assert.rejects(
       extensions(['install', 'vector', '--pg-version', '17,14']),
@@ -149,14 +149,14 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert(!existsSync(directory));
   });
 
-  test('an upgrade that cannot fetch pg_upgrade names the package', async (context) => {
+  test('a major upgrade that cannot download pg_upgrade names that package in its error', async (context) => {
     const { env } = process;
     context.after(() => (process.env = env));
     process.env = { ...env, STRATA_EXTENSIONS_DIR: directory, STRATA_CONDA_CHANNEL: home };
     await assert.rejects(providePostgresTools(17, quiet), /strata extensions install pg_upgrade --pg-version 17/);
   });
 
-  test('an unprivileged user can run a full Postgres build, which knows its prefix', async () => {
+  test('an unprivileged user can run a downloaded Postgres build, which finds its own files', async () => {
     assert(hasPostgresTools(17) && !hasPostgresTools(14));
     const binDir = await providePostgresTools(17, quiet);
     const output = async (program: string, option: string) =>

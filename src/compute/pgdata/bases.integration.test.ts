@@ -51,7 +51,7 @@ test('computes that wake together share one base, but not across projects', asyn
   assert.equal(bases.reattach(other, [...ids][0]!), undefined);
 });
 
-test('a page map shares the unchanged blocks that the base covers, in every segment', async () => {
+test('a page map reads unchanged blocks from the base, in every segment of a relation', async () => {
   const size = BLOCKS_PER_SEGMENT;
   const unlogged = { ...fork(5, 1), source: { rel: 5, fork: 3 } };
   const bases = open('layout');
@@ -91,7 +91,7 @@ test('a page map shares the unchanged blocks that the base covers, in every segm
   assert.equal(readFileSync(path)[claimed], 4);
 });
 
-test('a base survives an agent restart, not a copy or reboot, and is not removed in use', async () => {
+test('a base is reused after an agent restart, but not after a copy or a reboot', async () => {
   const first = open('restart');
   const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
   assert.equal(await first.remove(base!.id), false);
@@ -135,7 +135,7 @@ test('a base with a corrupt description, header or file size is not used again',
   }
 });
 
-test('a base that cannot be leased is closed, and removed after its last use', async () => {
+test('a base whose LSN cannot be leased takes no new pages, and is removed after its last use', async () => {
   const bases = open('gone');
   const user = userWith([], { leaseLsn: () => Promise.reject(new StrataError('history-gone', 'gone')) });
   const { base } = await bases.attach(user, 100, [fork(1, 10)], signal);

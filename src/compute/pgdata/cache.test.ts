@@ -17,7 +17,7 @@ function keep(name: string): string {
   return directory;
 }
 
-test('a kept cache is removed completely, unless a start has taken it', async () => {
+test('removing a kept cache deletes all of it, unless a starting compute already uses it', async () => {
   const [old, other, running] = [keep('old'), keep('other'), keep('running')];
   assert.notEqual(takeCache(running, key), undefined);
   const removal = removeKeptCache(old);

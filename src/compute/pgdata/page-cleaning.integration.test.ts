@@ -46,14 +46,14 @@ async function firstFailure(
   return failure;
 }
 
-test('page cleaning logs a corrupt page map and does not stop the compute', async () => {
+test('making written pages evictable logs a corrupt page map and does not stop the compute', async () => {
   const pageMap = join(root, 'damaged');
   writeFileSync(pageMap, 'STRPGMAP');
   const unused = { cacheBytes: 0, session: assert.fail, changesEnd: () => assert.fail() };
   assert.match(await firstFailure({ pageMap, ...unused }), /it ends at byte/);
 });
 
-suite('page cleaning with a cache limit', () => {
+suite('making written pages evictable when the cache has a size limit', () => {
   let server: TestPageServer;
   let cold: ColdCluster;
   let postgres: PostgresProcess;
@@ -94,7 +94,7 @@ suite('page cleaning with a cache limit', () => {
     assert.match(await failureAtStartLsn(0), /WAL is known .* before/);
   });
 
-  test('cleaning starts when written pages cause evictions, even below the threshold', async () => {
+  test('written pages are made evictable once they cause evictions, even if they are few', async () => {
     let isOver = false;
     const failure = failureAtStartLsn(Number.MAX_SAFE_INTEGER).finally(() => (isOver = true));
     const reader = await connectTo(cold);

@@ -59,7 +59,7 @@ test("the page map's bytes match the documented format", () => {
   assert.ok(bytes.subarray(tableEnd).every((byte) => byte === 0));
 });
 
-test('a fork over 1 GiB is read back as two entries, and an empty fork as none', () => {
+test('a page map has two entries for a relation fork over 1 GiB, and none for an empty fork', () => {
   create([table, unlogged, empty]);
   const map = readPageMap(path);
   assert.equal(map.startLsn, 0x1_2345_6789);
@@ -75,7 +75,7 @@ test('a fork over 1 GiB is read back as two entries, and an empty fork as none',
   assert.deepEqual(countPresentPages(path), { present: 0, total: 131_077 });
 });
 
-test('with filesOnFirstUse, an empty fork has an entry and the flag is stored', () => {
+test('a page map with filesOnFirstUse stores that flag, and has an entry for an empty fork', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, empty], filesOnFirstUse: true });
   const map = readPageMap(path);
   assert.equal(map.filesOnFirstUse, true);
@@ -100,7 +100,7 @@ test('with filesOnFirstUse, an empty fork has an entry and the flag is stored', 
   );
 });
 
-test('any set of forks round-trips, and their page states do not overlap', () => {
+test('any set of relation forks round-trips through a page map, without overlapping states', () => {
   const shape = {
     spc: fc.constantFrom(1663, 1664, 70_000),
     db: fc.integer({ min: 0, max: 0xffff_ffff }),
@@ -131,7 +131,7 @@ test('any set of forks round-trips, and their page states do not overlap', () =>
   );
 });
 
-test('reusing a page map resets interrupted claims to absent and keeps other states', () => {
+test('reusing a page map resets pages with interrupted fetches to absent, and no others', () => {
   create([table, unlogged]);
   const [first, second] = readPageMap(path).entries;
   damage((bytes) => {
@@ -156,7 +156,7 @@ test('reusing a page map recounts the cached pages', () => {
   assert.equal(countPresentPages(path).present, 4);
 });
 
-test("a reused page map keeps the previous server's fetch LSN", () => {
+test('a reused page map keeps the LSN at which the previous server fetched absent pages', () => {
   create([table]);
   damage((bytes) => bytes.writeBigUInt64LE(0x2_0000_0000n, Number(bytes.readBigUInt64LE(104)) + 16));
   for (let round = 0; round < 2; round++) {
@@ -175,7 +175,7 @@ test('a growing page map reserves whole segments for logged tables, but stays sp
   for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
 });
 
-test('a compact page map can grow for tables and large objects, but not other catalogs', () => {
+test('a compact page map can grow for user tables and large objects, but not for catalogs', () => {
   const relations = [1259, 2613, 16_384].map((rel) => ({ ...table, rel, blocks: 10 }));
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations, grows: true, isCompact: true });
   const { entries, furtherEntries } = readPageMap(path);
@@ -189,7 +189,7 @@ test('a fixed-size page map cannot be reused by a cache with a limit', () => {
   assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');
 });
 
-test('a page map from an earlier release, without a usage block, can be reused', () => {
+test('a page map from an earlier release, which has no cache counters, can be reused', () => {
   create([table]);
   damage((bytes) => {
     bytes.fill(0, 104, 112);

@@ -35,7 +35,7 @@ test('every supported major is available from npm, and 17 is the default', async
   assert.equal(findInstallation({}).pgVersion, 17);
 });
 
-test('a build given by path reports its own major and needs no LD_LIBRARY_PATH', () => {
+test('a Postgres build given by path reports its own major and needs no LD_LIBRARY_PATH', () => {
   const binDir = fakeInstallation('debian', '15.9 (Debian 15.9-1.pgdg120+1)');
   mkdirSync(join(dirname(binDir), 'lib'));
   writeFileSync(join(dirname(binDir), 'lib', 'pgoutput.so'), '');
@@ -44,7 +44,7 @@ test('a build given by path reports its own major and needs no LD_LIBRARY_PATH',
   assert.equal(installationEnvironment(installation)['LD_LIBRARY_PATH'], undefined);
 });
 
-test('a container keeps using the builds that an earlier image downloaded to its volume', (context) => {
+test('a container reuses the Postgres builds that an earlier image downloaded to its volume', (context) => {
   const [volume, image] = [join(directory, 'volume'), join(directory, 'image')];
   const downloaded = join(volume, 'cache/strata/postgres/17.10.0-beta.17-x64');
   for (const directory of [image, downloaded]) mkdirSync(directory, { recursive: true });
@@ -64,7 +64,7 @@ test('a container keeps using the builds that an earlier image downloaded to its
   assert.equal(findInstallation({ pgVersion: 16 }).fullVersion, '16.1');
 });
 
-test("a platform uses its configured build for that major, and npm's for the others", async () => {
+test("a platform uses its configured Postgres build for that major, and npm's for others", async () => {
   const chosen = findInstallation({ pgBinDir: fakeInstallation('sixteen', '16.1') });
   const installations = new Installations(chosen, undefined, directory, () => {});
   const all = installations.all();

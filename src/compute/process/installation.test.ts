@@ -36,7 +36,7 @@ test('only the complete and supported builds in STRATA_PG_ROOT are available', (
   assert.equal(defaultPgVersion(), 17);
 });
 
-test('the default is the newest major when STRATA_PG_ROOT lacks 17', (t) => {
+test('the default Postgres major is the newest one if STRATA_PG_ROOT lacks 17', (t) => {
   useRoot(t, [15, 16]);
   assert.equal(defaultPgVersion(), 16);
 });

@@ -9,7 +9,7 @@ import { clearStaleSocket } from './stale-socket.ts';
 
 const NAME = '.s.PGSQL.5432';
 
-test('a lock file that names an unrelated process is removed, and that process survives', async (context) => {
+test('a socket lock file that names an unrelated process is removed, and the process survives', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(directory, { recursive: true }));
   await clearStaleSocket(directory, NAME); // Removing stale sockets from an empty directory must succeed.
@@ -22,7 +22,7 @@ test('a lock file that names an unrelated process is removed, and that process s
   assert.deepEqual(readdirSync(directory), []);
 });
 
-test("a process that runs with the lock file's data directory is killed first", async (context) => {
+test("a process still using a socket lock file's data directory is killed before removal", async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const script = 'process.stdout.write("up"); setInterval(() => {}, 1000)';

@@ -67,7 +67,7 @@ async function echo(socket: Socket, delayMs: number): Promise<void> {
   assert(Buffer.concat(chunks).equals(sent));
 }
 
-test("the relay passes bytes unchanged, follows moved storage, and verifies the peer's role", async (context) => {
+test("the storage relay forwards bytes, follows address changes, and checks the peer's role", async (context) => {
   const [first, second] = [await serve(context, 'pageserver', 'a'), await serve(context, 'pageserver', 'b')];
   const [staying, joining] = [await serve(context, 'safekeeper', 's'), await serve(context, 'safekeeper', 't')];
   const impostor = await serve(context, 'agent', 'x');

@@ -146,7 +146,7 @@ test('after any crash, the safekeeper gets all flushed WAL and no torn record', 
   );
 });
 
-test("an instance's WAL is discarded if another leader has written to the timeline since", async (context) => {
+test("a crashed compute's unsent WAL is discarded if another proposer has written since", async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 400]);
   const [first, second] = wal.ends as [Lsn, Lsn];
@@ -163,7 +163,7 @@ test("an instance's WAL is discarded if another leader has written to the timeli
   assert.deepEqual(host.marks(), []);
 });
 
-test('an interrupted transfer of the final WAL is completed by the next attempt', async (context) => {
+test("an interrupted transfer of a stopped compute's unsent WAL is completed by a retry", async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(60).fill(500_000));
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
@@ -178,7 +178,7 @@ test('an interrupted transfer of the final WAL is completed by the next attempt'
   assert.deepEqual(host.marks(), []);
 });
 
-test('the final WAL is recovered even if the data directory was moved after a crash', async (context) => {
+test("a crashed compute's unsent WAL is recovered even if the data directory was moved", async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
@@ -188,7 +188,7 @@ test('the final WAL is recovered even if the data directory was moved after a cr
   assert((await host.logUpTo(wal.endLsn)).equals(wal.bytes));
 });
 
-test('a missing instance blocks the branch, with its path in the error, until unmarked', async (context) => {
+test('a missing directory with unsent WAL blocks its branch until the marker file is removed', async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);

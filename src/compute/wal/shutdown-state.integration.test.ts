@@ -23,7 +23,7 @@ import { createPageMap } from '../pgdata/page-map.ts';
 import { encodeShutdownState, readShutdownState } from './shutdown-state.ts';
 
 for (const version of [15, 18, 19]) {
-  test(`a stock Postgres ${version} can replay the appended shutdown state`, async () => {
+  test(`stock Postgres ${version} can replay the WAL that Strata appends after a shutdown`, async () => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb(['--no-data-checksums'].slice(0, version >= 18 ? 1 : 0));
     await postgres.start({ autovacuum: 'off' });
@@ -79,7 +79,7 @@ async function answers(client: Client): Promise<{ room: number; log_cnt: string 
   return rows[0]!;
 }
 
-test('statistics that exceed the size limit are omitted from the shutdown state', async () => {
+test('oversized Postgres statistics are left out of the WAL appended after a shutdown', async () => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   const instanceDir = dirname(postgres.dataDir);

@@ -47,7 +47,7 @@ interface Cluster {
   readonly timeline: TimelineIdentity;
 }
 
-test('commits continue with one of three safekeepers down, wait with two, and survive', async (context) => {
+test('commits continue with one of three safekeepers down, block with two, and none is lost', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-wal-push-'));
   chmodSync(root, 0o755);
   context.after(() => rmSync(root, { recursive: true, force: true }));
