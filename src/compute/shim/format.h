@@ -114,7 +114,10 @@ struct map_entry {
 	uint32_t base_first, base_blocks;
 };
 
-/* The cache's limit and counters. Every page read reads the first 64 bytes, and every miss writes the last 64. */
+/*
+ * The page cache's limit and counters. Each page read accesses the first 64 bytes of this structure, and each cache
+ * miss writes the last 64.
+ */
 struct map_use {
 	uint64_t limit;               /* maximum number of local pages; 0 means unlimited */
 	_Atomic uint64_t evictions;   /* number of pages evicted so far */
@@ -122,15 +125,17 @@ struct map_use {
 	uint64_t kept_lsn;            /* LSN at which the kept cache was restarted; 0 for a new cache */
 	_Atomic uint64_t written_lsn; /* highest LSN of a page written since `kept_lsn` */
 	uint8_t zero[24];
-	_Atomic uint64_t pages;    /* number of local pages in the entries' files */
+	_Atomic uint64_t pages;    /* number of locally cached pages in the files of the page map */
 	_Atomic uint64_t reads;    /* number of page reads */
 	_Atomic uint64_t misses;   /* number of page reads that missed the cache */
 	_Atomic uint64_t evict_at; /* page count above which eviction starts */
-	_Atomic uint32_t evicting; /* 1 while a process is evicting; that process owns `next_entry` and `next_block` */
+	/* 1 while a process is evicting pages; only that process changes `next_entry` and `next_block` */
+	_Atomic uint32_t evicting;
 	uint32_t next_entry, next_block;
-	_Atomic uint32_t holds;          /* while nonzero, no page is marked clean */
-	_Atomic uint64_t written_beyond; /* pages written outside the map since it last grew */
-	_Atomic uint32_t cutting;        /* number of processes that block map growth; the top bit is set during growth */
+	_Atomic uint32_t holds;          /* while nonzero, no written page is marked as evictable */
+	_Atomic uint64_t written_beyond; /* pages written since the page map last grew that it does not cover */
+	/* number of processes that block page map growth; the top bit is set during growth */
+	_Atomic uint32_t cutting;
 	uint8_t zeroes[4];
 };
 
@@ -139,7 +144,9 @@ _Static_assert(sizeof(struct map_header) == 128, "the header of the page map is 
 _Static_assert(sizeof(struct map_entry) == 48, "an entry of the page map is 48 bytes");
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the formats are little-endian");
 
-/* The `states` file of a base: this header, the states and the checksums. See compute/pgdata/base-files.ts. */
+/*
+ * The header of a base's `states` file, which the page states and checksums follow. See compute/pgdata/base-files.ts.
+ */
 #define BASE_MAGIC "STRPBASE"
 #define BASE_VERSION 2u
 

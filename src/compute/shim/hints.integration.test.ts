@@ -137,8 +137,8 @@ test('flipping any bit of a heap page except a hint bit counts as a real change'
     ...bits(8, 0, 16), // pd_checksum
     ...bits(10, 1, 1), // PD_PAGE_FULL
     ...bits(20, 0, 32), // pd_prune_xid
-    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin of row 3 has no hint.
-    ...bits(rows[1]!.lp_off + 20, 10, 2), // The xmax of row 2 has no hint.
+    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin of row 3 has no hint bit set.
+    ...bits(rows[1]!.lp_off + 20, 10, 2), // The xmax of row 2 has no hint bit set.
   ];
   assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));
   assert.equal(compare(FORK_FSM, page), '');

@@ -21,21 +21,30 @@
 #include "shim.h"
 
 #define MEGABYTE ((size_t)1 << 20)
-/* After a failure, Postgres retries with blocks of half the size down to this size, so each retry is checked. */
+/*
+ * After a failed allocation, Postgres retries with blocks of half the size, down to this size, so each retry is checked
+ * against the memory limit.
+ */
 #define CHECK_STEP_BYTES MEGABYTE
-/* A process below this size is never rejected, so clients can always connect and run small queries. */
+/*
+ * A process that uses less memory than this is never refused an allocation, so clients can always connect and run small
+ * queries.
+ */
 #define SMALL_PROCESS_BYTES (8 * MEGABYTE)
 #define TRIM_STEP_BYTES (32 * MEGABYTE)
-/* One part of the limit is left to the kernel and the page cache, and one part of a process' size to smaller ones. */
+/*
+ * Fractions that are held back: one of the memory limit, for the kernel and the page cache, and one of a process's own
+ * size, for smaller processes.
+ */
 #define RESERVE_PARTS 16
 
 static char limit_path[PATH_MAX];
-/* Shared by all processes of the server. NULL in other programs. */
+/* The memory accounting that all processes of the Postgres server share. NULL in other programs. */
 static _Atomic size_t *pending_bytes;
 static size_t unchecked_bytes;
 /* The private memory of this process at its last check, and its growth since free memory was last returned. */
 static size_t last_own_bytes, untrimmed_bytes;
-/* The limit, if the last check failed. */
+/* The compute's memory limit, if this process's last allocation was refused because of it. */
 static size_t exceeded_bytes;
 
 void memory_limit_load(void)
@@ -77,26 +86,34 @@ static size_t statistic(const char *text, const char *label)
 	return line == NULL ? 0 : strtoull(line + strlen(label), NULL, 10);
 }
 
-/* What the kernel cannot reclaim. Shared buffers count in full, because they fill without an allocation. */
+/*
+ * Returns the cgroup's memory that the kernel cannot reclaim. Shared buffers count in full, because they fill without
+ * an allocation.
+ */
 static size_t held_bytes(const char *stat_path)
 {
 	char text[4096] = "\n";
 	if (!read_text(stat_path, text + 1, sizeof text - 1))
 		return 0;
 	size_t shared = statistic(text, "\nshmem "), buffers = (size_t)NBuffers * PAGE_SIZE_BYTES;
-	size_t anonymous = statistic(text, "\nanon ") + statistic(text, "\nrss "); /* cgroup v2 and v1 */
+	/* the field names of memory.stat in cgroup v2 and v1 */
+	size_t anonymous = statistic(text, "\nanon ") + statistic(text, "\nrss ");
 	return anonymous + (shared > buffers ? shared : buffers);
 }
 
 static bool has_room(size_t limit, const char *stat_path, size_t own)
 {
-	size_t pending = *pending_bytes; /* first, because these bytes move to the cgroup's count */
+	/* read the pending bytes before the cgroup's usage, because they move into that usage */
+	size_t pending = *pending_bytes;
 	return pending + held_bytes(stat_path) + own / RESERVE_PARTS <= limit - limit / RESERVE_PARTS;
 }
 
 enum verdict { UNCHECKED_GROWTH, RESERVED, REJECTED };
 
-/* With RESERVED, the caller must subtract `size` from `pending_bytes`. */
+/*
+ * Checks an allocation against the memory limit. If the result is RESERVED, the caller must later subtract `size` from
+ * `pending_bytes`.
+ */
 static enum verdict reserve(size_t size)
 {
 	char text[PATH_MAX + 32], *stat_path;
@@ -107,7 +124,7 @@ static enum verdict reserve(size_t size)
 	size_t growth = own > last_own_bytes ? own - last_own_bytes : 0;
 	last_own_bytes = own;
 	untrimmed_bytes += growth;
-	/* Without growth, the process is only reusing memory that it has freed. */
+	/* If the process's memory has not grown, it is only reusing memory that it has freed. */
 	if (own + size <= SMALL_PROCESS_BYTES || (growth == 0 && size < CHECK_STEP_BYTES))
 		return UNCHECKED_GROWTH;
 	if (size <= limit) {
@@ -133,7 +150,10 @@ static inline bool is_check_due(size_t size)
 	return true;
 }
 
-/* Writes to each page of a reserved range, which may be NULL, and ends the reservation. */
+/*
+ * Touches each page of a new allocation, which may be NULL, so that the kernel counts it, and then removes it from the
+ * pending bytes.
+ */
 static void populate(volatile char *start, size_t size)
 {
 	for (size_t done = 0; done < size;) {
@@ -148,7 +168,7 @@ static void populate(volatile char *start, size_t size)
 static void *(*next_malloc)(size_t);
 static void *(*next_realloc)(void *, size_t);
 
-/* Not inlined, so that the unchecked path needs no large stack frame. */
+/* Not inlined, so that allocations that skip the memory limit check need no large stack frame. */
 __attribute__((noinline)) static void *grow_checked(void *old, size_t old_size, size_t size)
 {
 	int error = errno;

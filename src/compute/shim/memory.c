@@ -41,7 +41,9 @@ void memory_load(void)
 		strcpy(folder, value);
 }
 
-/* Stores the path of the named segment in `path`. Returns false if libc should handle the segment. */
+/*
+ * Stores the file path of the named shared memory segment in `path`. Returns false if libc should handle the segment.
+ */
 static bool place(const char *name, char *path)
 {
 	const char *file = name[0] == '/' ? name + 1 : name;
@@ -111,7 +113,11 @@ EXPORT int shmctl(int id, int command, struct shmid_ds *buffer)
 	if (id == OUR_SEGMENT) {
 		if (command == IPC_RMID)
 			return 0;
-		errno = EINVAL; /* Any other request for this ID concerns the segment of an earlier server, which has exited. */
+		/*
+		 * Any other request for this System V segment ID concerns the shared memory of an earlier server, which has
+		 * exited.
+		 */
+		errno = EINVAL;
 		return -1;
 	}
 	return NEXT(shmctl)(id, command, buffer);

@@ -12,7 +12,10 @@ import { SHIM_SOURCES } from '../build.ts';
 const HEADERS_ROOT = process.env['STRATA_TEST_PG_HEADERS'] ?? '/opt/postgres-headers';
 const TABLES = ['layouts.h', 'symbols.h'];
 
-/** Each case has a table file, a text in that file, a wrong replacement, and the expected compiler error. */
+/**
+ * Each case has a file (layouts.h or symbols.h), a text in that file, a wrong replacement, and the expected compiler
+ * error.
+ */
 const MISTAKES: readonly (readonly [string, string, string, RegExp])[] = [
   ['layouts.h', 'BY_MAJOR(112, 120, 120, 144, 160)', '104', /offset of PlannedStmt.utilityStmt/],
   ['layouts.h', 'FIELD(int, pubobjtype)', 'FIELD(int64_t, pubobjtype)', /offset of pubobjtype/],

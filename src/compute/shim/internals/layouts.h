@@ -127,7 +127,7 @@ CONSTANT(PROVOLATILE_IMMUTABLE, 'i')
 CONSTANT(RELKIND_RELATION, 'r')
 CONSTANT(RELKIND_MATVIEW, 'm')
 CONSTANT(RELKIND_PARTITIONED_TABLE, 'p')
-/* The system cache of constraints. */
+/* The ID of Postgres' system cache of constraints. */
 CONSTANT(CONSTROID, 19)
 
 CONSTANT(ACL_EXECUTE, 1 << 7)
@@ -286,7 +286,7 @@ OFFSET(RelOptInfo, List *, baserestrictinfo, BY_MAJOR(280, 288, 296, 296, 320))
 STRUCT(RestrictInfo,
 	FIELD(int, type)
 	FIELD(void *, clause))
-/* These begin with an Expr, which is only the node type. */
+/* These Postgres nodes begin with an Expr, which contains only the node type. */
 OFFSET(OpExpr, Oid, opno, 4)
 OFFSET(OpExpr, Oid, inputcollid, 24)
 OFFSET(OpExpr, List *, args, 32)
@@ -375,7 +375,10 @@ STRUCT(TupleTableSlot,
 	FIELD(Datum *, tts_values)
 	FIELD(bool *, tts_isnull))
 
-/* Compiled functions: plpgsql.h, utils/funccache.h. The two types of entries are private, but their keys are not. */
+/*
+ * Compiled functions: plpgsql.h, utils/funccache.h. Postgres' two types of function cache entries are private, but
+ * their key types are public.
+ */
 BEFORE(18,
 	PRIVATE_NAME(PLPGSQL_FUNCTION_TABLE, "PLpgSQL function hash")
 	STRUCT(PLpgSQL_function,
@@ -395,7 +398,7 @@ SINCE(18,
 
 CONSTANT(XACT_READ_COMMITTED, 1)
 CONSTANT(XACT_REPEATABLE_READ, 2)
-/* forward.c indexes the names of the isolation levels. */
+/* forward.c uses these isolation level values as indexes into an array of names. */
 ASSUME(XACT_READ_UNCOMMITTED == 0 && XACT_SERIALIZABLE == 3)
 
 CONSTANT(XACT_EVENT_COMMIT, 0)
@@ -441,7 +444,7 @@ STORAGE(HASHCTL, 96)
 OFFSET(HASHCTL, size_t, keysize, BY_MAJOR(32, 32, 32, 32, 8))
 OFFSET(HASHCTL, size_t, entrysize, BY_MAJOR(40, 40, 40, 40, 16))
 
-/* The name of each table's memory context, and the private tables that session.c finds by their names. */
+/* The name of a hash table's memory context, and the names of Postgres' private hash tables that session.c looks up. */
 PRIVATE_NAME(HASH_TABLE_CONTEXT, "dynahash")
 PRIVATE_NAME(LOCK_TABLE, "LOCALLOCK hash")
 PRIVATE_NAME(PORTAL_TABLE, "Portal hash")
@@ -497,7 +500,7 @@ STRUCT(config_generic,
 	FIELD(Oid, srole)
 	FIELD(Oid, reset_srole)
 	FIELD(void *, stack))
-/* The list link of the settings whose source is not the default. */
+/* The field that links a setting into Postgres' list of settings with a non-default source. */
 SINCE(16, OFFSET(config_generic, dlist_node, nondef_link, BY_MAJOR(0, 88, 88, 88, 96)))
 /* These offsets count from the start of the setting's config_generic. */
 OFFSET(config_bool, GucBoolCheckHook, check_hook, BY_MAJOR(128, 160, 160, 160, 168))
@@ -517,7 +520,7 @@ PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
 VARYING(IDLE_SESSION_TIMEOUT, BY_MAJOR(8, 8, 9, 9, 9))
 CALLBACK(void, shmem_startup_hook_type, (void))
 CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
-/* The fence of a shard has a slot for each backend (shard.c). */
+/* A shard's fence file, which records the buckets that transactions use, has a slot for each backend (shard.c). */
 CONSTANT(MAX_BACKENDS, (1 << 18) - 1)
 CONSTANT(POSTMASTER_FD_WATCH, 0)
 

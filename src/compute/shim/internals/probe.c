@@ -29,7 +29,10 @@ static void require_symbol(const volatile void *address, const char *name)
 		reject("it does not export %s", name);
 }
 
-/* With a `major` of 0, requires only the symbols that every major has. */
+/*
+ * Checks that this Postgres has the symbols that the shim needs. With a `major` of 0, requires only those that every
+ * major has.
+ */
 static void require_symbols(int major)
 {
 #define FUNCTION(result, name, parameters) require_symbol((void *)&name, #name);
@@ -181,7 +184,10 @@ static void reject_layout(int signal)
 	reject("its %s has an unknown layout", current_probe);
 }
 
-/* The first hook that Postgres calls. It has read its settings, and has started no other process. */
+/*
+ * The first of the shim's hooks that Postgres calls. Postgres has read its settings by then, and has started no other
+ * process.
+ */
 static void on_start(void)
 {
 	if (server_major() < FIRST_MAJOR || server_major() > LAST_MAJOR)

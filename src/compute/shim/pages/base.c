@@ -31,7 +31,7 @@
 #include "pages.h"
 
 #define LOCK_WAIT_MS 100
-/* Eviction frees this many pages below the limit, or a quarter of a small limit. */
+/* Eviction from a base continues until this many pages below its limit, or a quarter of the limit if that is small. */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
 
@@ -62,7 +62,7 @@ static void complain(const char *what)
 		shim_log("could not %s the shared page cache: %s", what, strerror(errno));
 }
 
-/* --- opening --- */
+/* --- opening the base --- */
 
 static void on_fork(void) { is_inherited = true; }
 
@@ -160,7 +160,7 @@ void base_leave_fd(int fd)
 		base = NULL;
 }
 
-/* --- states --- */
+/* --- page states of the base --- */
 
 uint64_t base_lsn(void) { return fixed.lsn; }
 
@@ -203,7 +203,7 @@ static bool set_lock(short type, uint32_t first, uint32_t count)
 	return real.fcntl(own_fd(), F_SETLK, &range) == 0;
 }
 
-/* --- filling --- */
+/* --- filling the base --- */
 
 static bool await_lock(uint32_t first, uint32_t count)
 {
@@ -234,7 +234,10 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 		if (stored) {
 			for (uint32_t page = first + done; page < first + done + run; page++, bytes += PAGE_SIZE_BYTES)
 				atomic_store_explicit(&checksums[page], checksum_at(page, bytes), memory_order_relaxed);
-			/* Count the pages before marking them, so that a kill leaves the count too high rather than too low. */
+			/*
+			 * Add the pages to the base's count before marking them as filled, so that a kill leaves the count too high
+			 * rather than too low.
+			 */
 			atomic_fetch_add(&base->pages, run);
 			set_states(first + done, run, BASE_USED);
 		} else {
@@ -245,7 +248,7 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 	return stored;
 }
 
-/* --- evicting --- */
+/* --- evicting from the base --- */
 
 bool base_has_spare_room(uint32_t count)
 {
@@ -274,8 +277,8 @@ static uint32_t punch(uint32_t first, uint32_t count)
 }
 
 /*
- * Evicts from the base with the clock algorithm of evict.c. One call makes at most one round, so that newly fetched
- * pages stay.
+ * Evicts pages from the base with the clock algorithm of evict.c. One call sweeps the base at most once, so that newly
+ * fetched pages stay.
  */
 void base_evict(uint32_t most)
 {
@@ -283,7 +286,7 @@ void base_evict(uint32_t most)
 	if (limit == 0 || atomic_load_explicit(&base->pages, memory_order_relaxed) <= limit)
 		return;
 	int saved = errno;
-	/* A lock on the position after the last page ensures that only one process evicts. */
+	/* A file lock on the offset after the base's last page ensures that only one process evicts at a time. */
 	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
 		for (uint32_t seen = 0, freed = 0, step;
@@ -306,7 +309,7 @@ void base_evict(uint32_t most)
 	errno = saved;
 }
 
-/* --- reading --- */
+/* --- reading from the base --- */
 
 bool base_covers(int fd, off_t offset)
 {
@@ -421,7 +424,7 @@ int base_advise(int fd, off_t offset, size_t length)
 	return 0;
 }
 
-/* --- writing --- */
+/* --- writing pages that are in the base --- */
 
 bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset)
 {

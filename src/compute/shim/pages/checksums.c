@@ -36,11 +36,11 @@ static off_t offset_of(uint32_t block) { return (off_t)block * PAGE_SIZE_BYTES; 
 
 static uint64_t blocks_in(off_t length) { return ((uint64_t)length + PAGE_SIZE_BYTES - 1) / PAGE_SIZE_BYTES; }
 
-/* --- slots --- */
+/* --- checksum slots --- */
 
 /*
- * Returns the current run's number, which is never 0. If two runs get the same number, the only effect is that some
- * corrupt pages are not repaired.
+ * Returns a nonzero number that identifies the compute's current run, from a start to the next suspend. If two runs get
+ * the same number, the only effect is that some corrupt pages are not repaired.
  */
 static uint32_t current_run(void) { return (uint32_t)(map_use->kept_lsn / 4) | 1; }
 
@@ -50,7 +50,7 @@ static uint32_t run_of(uint64_t slot) { return (uint32_t)(slot >> 32); }
 
 static uint64_t locked_slot(void) { return make_slot(current_run(), 0); }
 
-/* Waits until the slot is unlocked or the timeout expires, and returns the slot's value. */
+/* Waits until a page's checksum slot is unlocked or the timeout expires, and returns the slot's value. */
 static uint64_t await_slot(_Atomic uint64_t *slot)
 {
 	uint64_t seen;
@@ -215,7 +215,7 @@ static uint32_t zeros_checksum(void)
 	return checksum;
 }
 
-/* --- writing --- */
+/* --- writing pages with checksums --- */
 
 static void note_written_lsn(uint64_t lsn)
 {
@@ -239,7 +239,7 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	for (uint32_t block = first; block < end; block++) {
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
-		/* A page keeps its mark as changed in this run even if it is evicted and fetched again. */
+		/* A page stays recorded as modified since the compute started, even if it is evicted and fetched again. */
 		uint32_t run = is_change || run_of(slot) == current_run() ? current_run() : 0;
 		if (start >= 0 && start + PAGE_SIZE_BYTES <= (off_t)done) {
 			slot = make_slot(run, page_checksum(bytes + start));
@@ -329,7 +329,7 @@ int checksums_truncate(int fd, off_t length)
 	return 0;
 }
 
-/* --- repairing --- */
+/* --- repairing corrupt pages --- */
 
 static uint32_t block_of_fork(const struct file_key *key, uint32_t block)
 {
@@ -372,7 +372,7 @@ static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn,
 	}
 }
 
-/* Replaces the corrupt page, unless its slot no longer equals `seen`. Returns 0, or -1 with errno set. */
+/* Replaces the corrupt page, unless its checksum slot no longer equals `seen`. Returns 0, or -1 with errno set. */
 static int replace_page(int fd, uint32_t block, uint64_t seen, const uint8_t *page)
 {
 	static int64_t logged_ms;
@@ -405,7 +405,10 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 	if (key->db != 0 && key->fork != INIT_FORK && grow_is_unlogged(key->db, key->rel))
 		return fail_read(key, block, ", and storage has no copy of an unlogged relation: truncate or reindex it");
 	uint64_t lsn = clean_lsn() > map_use->kept_lsn ? clean_lsn() : map_use->kept_lsn;
-	/* If the checksum slot is what is corrupt, the page's LSN still shows that this run has changed the page. */
+	/*
+	 * If the checksum slot is corrupt rather than the page, the page's LSN still shows that the page has changed since
+	 * the compute started.
+	 */
 	if (run_of(slot) == current_run() || (found_lsn > lsn && found_lsn <= atomic_load(&map_use->written_lsn)))
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");
 	if (!fetch_page(key, block, lsn, page))
@@ -432,7 +435,7 @@ static int recheck(int fd, uint32_t block)
 	return repair(fd, block, seen, found_lsn);
 }
 
-/* --- reading --- */
+/* --- reading and verifying pages --- */
 
 ssize_t checksums_read(int fd, const struct iovec *parts, int count, off_t offset)
 {

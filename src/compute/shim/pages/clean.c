@@ -60,8 +60,8 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
 		/*
-		 * An unlogged index can get an entry while it is being built. Like all unlogged relations, it is never evicted
-		 * and does not count towards the limit.
+		 * An unlogged index can be added to the page map while it is being built. Like all unlogged relations, it is
+		 * never evicted and does not count towards the cache limit.
 		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;
@@ -78,9 +78,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until no hold remains (`evict_hold`), and returns false on timeout. A page that `pages_pin` pinned before a
- * hold began may be settling. A page pinned during a hold starts settling later, and does not become clean before the
- * hold ends.
+ * Waits until no process has paused eviction with `evict_hold`, and returns false on timeout. A page that `pages_pin`
+ * pinned before such a pause may be about to be marked evictable. A page pinned during a pause does not become
+ * evictable before the pause ends.
  */
 static bool await_holds(void)
 {
@@ -92,7 +92,10 @@ static bool await_holds(void)
 	return true;
 }
 
-/* Evicts down to the limits. The clock's first round may only mark pages as unused. */
+/*
+ * Evicts pages until the compute's cache and its base are within their limits. The first sweep of the clock algorithm
+ * may only mark pages as unused.
+ */
 static void trim(void)
 {
 	sigset_t signals;

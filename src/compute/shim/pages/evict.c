@@ -22,12 +22,12 @@
 #include "pages.h"
 
 /*
- * Eviction frees this many pages below the limit, or a quarter of a small cache. This is several times what one process
- * can have in flight.
+ * Eviction continues until this many pages below the cache limit, or a quarter of a small cache. This is several times
+ * what one process can be fetching at once.
  */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
-/* A read evicts at most this many pages from the base, however far its limit was lowered. */
+/* One page read evicts at most this many pages from the base, however far the base's size limit was lowered. */
 #define MAX_BASE_EVICTIONS 16384
 /* A process adds its reads to the shared counter in batches of this size, to avoid contention. */
 #define COUNTED_READS 256
@@ -38,8 +38,8 @@ void evict_load(void)
 {
 	const char *size = getenv("STRATA_CACHE_SIZE");
 	/*
-	 * The prefetch process (warm.c) must not set the limit. It starts after Postgres, when the agent may already have
-	 * changed the limit.
+	 * The prefetch process (warm.c) must not set the cache limit. It starts after Postgres, when the agent may already
+	 * have changed the limit.
 	 */
 	if (map_use != NULL && getenv("STRATA_WARM_PAGES") == NULL)
 		map_use->limit = map_use->evict_at = size == NULL ? 0 : strtoull(size, NULL, 10) / PAGE_SIZE_BYTES;
@@ -104,7 +104,7 @@ static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uin
 	return made;
 }
 
-/* Claims consecutive unused clean pages from `first` on, and returns their number. */
+/* Claims consecutive evictable, recently unused pages from `first` on for eviction, and returns their number. */
 static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t end)
 {
 	uint32_t count = 0;
@@ -117,8 +117,8 @@ static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t e
 }
 
 /*
- * Opens the entry's file, or returns -1. The caller must have claimed one of its pages, which prevents a concurrent
- * unlink or rename.
+ * Opens the relation file of a page map entry, or returns -1. The caller must have claimed one of its pages, which
+ * prevents a concurrent unlink or rename.
  */
 static int open_file(const struct map_entry *entry)
 {
@@ -130,7 +130,10 @@ static int open_file(const struct map_entry *entry)
 	return real.open(path, O_RDWR | O_CLOEXEC);
 }
 
-/* Continues the clock in one file until at most `target` pages are cached. Returns false if eviction fails. */
+/*
+ * Continues the clock eviction sweep in one relation file until at most `target` pages are cached. Returns false if
+ * eviction fails.
+ */
 static bool evict_from(const struct map_entry *entry, uint64_t target)
 {
 	_Atomic uint8_t *states = map_states(entry);
@@ -194,7 +197,10 @@ void evict_surplus(void)
 			looked_at++;
 		}
 	}
-	/* If the remaining pages cannot be evicted, raise the threshold, so that not every fetch scans them again. */
+	/*
+	 * If the remaining pages cannot be evicted, raise the page count at which eviction starts, so that not every fetch
+	 * scans them again.
+	 */
 	uint64_t pages = atomic_load(&map_use->pages);
 	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);
 	atomic_store(&map_use->evicting, 0);

@@ -20,7 +20,7 @@
 
 static const char *const fork_suffixes[] = {"", "_fsm", "_vm", "_init"};
 
-/* Creates the entry's sparse file. Returns 0, or -1 with errno set. */
+/* Creates the sparse relation file of a page map entry. Returns 0, or -1 with errno set. */
 static int make(const struct map_entry *entry, const char *path)
 {
 	if (map_reserve(entry, entry->blocks) != 0)

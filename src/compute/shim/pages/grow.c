@@ -22,7 +22,10 @@
 
 #include "pages.h"
 
-/* Files with fewer blocks get no entry. Entries are limited, and most short-lived files are small. */
+/*
+ * Relation files with fewer blocks than this are not added to the page map. Its entries are limited, and most
+ * short-lived files are small.
+ */
 #define MIN_BLOCKS 32
 #define GROWING (1u << 31)
 #define LOCK_WAITS 1000
@@ -81,7 +84,9 @@ static void complain(void)
 		         "endpoint starts with an empty one");
 }
 
-/* Extends or creates the file's entry. Returns the number of blocks added, or -1 with errno set. */
+/*
+ * Extends or creates a relation file's entry in the page map. Returns the number of blocks added, or -1 with errno set.
+ */
 static int64_t grow_file(const char *path)
 {
 	struct file_key key;

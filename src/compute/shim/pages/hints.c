@@ -38,8 +38,8 @@ static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(
 static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
 
 /*
- * Returns the hint bit of the pair that was added, if the stored tuple has neither bit and the written tuple has
- * exactly one.
+ * Of a pair of hint bits (committed, invalid), returns the one that was added: the stored tuple must have neither, and
+ * the written tuple exactly one.
  */
 static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
 {

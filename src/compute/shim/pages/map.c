@@ -100,7 +100,7 @@ _Atomic uint32_t *map_name(const struct map_entry *entry)
 	return (_Atomic uint32_t *)(map_bytes + map->names_offset) + (entry - map_entries);
 }
 
-/* --- lookup --- */
+/* --- page map lookup --- */
 
 /* Must match the hash function in page-map.ts. */
 static uint32_t hash_key(const struct file_key *key)
@@ -114,7 +114,10 @@ static uint32_t hash_key(const struct file_key *key)
 	return hash;
 }
 
-/* Returns the key's entry, or NULL. Sets `slot` to the index slot that holds the entry, or would hold it. */
+/*
+ * Returns the page map entry for a relation file's key, or NULL. Sets `slot` to the hash index slot that holds the
+ * entry, or would hold it.
+ */
 static struct map_entry *find(const struct file_key *key, uint32_t *slot)
 {
 	uint32_t mask = map->slot_count - 1;
@@ -304,7 +307,7 @@ const struct map_entry *map_entry_at(uint32_t number)
 	return number < map->entry_count ? &map_entries[number] : NULL;
 }
 
-/* --- changing --- */
+/* --- changing the page map --- */
 
 uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 {
@@ -344,7 +347,7 @@ void map_seal(void) { ((struct map_header *)map_bytes)->crc = table_crc(map); }
 
 int map_reserve(const struct map_entry *entry, uint32_t blocks)
 {
-	if (!map_grows() || blocks == 0) /* a fixed-size map reserved all its space at load */
+	if (!map_grows() || blocks == 0) /* a fixed-size page map reserved all its disk space when it was loaded */
 		return 0;
 	int fd = real.open(config.page_map, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
@@ -386,7 +389,7 @@ int map_extend(const struct file_key *key, uint32_t blocks)
 	return 0;
 }
 
-/* --- loading --- */
+/* --- loading the page map --- */
 
 /* Validates the mapped page map. Returns NULL, or a description of the problem. */
 static const char *check_map(uint64_t length)
@@ -449,8 +452,8 @@ static const char *load_map(const char *path)
 		return "it is empty";
 	}
 	/*
-	 * Reserve disk space for the whole map, as `map_reserve` does for one entry. A growing map excludes the page
-	 * states.
+	 * Reserve disk space for the whole page map, as `map_reserve` does for one entry. For a map that can grow, the page
+	 * states are left out.
 	 */
 	struct map_header header;
 	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;
@@ -470,7 +473,10 @@ static const char *load_map(const char *path)
 		munmap(bytes, (size_t)status.st_size);
 		map_bytes = NULL;
 	} else if (grows) {
-		/* Read-ahead would fill memory with the unused space between the entries' states. */
+		/*
+		 * Kernel read-ahead on the page map would fill memory with the unused space between the page states of its
+		 * entries.
+		 */
 		madvise(bytes, (size_t)status.st_size, MADV_RANDOM);
 	}
 	return problem;

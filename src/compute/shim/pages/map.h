@@ -14,26 +14,26 @@ struct file_key {
 const struct map_entry *map_find(const struct file_key *key);
 /* Returns true if the path is a relation file in the data directory, and sets `*key`. */
 bool map_key_of(const char *path, struct file_key *key);
-/* Returns the path's map entry, or NULL. Paths outside the data directory have no entry. */
+/* Returns the page map entry of the file at this path, or NULL. Paths outside the data directory have no entry. */
 const struct map_entry *map_find_path(const char *path);
 _Atomic uint8_t *map_states(const struct map_entry *entry);
 _Atomic uint32_t *map_name(const struct map_entry *entry);
 static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
 /*
- * Returns true if WAL fully describes the entry's pages: it is the main fork of a logged relation in the default
- * tablespace.
+ * Returns true if WAL fully describes the pages of this page map entry: it is the main fork of a logged relation in the
+ * default tablespace.
  */
 static inline bool map_is_logged(const struct map_entry *entry)
 {
 	return entry->spc == DEFAULTTABLESPACE_OID && entry->fork == 0 && entry->source_fork == 0;
 }
-/* Returns whether this entry of a growing map can get more blocks. */
+/* Returns whether more blocks can be added to this entry of a growable page map. */
 static inline bool map_has_room(const struct map_header *header, const struct map_entry *entry)
 {
 	bool is_catalog = entry->rel < FirstNormalObjectId && entry->rel != LargeObjectRelationId;
 	return map_is_logged(entry) && !(is_catalog && (header->flags & MAP_FIXED_CATALOGS) != 0);
 }
-/* Returns `end`, clamped to the entry's block count. */
+/* Returns `end`, clamped to the number of blocks that the page map entry covers. */
 static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 {
 	uint32_t blocks = entry->blocks;
@@ -50,20 +50,20 @@ static inline uint8_t map_absent_state(const struct map_entry *entry)
 }
 
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
-/* Returns true if the map may add an entry for this file when it grows. */
+/* Returns true if the page map may add an entry for this relation file when it grows. */
 static inline bool map_may_get(const struct file_key *key)
 {
 	return map_grows() && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0;
 }
 /*
- * Extends the file's entry to `blocks`, and creates the entry if necessary. The new blocks are present. Only one
- * process may call this at a time, and it must call `map_seal` afterwards. Returns -1 with errno set on failure.
+ * Extends the file's page map entry to `blocks`, and creates the entry if necessary. The new blocks are present. Only
+ * one process may call this at a time, and it must call `map_seal` afterwards. Returns -1 with errno set on failure.
  */
 int map_extend(const struct file_key *key, uint32_t blocks);
 void map_seal(void);
 /*
- * Reserves disk space for the states of `blocks` blocks. Otherwise, a full disk would kill the process that claims a
- * page. Returns -1 with errno set on failure.
+ * Reserves disk space in the page map for the states of `blocks` blocks. Otherwise, a full disk would kill the process
+ * that changes a page's state. Returns -1 with errno set on failure.
  */
 int map_reserve(const struct map_entry *entry, uint32_t blocks);
 
@@ -71,7 +71,7 @@ int map_reserve(const struct map_entry *entry, uint32_t blocks);
 bool map_find_directory(const char *path, uint32_t *spc, uint32_t *db);
 /* Returns true if `path` refers to the file `name` in the data directory. */
 bool map_is_file(const char *path, const char *name);
-/* Returns the map entry with this index, or NULL past the last entry. */
+/* Returns the page map entry with this index, or NULL past the last entry. */
 const struct map_entry *map_entry_at(uint32_t number);
 
 #endif

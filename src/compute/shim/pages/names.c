@@ -12,7 +12,7 @@
 #include "checksums.h"
 #include "pages.h"
 
-/* Returns the path's map entry if its file may still have absent pages, and otherwise NULL. */
+/* Returns the path's page map entry if its file may still have absent pages, and otherwise NULL. */
 static const struct map_entry *live_entry(const char *path)
 {
 	if (!config.active)
@@ -48,8 +48,8 @@ int truncate64(const char *path, off_t length) EXPORT_ALIAS("truncate");
 /* --- removing and renaming --- */
 
 /*
- * Unlinks the entry's file, or renames another file over it. On success, the path is entirely local from then on. On
- * failure, the file and its page states are unchanged.
+ * Unlinks a relation file of the page map, or renames another file over it. On success, no page is ever fetched for
+ * that path again. On failure, the file and its page states are unchanged.
  */
 static int replace_name(const struct map_entry *entry, const char *path, const char *renamed_from)
 {
@@ -173,7 +173,10 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 	if (clean_is_command(path))
 		return clean_open(path);
 	if (is_relation(path)) {
-		/* This eviction hold is never released, because the shim cannot tell when stdio has finished reading. */
+		/*
+		 * Eviction of the file's pages stays disabled permanently, because the shim cannot tell when stdio has finished
+		 * reading.
+		 */
 		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)
@@ -189,7 +192,10 @@ FILE *fopen64(const char *path, const char *mode) EXPORT_ALIAS("fopen");
 
 /* --- stat and directory listings --- */
 
-/* Creates the path's file if it is a mapped file that does not exist yet. Returns false if that fails. */
+/*
+ * Creates the relation file at this path if the page map lists it and it does not exist yet. Returns false if that
+ * fails.
+ */
 static bool may_look(const char *path)
 {
 	ready();

@@ -39,8 +39,8 @@
 #define SMALL_STEP 32
 #define SMALL_FILE 16
 /*
- * A chunk (MAX_RUN aligned blocks) with this many separate runs of cached pages is fetched whole. That costs about as
- * much as fetching twice this many single pages.
+ * An aligned chunk of MAX_RUN blocks is fetched whole once it has this many separate ranges of cached pages. That costs
+ * about as much as fetching twice this many single pages.
  */
 #define DENSE_RUNS 6
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
@@ -51,7 +51,7 @@ struct open_file open_files[MAX_TRACKED_FD];
 struct asked {
 	uint32_t id;
 	const struct map_entry *entry;
-	int fd; /* -1 if the file has been closed; the response is then discarded */
+	int fd; /* -1 if the relation file has been closed; the fetched pages are then discarded */
 	uint32_t block, count;
 	uint64_t lsn;
 	bool for_base;
@@ -83,7 +83,7 @@ void block_signals(sigset_t *before)
 
 void restore_signals(const sigset_t *before) { sigprocmask(SIG_SETMASK, before, NULL); }
 
-/* --- states --- */
+/* --- page states --- */
 
 static _Atomic uint32_t *word_of(_Atomic uint8_t *state)
 {
@@ -138,8 +138,8 @@ static bool claim_one(_Atomic uint8_t *state)
 }
 
 /*
- * Claims consecutive blocks from `first` on that are missing from the same place (base or local file), and returns
- * their number.
+ * Claims, for fetching, consecutive blocks from `first` on that are all missing from the base or all missing from the
+ * local file. Returns their number.
  */
 static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place missing)
 {
@@ -154,7 +154,9 @@ static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_
 	return count;
 }
 
-/* Waits until the page is no longer claimed. Returns false if the deadline passes first. */
+/*
+ * Waits until no other process is fetching, writing or evicting the page. Returns false if the deadline passes first.
+ */
 static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 {
 	_Atomic uint32_t *word = word_of(state);
@@ -174,8 +176,8 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 }
 
 /*
- * The eviction counter and the entry's block count when this process last checked that pages were present. Blocks past
- * that count were not checked.
+ * The eviction counter and the page map entry's block count when this process last checked that pages were present.
+ * Blocks past that count were not checked.
  */
 static uint64_t seen_evictions;
 static uint32_t seen_blocks;
@@ -278,7 +280,7 @@ static void sync_ring(void)
 
 static struct asked *ring_at(unsigned index) { return &ring[(ring_start + index) % MAX_ASKED]; }
 
-/* Returns the in-flight request that covers the block, or NULL. */
+/* Returns the pending pageserver request that covers the block, or NULL. */
 static const struct asked *find_asked(const struct map_entry *entry, uint32_t block)
 {
 	sync_ring();
@@ -343,7 +345,7 @@ static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
 	return WIRE_REFUSED;
 }
 
-/* Reads the oldest response into `buffer`, and copies its request to `*asked`. */
+/* Reads the pageserver's oldest pending response into `buffer`, and copies its request to `*asked`. */
 static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 {
 	*asked = *ring_at(0);
@@ -375,7 +377,10 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 	return result;
 }
 
-/* Reads and stores the oldest response, which belongs to a prefetch and so has no claims. */
+/*
+ * Reads the pageserver's oldest pending response and stores its pages. It answers a prefetch, so this process has not
+ * claimed those pages.
+ */
 static enum wire_result receive_prefetched(int64_t deadline_ms)
 {
 	struct asked asked;
@@ -386,8 +391,8 @@ static enum wire_result receive_prefetched(int64_t deadline_ms)
 }
 
 /*
- * Stores fetched pages in the base and releases their claims. Pages that the base cannot take are marked unshared, so
- * the next attempt fetches them into the local file.
+ * Stores fetched pages in the base and releases this process's claims on them. Pages that the base cannot take are
+ * marked so that the next attempt fetches them into the local file.
  */
 static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count,
                                       enum wire_result result)
@@ -431,8 +436,8 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 }
 
 /*
- * Returns the number of consecutive blocks from `first` on that are missing from the same place, at most `limit`. Sets
- * `*missing` to that place.
+ * Returns the number of consecutive blocks from `first` on, at most `limit`, that are all missing from the base or all
+ * from the local file. Sets `*missing` to which of the two.
  */
 static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place *missing)
 {
@@ -445,8 +450,9 @@ static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint3
 }
 
 /*
- * Requests the blocks after the last fetch, so that they arrive while the caller processes the current ones. Keeps as
- * many runs in flight as allowed, so that the pageserver builds one run while another is in transit.
+ * Reads ahead: requests the blocks after the last fetch, so that they arrive while the caller processes the current
+ * ones. Keeps as many requests in flight as allowed, so that the pageserver builds one response while another is in
+ * transit.
  */
 static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 {
@@ -468,7 +474,10 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 
 /* --- reading --- */
 
-/* Returns the range's first missing block, or else its first claimed block, or else `end`. */
+/*
+ * Returns the range's first block that is not cached, or else the first that a process is fetching, writing or
+ * evicting, or else `end`.
+ */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)
 {
 	uint32_t claimed = end;
@@ -537,8 +546,8 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 }
 
 /*
- * One request for the whole chunk is cheaper than one per gap. The chunk is not claimed, so no other process waits for
- * it.
+ * One request for the whole aligned chunk of blocks is cheaper than one per uncached gap. The chunk's pages are not
+ * claimed, so no other process waits for them.
  */
 static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing,
                                     int64_t deadline_ms)
@@ -577,8 +586,8 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
 		/*
-		 * Fetch a whole chunk only if the run of missing pages is short and the chunk is densely cached. That also
-		 * happens when a scan meets the scattered pages of earlier reads.
+		 * Fetch a whole aligned chunk of blocks only if few consecutive pages are missing and many scattered pages of
+		 * the chunk are cached. That also happens when a scan meets the scattered pages of earlier reads.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {
@@ -608,7 +617,7 @@ static int give_up(const struct map_entry *entry, uint32_t block, const char *re
 	return -1;
 }
 
-/* Called at the deadline of a read. Moves the deadline if the pageserver is making progress. */
+/* Called when a page read reaches its deadline. Extends the deadline if the pageserver is making progress. */
 static bool keeps_waiting(int64_t *deadline_ms)
 {
 	sigset_t signals;

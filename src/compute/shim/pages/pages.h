@@ -31,32 +31,41 @@ bool relcache_stays(const char *path);
 /* --- files.c --- */
 
 /*
- * Call before using the entry's file as `path`. Creates the file if it is created on first use. Returns -1 with errno
- * set on failure.
+ * Call before using the relation file of a page map entry as `path`. Creates the file if that was deferred until its
+ * first use. Returns -1 with errno set on failure.
  */
 int files_make(const struct map_entry *entry, const char *path);
-/* Call before listing a directory. Creates all of its mapped files that do not exist yet. */
+/*
+ * Call before listing a directory. Creates those of its relation files that the page map lists but that do not exist
+ * yet.
+ */
 int files_make_all(const char *directory);
-/* Builds the path of the entry's file in its database directory. Returns false if the path is too long. */
+/*
+ * Builds the path of a page map entry's relation file in its database directory. Returns false if the path is too long.
+ */
 bool files_path(const struct map_entry *entry, const char *directory, char *path, size_t size);
 /*
- * Call before removing the entry's path. Returns true if the file was never created, and ensures that it never will be.
+ * Call before removing the relation file of a page map entry. Returns true if the file was never created, and ensures
+ * that it never will be.
  */
 bool files_forgo(const struct map_entry *entry);
 
 /* --- grow.c --- */
 
-/* The placeholder entry for relation files that are not in the map. It has no blocks. */
+/* A dummy entry, with no blocks, for relation files that are not in the page map. */
 extern const struct map_entry no_entry;
 
-/* Adds new blocks and files to the map. Returns the number of blocks added, or -1 with errno set. */
+/* Adds new blocks and relation files to the page map. Returns the number of blocks added, or -1 with errno set. */
 int64_t grow_map(void);
-/* Blocks map growth until `grow_resume`. Holds nest. */
+/* Prevents the page map from growing until `grow_resume`. Calls can be nested. */
 void grow_hold(void);
 void grow_resume(void);
-/* Call before writing blocks [first, end). Counts those that the map does not cover yet. */
+/* Call before writing blocks [first, end). Counts those that the page map does not cover yet. */
 void grow_count_write(int fd, uint32_t first, uint32_t end);
-/* Attaches the file's map entry to the descriptor, if map growth has added one since the file was opened. */
+/*
+ * Attaches the file's page map entry to the descriptor, if the page map has gained that entry since the file was
+ * opened.
+ */
 void grow_find_entry(int fd);
 /*
  * Returns true if a relation in the default tablespace is unlogged, or if that cannot be determined. An index is
@@ -74,13 +83,13 @@ void restore_signals(const sigset_t *before);
 struct open_file {
 	const struct map_entry *entry; /* NULL if the descriptor is not a relation file */
 	int flags;                     /* flags passed to open() */
-	uint32_t read_end;             /* the block after the last read */
+	uint32_t read_end;             /* the block number that follows the last read through this descriptor */
 	uint32_t streak;               /* number of blocks read consecutively up to read_end */
-	uint32_t miss_end;             /* the block after the last fetch that a read caused */
+	uint32_t miss_end;             /* the block number that follows the last range fetched for a read */
 	uint32_t run;                  /* length of the last fetch, in pages */
 	struct file_key key;           /* identifies the relation file */
-	bool may_get_entry;            /* true if the file has no map entry yet, but map growth may add one */
-	uint32_t seen_entries;         /* the map's entry count when the file was last looked up */
+	bool may_get_entry;            /* true if the file has no page map entry yet, but may get one when the map grows */
+	uint32_t seen_entries;         /* the page map's entry count when the file was last looked up */
 	uint32_t slot_count;           /* number of mapped slots of the checksum file (checksums.c) */
 	_Atomic uint64_t *slots;       /* the mapped checksum slots; NULL until first needed */
 };
@@ -106,9 +115,12 @@ static inline uint64_t page_lsn(const void *page)
 /* Where a page can be read or, if it is missing, where it will be stored once fetched. */
 enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
 
-/* Returns where the block is. `block` must be within the entry's block count. */
+/*
+ * Returns whether a block is in, or missing from, the base or the local file. `block` must be within the page map
+ * entry's block count.
+ */
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
-/* Marks the absent blocks of [first, end) as unshared, so that they are no longer read from the base. */
+/* Marks the absent blocks of [first, end), so that they are no longer read from the base. */
 void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
 
 /*
@@ -127,7 +139,10 @@ bool pages_stayed(int fd);
  */
 int pages_pin(int fd, uint32_t first, uint32_t end);
 
-/* Set by a process whose misses do not predict further reads. It never fetches whole chunks. */
+/*
+ * Set by a process whose cache misses do not predict further reads. Such a process never fetches the whole aligned
+ * chunk around a missing page.
+ */
 extern bool fetches_exactly;
 
 /* Requests the absent blocks of [first, end), without waiting for them or claiming them. */
@@ -151,17 +166,20 @@ struct claim {
 };
 int pages_claim(struct claim *claim, const struct map_entry *entry, uint32_t first, uint32_t end);
 void pages_release(struct claim *claim, uint32_t present_end);
-/* Releases a claim on blocks that no longer exist, because the file was truncated or replaced. */
+/*
+ * Releases this process's exclusive claim on blocks that no longer exist, because the relation file was truncated or
+ * replaced.
+ */
 void pages_release_cut(struct claim *claim);
 
 /* Returns true if all blocks of [first, end) are in the local file or in the base. */
 bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
 /*
- * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until they are marked
- * clean again.
+ * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until storage is again
+ * known to have their current version.
  */
 bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end);
-/* Sets the states of blocks [first, end). The caller must have claimed them. */
+/* Sets the page map states of blocks [first, end). The caller must have claimed the blocks. */
 void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
 
 /* --- base.c --- */
@@ -173,11 +191,17 @@ bool base_owns_fd(int fd);
 /* Call before the descriptor number `fd` is reassigned to another file, in case the base is using it. */
 void base_leave_fd(int fd);
 uint64_t base_lsn(void);
-/* Returns the place of a block whose state is PAGE_ABSENT. */
+/*
+ * For a block whose state is PAGE_ABSENT, returns whether the base has it, and otherwise where it will be stored once
+ * fetched.
+ */
 enum page_place base_place(const struct map_entry *entry, uint32_t block);
-/* Stores pages that were fetched at `base_lsn`. Signals must be blocked. */
+/* Stores pages that were fetched at `base_lsn` in the base. Signals must be blocked. */
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
-/* Like `evict_has_spare_room`, for the base. */
+/*
+ * Returns whether the base has room for prefetched pages without eviction, as `evict_has_spare_room` does for the
+ * compute's own files.
+ */
 bool base_has_spare_room(uint32_t count);
 /* Evicts up to about `most` pages if the base exceeds its limit. Signals must be blocked. */
 void base_evict(uint32_t most);
@@ -197,16 +221,22 @@ void evict_load(void);
 void evict_count(int64_t pages);
 /* Counts page reads, and the cache misses among them. */
 void evict_count_reads(uint32_t pages, uint32_t misses);
-/* Until `evict_resume`, pages that `pages_pin` has pinned are not evicted. Holds nest. */
+/* Until `evict_resume`, pages that `pages_pin` has pinned are not evicted. Calls can be nested. */
 void evict_hold(void);
 void evict_resume(void);
-/* Evicts pages if the cache exceeds its limit. The caller must hold no claims, and must have blocked signals. */
+/*
+ * Evicts pages if the cache exceeds its limit. The caller must not have claimed any page, and must have blocked
+ * signals.
+ */
 void evict_surplus(void);
-/* Returns whether `count` prefetched pages fit within the limit. Prefetching must not evict pages that are in use. */
+/*
+ * Returns whether `count` prefetched pages fit within the cache limit. Prefetching must not evict pages that are in
+ * use.
+ */
 bool evict_has_room(uint32_t count);
 /*
- * Like `evict_has_room`, but also requires that no page has been evicted yet. The room that an eviction leaves is not
- * spare.
+ * Like `evict_has_room`, but returns false once any page has been evicted, because space that eviction has freed in the
+ * cache is not spare.
  */
 bool evict_has_spare_room(uint32_t count);
 
@@ -215,8 +245,8 @@ bool evict_has_spare_room(uint32_t count);
 /* Returns the LSN at which absent pages are fetched. */
 uint64_t clean_lsn(void);
 /*
- * `clean_is_command` tests whether the path is a cache command. `clean_open` executes the command, and returns NULL
- * with errno set on failure.
+ * `clean_is_command` tests whether the path names a virtual file through which the agent controls the page cache.
+ * `clean_open` executes that command, and returns NULL with errno set on failure.
  */
 bool clean_is_command(const char *path);
 FILE *clean_open(const char *path);
@@ -236,7 +266,10 @@ enum wire_result { WIRE_OK, WIRE_LOST, WIRE_REFUSED };
 enum wire_result wire_connect(int64_t deadline_ms);
 enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms);
 enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
-/* Connects, sends the request and receives its pages. Sets the request's op. No other request may be in flight. */
+/*
+ * Connects to the pageserver, sends the request and receives its pages. Sets the request's opcode. No other request may
+ * be in flight.
+ */
 enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms);
 /*
  * Returns whether the pageserver is downloading or rebuilding a layer, so that a read may wait beyond its time limit.
@@ -244,13 +277,16 @@ enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int
  */
 bool wire_is_repairing(int64_t deadline_ms);
 void wire_drop(void);
-/* Returns the hint flags to add to the op of a request for relation pages at this LSN, on the current connection. */
+/*
+ * Returns the opcode flags that tell the pageserver which hint bits it may set in relation pages at this LSN, on the
+ * current connection.
+ */
 uint32_t wire_hints(uint64_t lsn);
 /* Returns this process's pageserver socket, or -1. */
 int wire_fd(void);
 /*
- * Returns a counter that increases when the connection is dropped, and after a fork. Requests from an earlier
- * generation get no response.
+ * Returns a counter that increases when the pageserver connection is dropped, and after a fork. Requests sent under an
+ * earlier value get no response.
  */
 uint64_t wire_generation(void);
 int64_t now_ms(void);

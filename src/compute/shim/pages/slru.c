@@ -60,10 +60,16 @@ static enum wire_result fetch(uint32_t slru, uint32_t segment, uint32_t count, i
 	return wire_get_pages(request, pages, deadline_ms);
 }
 
-/* Writes the fetched pages and clears the sticky bit. Returns 0, or -1 with errno set. */
+/*
+ * Writes the fetched pages to an SLRU file, and clears the sticky bit that marks the file as not yet fetched. Returns
+ * 0, or -1 with errno set.
+ */
 static int store(int fd, size_t length) { return write_fully(fd, pages, length, 0) == length ? fchmod(fd, 0600) : -1; }
 
-/* Makes one attempt to fill the placeholder file. Sets `*error` if the local write fails. */
+/*
+ * Makes one attempt to fetch the contents of an SLRU file that is still empty and sparse. Sets `*error` if the local
+ * write fails.
+ */
 static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t deadline_ms, int *error)
 {
 	char path[40];
@@ -75,7 +81,11 @@ static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t de
 		;
 	if (target < 0)
 		*error = errno;
-	else if (is_marked(target, &count)) /* A file without the sticky bit has already been filled by another process. */
+	/*
+	 * The sticky bit marks an SLRU file that has not been fetched. Without the bit, another process has already fetched
+	 * the file.
+	 */
+	else if (is_marked(target, &count))
 		result = count > SLRU_PAGES_PER_SEGMENT ? WIRE_REFUSED : fetch(slru, segment, count, deadline_ms);
 	else
 		count = 0;

@@ -3,7 +3,8 @@
 #define STRATA_SHIM_SLRU_H
 
 /*
- * Call after opening a file. Fills the file if it is an SLRU placeholder. Returns the descriptor, or -1 with errno set.
+ * Call after opening a file. If it is an SLRU file that has not been fetched yet, fetches its contents. Returns the
+ * descriptor, or -1 with errno set.
  */
 int slru_opened(const char *path, int fd);
 

@@ -26,7 +26,7 @@
 #define MAX_RUNS 4096
 /* Gaps of up to this many pages between used pages are fetched too, which costs less than another request. */
 #define MAX_GAP 3
-/* Pages per request. It is small, so that sessions that need other pages do not wait long. */
+/* Pages per prewarm request. It is small, so that sessions that need other pages do not wait long. */
 #define SLICE 16
 #define QUIET_MS 20
 
@@ -104,7 +104,9 @@ void warm_before_rename(const char *to)
 		warm_save();
 }
 
-/* Waits while sessions are fetching pages themselves, because they would wait for the same pageserver. */
+/*
+ * Pauses prewarming while sessions are fetching pages themselves, because both would compete for the same pageserver.
+ */
 static void yield_to_sessions(void)
 {
 	static uint64_t seen_misses;

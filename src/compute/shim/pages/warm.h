@@ -4,7 +4,10 @@
 
 /* Writes the list of the pages in shared buffers. */
 void warm_save(void);
-/* Call before renaming a file to `to`. Saves the page list if this is the last rename of a shutdown. */
+/*
+ * Call before renaming a file to `to`. If this is Postgres' last rename during shutdown, saves the list of pages in
+ * shared buffers for prewarming.
+ */
 void warm_before_rename(const char *to);
 /* If this process was started only to prefetch pages, fetches them and exits. */
 void warm_load(void);

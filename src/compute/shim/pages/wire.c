@@ -176,7 +176,9 @@ static int connect_to_host(int64_t deadline_ms)
 	return fd;
 }
 
-/* Builds the hello message and returns its length. Returns 0 if the token cannot be read. */
+/*
+ * Builds the first message of a pageserver connection, and returns its length. Returns 0 if the token cannot be read.
+ */
 static size_t make_hello(uint8_t *hello)
 {
 	uint8_t *token = hello + 8;
@@ -217,8 +219,8 @@ static bool has_feature(const char *features, const char *name)
 }
 
 /*
- * Chooses which hint bits the pageserver may set. After the start LSN, a transaction whose commit is in storage may
- * still count as running in this compute, as during COMMIT PREPARED.
+ * Chooses which hint bits the pageserver may set in fetched pages. After the compute's start LSN, a transaction whose
+ * commit is in storage may still count as running in this compute, as during COMMIT PREPARED.
  */
 uint32_t wire_hints(uint64_t lsn)
 {

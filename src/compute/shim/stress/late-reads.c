@@ -12,7 +12,10 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Reads the whole relation file. Opens it by path, because the delayed read may be on the base's descriptor. */
+/*
+ * Reads the whole relation file, to force evictions. Opens it by path, because the read that this test library is
+ * delaying may be on the base's descriptor.
+ */
 static void read_all(void)
 {
 	int fd = open("base/5/16384", O_RDWR);
@@ -31,7 +34,7 @@ ssize_t pread(int fd, void *to, size_t length, off_t offset)
 	if (reads < 1u << 31 && ++reads % 400 == 0) {
 		pid_t child = fork();
 		if (child == 0) {
-			reads = 1u << 31; /* the child's own reads are never delayed */
+			reads = 1u << 31; /* this test library never delays the reads of its own child process */
 			read_all();
 			_exit(0);
 		}

@@ -259,7 +259,10 @@ static int64_t now_ms(void)
 static void operate(bool may_replace)
 {
 	uint32_t dice = random_below(1000);
-	/* Truncating and replacing the file make all pages local, so they happen only near the end of a run. */
+	/*
+	 * After a truncation or replacement of the file, no page is fetched any more, so both happen only near the end of a
+	 * stress run.
+	 */
 	if (dice == 0 && random_below(10) == 0 && now_ms() > changes_from_ms) {
 		pthread_rwlock_wrlock(&shared->file);
 		reopen();
@@ -318,7 +321,11 @@ static void work(uint64_t seed, int64_t end_ms)
 	while (now_ms() < end_ms) {
 		operate(true);
 		if (random_below(300) ==
-		    0) { /* The child inherits a connection and descriptors, and must not use their state. */
+		    /*
+		     * The forked child inherits a pageserver connection and file descriptors, and must not use the parent's
+		     * state for them.
+		     */
+		    0) {
 			pid_t child = fork();
 			if (child == 0) {
 				random_state ^= (uint64_t)getpid() << 20;
@@ -336,8 +343,8 @@ static void work(uint64_t seed, int64_t end_ms)
 }
 
 /*
- * Repeatedly grows the map and marks written pages clean (clean.c). No wait is needed, because storage gets each write
- * first and no page has writer-specific contents.
+ * Repeatedly grows the page map and marks written pages as evictable (clean.c). No wait is needed, because storage gets
+ * each write first and no page has writer-specific contents.
  */
 static void clean(int64_t end_ms)
 {

@@ -68,7 +68,7 @@ before(async () => {
 
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Returns version 0 of the pages, as stress.c expects them. */
+/** Returns the pages' initial contents, as stress.c expects them. */
 function originalPages(range: PageRange): Buffer {
   assert.deepEqual(
     { spc: range.spc, db: range.db, rel: range.rel, fork: range.fork, lsn: range.lsn },
@@ -84,7 +84,7 @@ function originalPages(range: PageRange): Buffer {
   return Buffer.from(words.buffer);
 }
 
-/** Whether the block differs between the base and the start of the computes that are checked. */
+/** Whether the block changed between the base's LSN and the LSN at which the computes under test start. */
 const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 500;
 
 /** Wraps a page source so that changed blocks have different bytes at the base's LSN. */
@@ -101,12 +101,15 @@ function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange
 
 interface TestBase {
   readonly directory: string;
-  /** The forks of a compute at the base's LSN, and of a compute that starts later. */
+  /** The relation forks of a compute at the base's LSN, and of a compute that starts at a later LSN. */
   readonly unchanged: readonly RelationFork[];
   readonly changed: readonly RelationFork[];
 }
 
-/** Creates a base in which another fork comes first, and which does not cover the file's last blocks. */
+/**
+ * Creates a base in which another relation fork precedes the test file, and which does not cover the test file's last
+ * blocks.
+ */
 function createBase(blocks: number): TestBase {
   const directory = join(root, randomBytes(16).toString('hex'));
   const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -174,8 +177,8 @@ interface StressOptions {
   /** The cache limit, in pages. With a limit, written pages go to storage and can be evicted too. */
   readonly limit?: number;
   /**
-   * If true, the file starts smaller than the limit and grows. In every other pair of rounds, it starts without a map
-   * entry.
+   * If true, the relation file starts smaller than the cache limit and grows. In every other pair of rounds, it starts
+   * without a page map entry.
    */
   readonly grows?: boolean;
   /** The base's limit in pages, or 0 for unlimited. If undefined, there is no base. */
@@ -272,7 +275,8 @@ async function run(args: readonly string[], cwd: string, env: Record<string, str
   const code = await new Promise<number | null>((resolve) => child.once('close', resolve));
   clearTimeout(timeout);
   assert.equal(code, 0, `arguments ${args.join(' ')}: ${output.slice(0, 2000)}`);
-  assert.doesNotMatch(output, /Sanitizer|runtime error/); // A worker that is about to be killed can report one too.
+  // A stress worker that is about to be killed can also report a sanitizer error.
+  assert.doesNotMatch(output, /Sanitizer|runtime error/);
   assert.doesNotMatch(output, /corrupt/, 'no concurrent write or eviction is taken for corruption');
   return output.trim().split('\n').at(-1) ?? '';
 }

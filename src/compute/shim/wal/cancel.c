@@ -41,8 +41,8 @@ static int timer;
 static pid_t timer_owner;
 
 /*
- * Returns whether a cancel must be deferred. The cancel that follows a standby-only error (forward.c) is never
- * deferred. It occurs only on a standby, where no commit waits.
+ * Returns whether a query cancel must be deferred. The cancel that the shim sends after an error that only a standby
+ * raises (forward.c) is never deferred, because no commit waits on a standby.
  */
 static bool is_held_off(void)
 {
@@ -55,7 +55,7 @@ static void set_timer(long ms)
 	struct itimerspec when = {.it_value.tv_nsec = ms * 1000000};
 	if (timer_owner != getpid()) {
 		if (syscall(SYS_timer_create, CLOCK_MONOTONIC, &event, &timer) != 0)
-			return; /* without a timer, the next gettimeofday delivers the cancel */
+			return; /* without a timer, the next gettimeofday call delivers the deferred query cancel */
 		timer_owner = getpid();
 	}
 	syscall(SYS_timer_settime, timer, 0, &when, NULL);
@@ -74,8 +74,8 @@ static void pass_on(void)
 		set_timer(0);
 	}
 	/*
-	 * From Postgres 19 on, the handler receives the signal's sender. A deferred cancel has none, and Postgres reports
-	 * the sender only for termination.
+	 * From Postgres 19 on, a signal handler receives the signal's sender. A deferred query cancel has no sender, and
+	 * Postgres reports the sender only for termination.
 	 */
 	if ((postgres_action.sa_flags & SA_SIGINFO) != 0)
 		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);
@@ -110,7 +110,10 @@ EXPORT int sigaction(int signal, const struct sigaction *action, struct sigactio
 	return real_sigaction(signal, &ours, before);
 }
 
-/* Defined under another C name, because the type of the second parameter in <sys/time.h> changed in glibc 2.31. */
+/*
+ * The gettimeofday wrapper is defined under another C name, because the type of the second parameter in <sys/time.h>
+ * changed in glibc 2.31.
+ */
 int wrapped_gettimeofday(struct timeval *time, void *zone) __asm__("gettimeofday");
 EXPORT int wrapped_gettimeofday(struct timeval *time, void *zone)
 {

@@ -46,8 +46,8 @@ static struct {
 } segment = {.fd = -1};
 
 /*
- * Returns true if this process may decode. Only sessions and walsenders that are connected to a database do; auxiliary
- * processes have no database.
+ * Returns true if this process may run logical decoding. Only sessions and walsenders that are connected to a database
+ * do; auxiliary processes have no database.
  */
 static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabaseId != NULL && MyDatabaseId != 0; }
 
@@ -69,9 +69,9 @@ static bool ends_with(const char *text, const char *end)
 	return length >= least && strcmp(text + length - least, end) == 0;
 }
 
-/* --- files --- */
+/* --- state files of logical decoding --- */
 
-/* Writes the file to WAL as a logical message, and returns the record's end LSN. */
+/* Writes a state file of logical decoding to WAL as a logical message, and returns the record's end LSN. */
 static uint64_t log_file(const char *path, const void *bytes, size_t length)
 {
 	xl_logical_message header;
@@ -169,7 +169,7 @@ void decoding_unlinked(const char *path)
 		log_file(path, NULL, 0);
 }
 
-/* --- WAL --- */
+/* --- WAL from before the server's start --- */
 
 /* Asks the agent for a missing WAL segment. Returns true if the segment is now in pg_wal. */
 static bool fetch_segment(const char *name)
@@ -195,7 +195,10 @@ static bool fetch_segment(const char *name)
 int decoding_opened(const char *path, int flags, int fd)
 {
 	uint64_t start;
-	/* The file may be an SLRU placeholder, because decoding also looks up the status of old transactions. */
+	/*
+	 * The file may be an SLRU file that has not been fetched yet, because logical decoding also looks up the status of
+	 * old transactions.
+	 */
 	fd = slru_opened(path, fd);
 	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))
 		return fd;

@@ -27,7 +27,10 @@
 #define MAX_REQUIRED_BYTES (256ull << 20)
 #define MAX_REQUIRED_INODES 1000
 #define CHECK_INTERVAL_MS 10
-/* Files up to this size may still be extended, because TRUNCATE writes the first pages of new indexes. */
+/*
+ * Relation files up to this size may still be extended on a nearly full disk, because TRUNCATE writes the first pages
+ * of new indexes.
+ */
 #define SMALL_FILE_BYTES (64 << 10)
 
 enum level { OK, LOW, EXHAUSTED };
@@ -58,7 +61,7 @@ static enum level level_of(const char *path)
 	    level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
 }
 
-/* Returns the current disk space level. Only an OK result is cached, so writes resume as soon as there is space. */
+/* Returns how full the disk is, as a level. Only an OK result is cached, so writes resume as soon as there is space. */
 static enum level level(void)
 {
 	static int64_t ok_until_ms;

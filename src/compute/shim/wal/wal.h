@@ -7,8 +7,8 @@
 /* --- wal.c --- */
 
 /*
- * Call before opening a file. If it is a WAL segment opened for writing, waits until the agent's WAL limit allows the
- * segment.
+ * Call before opening a file. If it is a WAL segment opened for writing, waits until the agent's limit on unreplicated
+ * WAL allows the segment.
  */
 void wal_await_room(const char *path, int flags);
 /*
@@ -43,7 +43,10 @@ int quorum_await(uint64_t end);
 
 /* --- decoding.c --- */
 
-/* Call before renaming a file. Returns -1 with errno set if the rename must not happen. */
+/*
+ * Call before renaming a file, so that state files of logical decoding are first saved in WAL. Returns -1 with errno
+ * set if the rename must not happen.
+ */
 int decoding_before_rename(const char *from, const char *to);
 void decoding_renamed(const char *from, const char *to);
 void decoding_unlinked(const char *path);

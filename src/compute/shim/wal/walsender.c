@@ -35,8 +35,8 @@
 #include "wal.h"
 
 /*
- * Threshold for the size of recent messages, each weighted half as much as its successor. Above it, WAL is streaming in
- * bulk and is not delayed.
+ * Threshold for the weighted size of the walsender's recent messages, each counting half as much as its successor.
+ * Above it, WAL is streaming in bulk and is not delayed.
  */
 #define MOST_RECENT_BYTES 32768
 #define MOST_WAIT_MS 2
@@ -53,7 +53,9 @@
 #define FLUSHED_OFFSET 14
 
 static int client_fd = -1;
-/* The end LSN of the last WAL message, and the LSN up to which no reply is awaited any more. */
+/*
+ * The end LSN of the walsender's last WAL message, and the LSN up to which it no longer waits for the client's reply.
+ */
 static uint64_t sent_lsn, answered_lsn;
 static size_t recent_bytes;
 static int64_t sent_ms;
@@ -75,8 +77,8 @@ static uint64_t big_endian(const unsigned char *at)
 static bool is_unanswered(void) { return answered_lsn < sent_lsn; }
 
 /*
- * Waits briefly for a message from the client, and returns true if one arrives. After a timeout, the next WAL message
- * is sent without waiting.
+ * Waits briefly for a message from the replication client, and returns true if one arrives. After a timeout, the
+ * walsender sends its next WAL message without waiting.
  */
 static bool wait_for_client(void)
 {
@@ -93,7 +95,8 @@ static bool wait_for_client(void)
  */
 static void read_answer(const unsigned char *rest, size_t length)
 {
-	size_t last = length + 1 - STATUS_BYTES; /* Offset of the last message, where offset 0 is the byte before `rest`. */
+	/* Offset of the replication client's last message, where offset 0 is the byte before `rest`. */
+	size_t last = length + 1 - STATUS_BYTES;
 	bool is_status =
 	    length + 1 >= STATUS_BYTES && (length + 1) % STATUS_BYTES == 0 && rest[last + KIND_OFFSET - 1] == 'r';
 	answered_lsn = is_status ? big_endian(rest + last + FLUSHED_OFFSET - 1) : sent_lsn;

@@ -101,7 +101,7 @@
 #define server_major() PG_MAJORVERSION_NUM
 _Static_assert(server_major() >= FIRST_MAJOR && server_major() <= LAST_MAJOR, "the tables lack this major");
 
-/* --- Types that the headers do not name --- */
+/* --- Types that Postgres' headers do not name --- */
 
 typedef struct config_generic config_generic;
 typedef struct TupleDescData TupleDescData;
@@ -142,7 +142,7 @@ typedef struct {
 	ReplicationSlotPersistentData slotdata;
 } ReplicationSlotOnDisk;
 
-/* --- Comparisons --- */
+/* --- Macros that compare the shim's declarations with Postgres' --- */
 
 #define CHECK(condition, name) _Static_assert(condition, "differs from Postgres: " name);
 
@@ -164,7 +164,7 @@ typedef struct {
 	CHECK(IS((type)NULL, void (*)(void)) == IS(real, void (*)(void)), "signature of " name) \
 	(void)(type)real;
 
-/* --- First expansion: declares the shim's structures as `struct copy_NAME` --- */
+/* --- First expansion of layouts.h: declares the shim's structures as `struct copy_NAME` --- */
 
 #define SINCE(major, ...) SINCE_##major(__VA_ARGS__)
 #define BEFORE(major, ...) BEFORE_##major(__VA_ARGS__)
@@ -188,7 +188,7 @@ typedef struct {
 #include "../layouts.h"
 #include "../undefine.h"
 
-/* --- Second expansion: the assertions --- */
+/* --- Second expansion of layouts.h: the assertions against Postgres' headers --- */
 
 #define SINCE(major, ...) SINCE_##major(__VA_ARGS__)
 #define BEFORE(major, ...) BEFORE_##major(__VA_ARGS__)
