@@ -56,7 +56,7 @@ async function effect(relation: string, ...statements: string[]): Promise<string
   return compare(FORK_MAIN, stored, await fileOf(relation));
 }
 
-test('reading a table adds only hints, whether its writers and lockers committed or not', async () => {
+test('reading a table changes only hint bits, whether or not its writers committed', async () => {
   await run('CREATE TABLE t WITH (fillfactor = 50) AS SELECT g AS id FROM generate_series(1, 1000) g');
   assert.match(await effect('t', 'SELECT count(*) FROM t'), /^h+$/);
   await run('CREATE TABLE u (id int)', 'BEGIN', 'INSERT INTO u VALUES (1)', 'ROLLBACK');
@@ -87,7 +87,7 @@ test('index scans that mark dead items add only hints to btree, hash and GiST in
   await run('RESET ALL');
 });
 
-test('a page change that keeps the page LSN still counts as a real change', async () => {
+test('a page change that keeps the page LSN is not mistaken for a hint bit change', async () => {
   const lsnOf = async (relation: string): Promise<bigint> => (await fileOf(relation)).readBigUInt64LE(0);
   const assertReal = async (relation: string, statement: string): Promise<void> => {
     const lsn = await lsnOf(relation);
@@ -120,7 +120,7 @@ test('a page change that keeps the page LSN still counts as a real change', asyn
   assert.match(compare(FORK_FSM, freeSpace, await fileOf('t', FORK_FSM)), /^[=X]*X$/);
 });
 
-test('flipping any bit of a heap page except a hint bit counts as a real change', async () => {
+test('flipping any bit of a heap page other than a hint bit counts as a data change', async () => {
   await run(
     'CREATE TABLE b (id int)',
     'INSERT INTO b VALUES (1)',

@@ -19,7 +19,7 @@ before(async () => {
   copyFileSync(built, join(usable, basename(built)));
 });
 
-test('the shim is built in the first directory that works, and is rebuilt if deleted', async () => {
+test('the shim is built in the first directory it can be loaded from, and rebuilt if deleted', async () => {
   const library = await ShimLibrary.open([unusable, usable], postgres);
   const path = await library.file();
   assert.equal(dirname(path), usable);
@@ -31,7 +31,7 @@ test('the shim is built in the first directory that works, and is rebuilt if del
   assert.equal(await library.refusal(postgres), undefined);
 });
 
-test("if no directory works, the error gives the shim's path, the reason and a hint", async () => {
+test('if the shim can be loaded from no directory, the error has its path, reason and a hint', async () => {
   await assert.rejects(ShimLibrary.open([unusable], postgres), {
     code: 'bad-request',
     message:

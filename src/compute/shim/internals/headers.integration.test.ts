@@ -37,7 +37,7 @@ const MISTAKES: readonly (readonly [string, string, string, RegExp])[] = [
 const noGcc = gcc(['--version']).status !== 0 && 'there is no gcc: apt install gcc';
 
 for (const major of PG_VERSIONS) {
-  test(`the shim's tables match the headers of Postgres ${major}`, { skip: noGcc || noHeaders(major) }, () => {
+  test(`the shim's struct layouts and symbols match the headers of Postgres ${major}`, { skip: noGcc || noHeaders(major) }, () => {
     assert.equal(compare(import.meta.dirname, major), '');
 
     const tags = readFileSync(join(headersOf(major)!, 'tcop/cmdtaglist.h'), 'utf8');
@@ -49,7 +49,7 @@ for (const major of PG_VERSIONS) {
 
 const newest = PG_VERSIONS.findLast((major) => headersOf(major) !== undefined) ?? PG_VERSIONS[0]!;
 
-test('the header check detects a wrong offset, field, value or type', { skip: noGcc || noHeaders(newest) }, (t) => {
+test("checking the shim against Postgres' headers finds a wrong offset, field, value or type", { skip: noGcc || noHeaders(newest) }, (t) => {
   const copy = mkdtempSync(join(tmpdir(), 'strata-headers-'));
   t.after(() => rmSync(copy, { recursive: true, force: true }));
   cpSync(import.meta.dirname, copy, { recursive: true });
@@ -62,7 +62,7 @@ test('the header check detects a wrong offset, field, value or type', { skip: no
   }
 });
 
-test('layouts.h and symbols.h contain only entries, and only known entries are unchecked', { skip: noGcc }, () => {
+test('layouts.h and symbols.h have only table macros, and only known ones skip header checks', { skip: noGcc }, () => {
   const tables = TABLES.map(read).join('');
   assert.doesNotMatch(tables, /^\s*#/m);
   const containers = ['SINCE', 'BEFORE', 'STRUCT', 'WHOLE_STRUCT'];
@@ -94,7 +94,7 @@ test('only layouts.h and symbols.h declare symbols, nodes or offsets of Postgres
   }
 });
 
-test("the shim's tables cover every Postgres major that Strata supports", () => {
+test("the shim's struct layouts and symbols cover every supported Postgres major", () => {
   const range = read('macros.h').match(/(?<=#define (FIRST|LAST)_MAJOR )\d+/g);
   assert.deepEqual(range?.map(Number), [PG_VERSIONS[0], PG_VERSIONS.at(-1)]);
 });

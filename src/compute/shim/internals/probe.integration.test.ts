@@ -40,22 +40,22 @@ async function assertRejected(file: string, correct: string | RegExp, wrong: str
   });
 }
 
-test('a server of an unknown major does not start, and the error names its version', () =>
+test('the shim stops a Postgres of an unknown major, and the error names its version', () =>
   assertRejected('macros.h', /LAST_MAJOR \d+/, 'LAST_MAJOR 14', `its version is ${cluster.installation.pgVersion}.*`));
 
-test('a server that lacks a symbol of its major does not start', () =>
+test('the shim stops a Postgres that lacks a symbol that its major should have', () =>
   assertRejected('symbols.h', /$/, 'SINCE(15, VARIABLE(int, Invented))', 'it does not export Invented'));
 
-test('a server with a different PlannedStmt layout does not start', () =>
+test('the shim stops a Postgres whose PlannedStmt layout is not the expected one', () =>
   assertRejected('layouts.h', /(?<=utilityStmt, )BY_MAJOR\(.*?\)/, '104', 'its PlannedStmt has an unknown layout'));
 
-test('a probe that follows an invalid pointer reports the layout instead of crashing', () =>
+test("the shim's startup check reports a wrong layout, not a crash, on an invalid pointer", () =>
   assertRejected('layouts.h', 'FIELD(const char *, name)\n', '', 'its PublicationObjSpec has an unknown layout'));
 
-test('the search for a built-in function stops at the end of the function table', () =>
+test("the shim's search for a built-in function stops at the end of Postgres' function table", () =>
   assertRejected('layouts.h', /(?<=F_PG_PREPARED_STATEMENT, )\d+/, '0', 'its fmgr_builtins has an unknown layout'));
 
-test('a server starts with the unmodified shim', async (t) => {
+test('Postgres passes the startup checks of the unmodified shim', async (t) => {
   const postgres = await startCluster(cluster, { LD_PRELOAD: await buildShim(join(root, 'real')) });
   t.after(() => postgres.stop('immediate', 30_000));
   const client = await connectTo(cluster);

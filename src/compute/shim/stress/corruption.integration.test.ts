@@ -53,7 +53,7 @@ const CORRUPTIONS: Record<string, (bytes: Buffer) => Buffer> = {
 };
 
 for (const reader of READERS) {
-  test(`corrupt pages of a base are fetched again, and the base is closed (${reader})`, async () => {
+  test(`corrupt pages of a base are refetched, and the base takes no new pages (${reader})`, async () => {
     for (const [name, corruption] of Object.entries(CORRUPTIONS)) {
       const base = await filledBase();
       change(join(base.directory, 'pages'), corruption);
@@ -106,7 +106,7 @@ test('a running compute fetches its corrupt pages again, and not its intact page
   assert.equal(server.pageCount - fetched, 10);
 });
 
-test('a corrupt page that has changed since the start fails its read until a restart', async () => {
+test('reading a corrupt page that was modified since the compute started fails until restart', async () => {
   const compute = createCompute();
   await compute.write(changed);
   change(compute.path, CORRUPTIONS['zeroed']!);
@@ -115,7 +115,7 @@ test('a corrupt page that has changed since the start fails its read until a res
   assert((await compute.read()).equals(changed));
 });
 
-test('a corrupt checksum never restores an earlier version of a page', async () => {
+test('a corrupt checksum never makes the shim replace a modified page with an older version', async () => {
   const corruptions = [(bytes: Buffer) => bytes.fill(0), CORRUPTIONS['garbage']!, () => Buffer.alloc(0)];
   for (const corruption of corruptions) {
     const compute = createCompute();
@@ -146,7 +146,7 @@ test('the zero pages left by a write past the end of a file pass verification', 
   assert((await compute.read()).equals(Buffer.concat([original, Buffer.alloc(600 * BLOCK_SIZE), page])));
 });
 
-test('the agent and both implementations in the shim compute the same checksums', async () => {
+test("the agent and the shim's fast and portable code compute the same page checksums", async () => {
   const pages = [Buffer.alloc(BLOCK_SIZE), Buffer.alloc(BLOCK_SIZE, 0xff), randomBytes(BLOCK_SIZE)];
   writeFileSync(join(root, 'samples'), Buffer.concat(pages));
   const { stdout } = await run(program, ['checksums', join(root, 'samples')]);

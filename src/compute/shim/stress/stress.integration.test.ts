@@ -291,7 +291,7 @@ test(`pages stay correct under constant eviction (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'limit', blocks: 3000, rounds: 4, fault: () => 'none', limit: 1000 }));
 });
 
-test(`pages stay correct while the file and its map grow (seed ${seed})`, async (t) => {
+test(`pages stay correct while a relation file and the page map grow (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'grows', blocks: 3000, rounds: 8, fault: () => 'none', limit: 100, grows: true }));
 });
 
@@ -361,7 +361,7 @@ describe('computes that share a base', () => {
     assert.equal(server.pageCount - fetched, privateBlocks.length);
   });
 
-  test("fetching a grown file's last chunk leaves the base's next fork intact", async () => {
+  test('fetching the end of a file that outgrew the base corrupts no other file in the base', async () => {
     const baseBlocks = 450;
     const directory = join(root, randomBytes(16).toString('hex'));
     const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -394,7 +394,7 @@ describe('computes that share a base', () => {
     assert.equal(await readAll(base), privateBlocks.length);
   });
 
-  test('a compute does not wait for another that stalls while filling the base', async () => {
+  test('a compute does not wait for another that stalls while writing pages to their base', async () => {
     const base = createBase(blocks);
     const extra = { LD_PRELOAD: `${shim} ${tornWrites}`, TORN_WRITE: 'stop' };
     const { child, output } = startReader(base, base.changed, server.port, extra);
@@ -407,7 +407,7 @@ describe('computes that share a base', () => {
     }
   });
 
-  test("a compute can read more pages than the base's limit", async () => {
+  test("a compute can read more pages than fit within its base's size limit", async () => {
     const base = createBase(blocks);
     limitBase(base.directory, 100);
     assert.equal(await readAll(base), privateBlocks.length);
