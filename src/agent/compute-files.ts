@@ -88,7 +88,8 @@ export class LocalComputeFiles implements ComputeFiles {
     const unused = names.filter((name) => name.startsWith('instance-') && !(isKept && name === mark?.instance));
     if (isKept && unused.length === 0) return;
     if (ownWal.isAheadIn(cacheDir)) {
-      // The instance holds commits that no safekeeper has. A later pass removes it once they have been sent.
+      // This data directory holds commits that no safekeeper has. A later cleanup removes it once they have been sent
+      // to the safekeepers.
       if (disk.level !== 'ok') await ownWal.removePagesIn(cacheDir).finally(() => budget.sizes.noteChange(endpointId));
       if (disk.level === 'exhausted' || isInUse(endpointId)) return;
       ownWal.flushFinalWalIn(cacheDir).catch((error: unknown) => {

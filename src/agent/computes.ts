@@ -63,8 +63,8 @@ export interface LocalComputesOptions {
   /** The memory limit for all computes together. Undefined means the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
   /**
-   * Present in a cluster, where each project has its own storage. Other agents may run computes of the same timelines
-   * there, so the control plane decides when to seal their WAL.
+   * Present in a multi-host cluster, where each project has its own storage. Other agents may run computes of the same
+   * timelines there, so the control plane decides when to seal a timeline's WAL for its replicas.
    */
   readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
@@ -174,7 +174,7 @@ export class LocalComputes implements ComputeLifecycle {
     makeDirectoryFor(environment.user, cacheDir);
     makeDirectoryFor(environment.user, socketDir);
     const certificate = certificates.for(this.#namesOf(spec));
-    certificate.catch(() => {}); // a rejection is handled where the start awaits it
+    certificate.catch(() => {}); // a rejection is handled later, where the compute's start awaits this promise
     const options = {
       spec,
       cacheDir,
@@ -208,7 +208,7 @@ export class LocalComputes implements ComputeLifecycle {
       );
     const compute = await starting;
     this.#computes.set(spec.endpointId, compute);
-    void this.#renewCertificate(compute); // The certificate may have been renewed since the start began.
+    void this.#renewCertificate(compute); // The TLS certificate may have been renewed while the compute was starting.
     void compute.exited.then((reason) => {
       exited();
       if (this.#computes.get(spec.endpointId) === compute) this.#computes.delete(spec.endpointId);
@@ -333,8 +333,8 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async suspend(endpointId: string, timeoutMs?: number, stallMs?: number): Promise<void> {
-    // Safekeepers with a full disk accept no more WAL, and a deletion may be waiting for this suspend. Give up sooner
-    // in that case.
+    // Safekeepers with a full disk accept no more WAL, and a deletion that frees space may be waiting for this suspend.
+    // In that case, wait less long for the compute's last WAL to be sent.
     const fullDiskStallMs = this.#options.disk.level === 'exhausted' ? STOP_STALL_MS : undefined;
     await this.#end(endpointId, (compute) => compute.suspend(timeoutMs, stallMs ?? fullDiskStallMs));
   }
@@ -346,8 +346,8 @@ export class LocalComputes implements ComputeLifecycle {
     await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
-    // Removing gigabytes must not block this thread, which sends all commits to the safekeepers. On a test platform,
-    // no commit waits for that, and rmSync needs much less CPU time.
+    // Removing a large data directory must not block this thread, which sends all commits to the safekeepers. On a
+    // platform for tests, no commit waits for the safekeepers, and rmSync needs much less CPU time.
     const remove: typeof rm = this.#options.environment.isForTests ? async (...args) => rmSync(...args) : rm;
     for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
       await remove(path, { recursive: true, force: true, maxRetries: 20 });
@@ -417,7 +417,7 @@ export class LocalComputes implements ComputeLifecycle {
     return undefined;
   }
 
-  /** Rejects all future starts, and cancels those in progress. */
+  /** Rejects all future starts of computes, and cancels those in progress. */
   endStarts(): void {
     this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
   }

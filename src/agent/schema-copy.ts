@@ -111,7 +111,7 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     if (verifier !== null) await here.query(`ALTER ${role} PASSWORD ${escapeLiteral(verifier)}`);
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
   }
-  // The owner group's comment marks an imported cluster as adopted.
+  // An imported cluster counts as adopted if its owner group role has this SQL comment.
   const group = await there.query<{ sql: string }>(
     `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql
        FROM pg_roles WHERE rolname = $1`,
@@ -181,7 +181,7 @@ async function copyDatabase(
   const extensions = await withSession(from, name, readExtensionOwners);
   await withSession(to, name, (client) => restoreOwners(client, extensions));
   await copyDatabasePrivileges(sourceAdmin, admin, name);
-  // Apply the database's properties last, because its settings might block the copy's own connections.
+  // Apply the database's properties last, because its settings might block the connections that copy the schema.
   const made = await withSession(to, name, propertiesOf);
   const [refused] = await execute(admin, differentStatements(properties, made, name));
   if (refused === undefined) return;
@@ -211,7 +211,7 @@ async function make(client: Client, sql: Buffer, role: string, data?: AsyncItera
   } catch (error) {
     if (!(error instanceof DatabaseError && MAY_NEED_SUPERUSER.test(text))) throw error;
     await client.query('ROLLBACK; BEGIN');
-    // A constant in the statement can run the checks of a domain.
+    // A constant in the statement can run a domain's CHECK constraints, which may call user code.
     await actAs(client, 'NONE', KEEP_ALONE);
     await runRaw(client, sql);
   }

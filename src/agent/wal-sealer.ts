@@ -27,7 +27,10 @@ export class WalSealer {
   readonly #log: Logger;
   /** The timelines that have computes, with their numbers of primaries and replicas. */
   readonly #timelines = new Map<string, Timeline>();
-  /** Timelines that are known to be sealed. This saves an election at each replica start. */
+  /**
+   * Timelines whose WAL is known to be sealed since their last primary stopped. This saves an election at each replica
+   * start.
+   */
   readonly #sealed = new Set<string>();
 
   constructor(seal: (timelineId: string, signal: AbortSignal) => Promise<void>, closing: AbortSignal, log: Logger) {
@@ -59,7 +62,7 @@ export class WalSealer {
     this.#update(timelineId, timeline);
   }
 
-  /** Forgets that the timeline is sealed. Call when the end of its WAL has changed. */
+  /** Forgets that the timeline's WAL was sealed for its replicas. Call when the end of that WAL has changed. */
   unseal(timelineId: string): void {
     this.#sealed.delete(timelineId);
   }

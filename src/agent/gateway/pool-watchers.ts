@@ -13,14 +13,17 @@ import type { RunningCompute } from '../../api/wake.ts';
  */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
-/** How long a proxy still counts as a user of the compute after its call has returned. */
+/** How long a proxy still counts as a user of the compute after its last poll has returned. */
 const GRACE_MS = 2000;
 
 export class PoolWatchers {
-  /** The number of current and recent calls, by endpoint and then by the signal of the proxy's connection. */
+  /**
+   * The number of current and recent polls for pool signals, by endpoint and then by the abort signal of the proxy's
+   * connection.
+   */
   readonly #proxies = new Map<string, Map<AbortSignal, number>>();
 
-  /** Resolves when the signals differ from `known`, or after a few seconds. */
+  /** Resolves when the compute's signals to the connection pool differ from `known`, or after a few seconds. */
   async watch(
     { endpointId, socketPath }: RunningCompute,
     known: PoolSignals,

@@ -22,7 +22,7 @@ export async function serveSplice(socket: Socket, ticket: Ticket, sockets: Socke
   if (handle === null) throw new Error('the proxy closed the connection');
   const message = withOrigin(request.length, read, clientAddress, header!.readUInt16BE(0));
   const fd = sockets.handOver(admission.socketPath, handle.fd, ...message);
-  socket.destroy(); // Closes only this process's descriptor.
+  socket.destroy(); // Closes only this process's descriptor of the socket. Postgres keeps its own.
   if (fd < 0) throw new Error(`the handoff failed with error number ${-fd}`);
   const handoff = (ticket.handoff = new Socket({ fd, readable: true, writable: true }));
   handoff.on('error', () => handoff.destroy());

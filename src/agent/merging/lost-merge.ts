@@ -9,11 +9,11 @@ import { endJointCommits, isCommitted } from '../../postgres/joint-commit.ts';
 export interface MergeProgress {
   /** The process IDs of the worker's sessions in the target. */
   readonly pids: number[];
-  /** The details of the merge's commit. Present if the worker was allowed to commit. */
+  /** The details of the merge's commit. Present once the merge worker has been given permission to commit. */
   commit?: Parameters<MergeEnd['willCommit']>;
 }
 
-/** Process IDs are reused, so users' sessions and newer sessions are excluded. */
+/** Process IDs are reused, so exclude users' sessions and newer sessions, which cannot be the merge worker's. */
 const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
   AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;
 const POLL_MS = 20;

@@ -55,7 +55,7 @@ export async function inBatches(
   await send(batch);
 }
 
-/** The receiving end of `inBatches`. */
+/** Receives the batches of row comparison results that `inBatches` sends. */
 export function readFindings(reader: ComparisonReader): (findings: Finding[]) => Promise<void> {
   return async (findings) => {
     for (const [method, args] of findings) await (reader[method] as (...args: unknown[]) => unknown)(...args);

@@ -10,8 +10,8 @@ export interface CacheState {
   /** The part of the cache that can be evicted while it is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
   /**
-   * The part of the size that is only an upper bound. It never causes a removal, because removing a cache empties
-   * unlogged tables.
+   * The part of a cache's size that is only estimated, as an upper bound. It never causes the cache's removal, which
+   * would empty unlogged tables.
    */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
@@ -40,7 +40,10 @@ export interface CacheDecision<Cache> {
 
 /** The smallest cache limit. In a smaller cache, sessions would evict pages that other sessions are using. */
 export const LIMIT_BYTES_MIN = 64 * 1024 ** 2;
-/** Caches in use get this much of the budget, so that a cache at its limit survives its endpoint's suspend. */
+/**
+ * Caches in use get only this share of the disk budget, so that a cache at its limit is not removed when its endpoint
+ * suspends.
+ */
 const IN_USE_SHARE = 0.9;
 /** The fraction of the file system to keep free. Unused caches are removed to achieve that, even within the budget. */
 const FREE_SHARE = 0.05;
@@ -87,7 +90,7 @@ function chooseLimits<Cache extends CacheState>(inUse: Cache[], roomBytes: numbe
     excessBytes -= cache.pageBytes - keptBytes;
     roomBytes -= keptBytes;
   }
-  // Small caches keep what they have, and the others share the rest equally.
+  // Small caches keep their size, and the larger caches share the rest of the disk budget equally.
   const others = inUse.filter((cache) => !limits.has(cache)).sort((a, b) => a.pageBytes - b.pageBytes);
   let levelBytes = 0;
   for (const [index, { pageBytes }] of others.entries()) {

@@ -24,7 +24,7 @@ export interface EndpointCache extends CacheState {
 interface Measurement {
   readonly bytes: number;
   readonly atMs: number;
-  /** The page map's counters at the time of the measurement. Undefined if no compute was running. */
+  /** The page map's counters when the directory's size was measured. Undefined if no compute was running. */
   readonly counted: CacheUse | undefined;
   /** When the directory became a kept cache. Undefined if no start can use it. */
   readonly keptAtMs: number | undefined;
@@ -32,7 +32,7 @@ interface Measurement {
 
 const STAT_BLOCK_BYTES = 512;
 const MEASURE_AGAIN_MS = 5_000;
-/** The fraction of time that may be spent measuring running computes. */
+/** The fraction of time that may be spent measuring the disk usage of running computes. */
 const MEASURING_SHARE = 0.02;
 
 export class CacheSizes {
@@ -65,13 +65,13 @@ export class CacheSizes {
     return this.#measurements.get(endpointId)?.bytes ?? 0;
   }
 
-  /** Measures the directories that have changed, and some of the running computes. */
+  /** Measures the disk usage of the endpoint directories that have changed, and of some running computes. */
   async refresh(signal: AbortSignal): Promise<void> {
     for (const endpointId of Array.from(this.#changed)) {
       if (signal.aborted) return;
       if (this.#computes.all.has(endpointId)) {
         this.#changed.delete(endpointId);
-        // Discard the last measurement, which may be that of the compute's previous directory.
+        // Discard the last measurement of disk usage, which may be that of the compute's previous data directory.
         this.#measurements.delete(endpointId);
       } else {
         await this.#measure(endpointId);
@@ -132,7 +132,10 @@ export class CacheSizes {
   }
 }
 
-/** Sums the allocated blocks, because relation files are sparse. Skips instances that are being removed. */
+/**
+ * Sums a directory's allocated blocks, because relation files are sparse. Skips data directories that are being
+ * removed.
+ */
 async function allocatedBytes(directory: string): Promise<{ bytes: number; busyMs: number }> {
   const pending = listIfExists(directory).flatMap((name) =>
     name.endsWith(ASIDE_SUFFIX) ? [] : `${directory}/${name}`,

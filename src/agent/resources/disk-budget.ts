@@ -47,7 +47,9 @@ export class DiskBudget {
   readonly sizes: CacheSizes;
   readonly #options: DiskBudgetOptions;
   readonly #closing = new AbortController();
-  /** Resolves when the directories left by earlier runs have been measured. */
+  /**
+   * Resolves when the disk usage of the compute directories left from before this process started has been measured.
+   */
   readonly #measured: Promise<void>;
   readonly #enforcing: Promise<void>;
 

@@ -26,7 +26,7 @@ const MB = 1024 ** 2;
 const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
 /** Private memory of the background processes and a few sessions. */
 const PRIVATE_BYTES = 32 * MB;
-/** A compute that has outgrown its initial reservation reserves this fraction more than it uses. */
+/** A compute that has outgrown its initial memory reservation reserves this fraction more memory than it uses. */
 const GROWTH_SHARE = 0.25;
 /** Memory set aside for the platform's own processes, the operating system and a minimum of page cache. */
 const PLATFORM_BYTES = 512 * MB;
@@ -34,7 +34,7 @@ const PLATFORM_SHARE = 0.15;
 /** The fraction of total memory that wakes must leave available. */
 const MARGIN_SHARE = 0.05;
 const MARGIN_BYTES_MAX = 1024 * MB;
-/** For this long after its start, a compute is expected to take all that it has reserved. */
+/** For this long after its start, a compute is expected to grow to all the memory that it has reserved. */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
 /** The measuring interval for a compute whose private memory has changed by less than a megabyte. */
@@ -57,7 +57,7 @@ export class MemoryMeter {
   readonly #limitBytes: number | undefined;
   readonly #measured = new WeakMap<MeteredCompute, Measured>();
 
-  /** An undefined `limitBytes` means the default for this host. */
+  /** An undefined `limitBytes` means this host's default memory limit for computes. */
   constructor(computes: () => readonly MeteredCompute[], limitBytes: number | undefined, signal: AbortSignal) {
     this.#computes = computes;
     this.#limitBytes = limitBytes;

@@ -31,7 +31,7 @@ export class SystemMemory {
     this.#groups = findGroups(procDir);
   }
 
-  /** Limits are read each time, because an administrator can change them. */
+  /** The cgroup memory limits are read each time, because an administrator can change them. */
   read(): MemoryReading {
     const meminfo = read(join(this.#procDir, 'meminfo'));
     const field = (name: string): number =>

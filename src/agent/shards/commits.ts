@@ -6,7 +6,10 @@ import { changeInTransaction } from '../../compute/admin/catalog-changes.ts';
 import { literal } from '../../postgres/sql-text.ts';
 import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 
-/** A shard's copies of the other databases are as old as its split, and no client can use them. */
+/**
+ * Only the sharded database matters: a shard's copies of other databases date from the shard's creation, and no client
+ * can use them.
+ */
 const DEPENDENT_DATABASES = `
   SELECT DISTINCT datname AS name FROM pg_shdepend
   JOIN pg_database d ON d.oid = dbid OR classid = 'pg_database'::regclass AND d.oid = objid

@@ -1,4 +1,4 @@
-/** The shards among the computes of this host (api/shards/service.ts). */
+/** Operations on those computes of this host that are shards of a sharded branch (api/shards/service.ts). */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';

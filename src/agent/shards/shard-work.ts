@@ -34,11 +34,14 @@ const DECISIONS_MAX = 10_000;
 const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
 
 interface Move {
-  /** The ID of the sharding schema at the start of the move. */
+  /** The ID of the sharding schema when the move of rows between shards began. */
   readonly schemaId: number | undefined;
   readonly client: Client;
   hasSnapshot: boolean;
-  /** The tables that are still to be copied from the snapshot, with their sizes in pages. */
+  /**
+   * The tables whose rows are still to be copied to the other shard from the transaction snapshot, with their sizes in
+   * pages.
+   */
   readonly tables: { readonly oid: number; readonly pages: number }[];
   page: number;
   batchPages: number;
@@ -87,8 +90,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
-    // Discard the recorded changes that the snapshot sees, because its rows already include them. The table locks keep
-    // rows from moving to other pages.
+    // Discard the recorded row changes that are visible in the transaction snapshot, because the rows copied from it
+    // already include them. The table locks keep rows from moving to other pages.
     const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
     this.#move = move;
     await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
@@ -115,8 +118,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
              SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c),
            'rows', (strata_shards.take_changes(${BATCH_CHANGES})::jsonb || (${DRAWN_SEQUENCES}))::text) AS value`,
       );
-      // Check the source's schema too. The target's own check is not enough, because the target may still have the DDL
-      // as a prepared transaction.
+      // Check the source shard's schema too. The target shard's own check is not enough, because it may still have a
+      // schema change pending as a prepared transaction.
       if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return changes!;
       throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
@@ -167,7 +170,9 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   async listUnfinished(): Promise<ReturnType<ShardSteps['listUnfinished']>> {
-    await this.endSnapshot(); // End the move's snapshot first, because flushing commits needs a transaction of its own.
+    // End the snapshot transaction that copied the shard's rows first, because flushing commits needs a transaction of
+    // its own.
+    await this.endSnapshot();
     const client = await this.#session();
     const names = await prepared(client, 0);
     await flushCommits(client);
@@ -187,7 +192,7 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     );
   }
 
-  /** Abandons a move that is still copying from its snapshot. */
+  /** Abandons a move of rows between shards that is still in its initial copy. */
   async endSnapshot(): Promise<void> {
     const move = this.#move;
     if (move?.hasSnapshot !== true) return;
