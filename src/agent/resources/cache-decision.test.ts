@@ -22,7 +22,7 @@ function decide(caches: readonly CacheState[], disk: Partial<DiskState> = {}) {
   };
 }
 
-test("within the budget nothing is removed, and active caches may use unused ones' space", () => {
+test("no cache is removed within the disk budget, and active ones may use unused ones' space", () => {
   const caches = [cache('unused', 500, 900), cache('in use', 100), cache('in use', 300)];
   assert.deepEqual(decide(caches), { removed: [], limits: [800, 800] });
 });
@@ -57,13 +57,13 @@ test('a nearly full disk keeps only the newest unused cache, and a full disk kee
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });
 
-test('a nearly full disk keeps the newest private cache, even if its base is newer', () => {
+test('a nearly full disk keeps the newest compute cache, even if a shared base is newer', () => {
   const base = (secondsAgo: number): CacheState => ({ ...cache('unused', 100, secondsAgo), isBase: true });
   const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
 });
 
-test('unmeasured writes, which may be to the same pages, cause no cache removal', () => {
+test("an estimate of writes, which may count a page twice, never causes a cache's removal", () => {
   const [kept, writing] = [cache('unused', 500, 900), cache('in use', 100, 0, 600)];
   assert.deepEqual(decide([kept, { ...writing, unconfirmedBytes: 300 * MB }]).removed, []);
   assert.deepEqual(decide([kept, writing]).removed, [0]);
