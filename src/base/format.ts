@@ -29,7 +29,9 @@ export function formatFields(fields: readonly (readonly [name: string, value: st
   return fields.map(([name, value]) => `${name.padEnd(width)}  ${value}`).join('\n');
 }
 
-/** Returns the field that lists a copy's disabled subscriptions, or nothing if there are none. */
+/**
+ * Returns the output field that lists the subscriptions disabled in a copied database, or nothing if there are none.
+ */
 export function subscriptionFields(
   names: readonly string[] | undefined,
   original: string,

@@ -67,8 +67,8 @@ async function copyToOld(path: string, start: number): Promise<void> {
   await pipeline(createReadStream(path, { start }), createWriteStream(path + OLD_LINES, { mode: 0o600 }));
   const file = openSync(path, 'r');
   try {
-    // Also copy what was written meanwhile. Only lines written in the microseconds between the last read and the
-    // truncation are lost.
+    // Also copy the lines that were appended to the log file during its rotation. Only lines written in the
+    // microseconds between the last read and the truncation are lost.
     const buffer = Buffer.alloc(64 * 1024);
     for (let position = start + statSync(path + OLD_LINES).size; ;) {
       const length = readSync(file, buffer, 0, buffer.length, position);

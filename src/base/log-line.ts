@@ -8,7 +8,8 @@ const LEVELS: Readonly<Record<number, string>> = {
   60: 'FATAL',
 };
 /**
- * Fields that are not listed separately: they are already shown, implied by the file's name, or of no use to a reader.
+ * Fields of a JSON log line that are not printed separately: they are already shown, implied by the log file's name, or
+ * of no use to a reader.
  */
 const LEFT_OUT = new Set(['level', 'time', 'pid', 'hostname', 'name', 'msg']);
 

@@ -53,7 +53,7 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
 
   const present = findIntact(directory, prefix);
   if (present !== undefined) return present;
-  // bin/node sets this variable to a cache that all data directories share.
+  // bin/node sets this variable to a cache of compiled libraries that all data directories share.
   const shared = process.env['NODE_COMPILE_CACHE'];
   const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
     .map((each) => (each === undefined ? undefined : findIntact(each, prefix)))
@@ -65,7 +65,7 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   const path = await add(directory, prefix, (output) =>
     compile([...flags, ...headers, '-o', output, ...inputs, '-ldl'], sources.title),
   );
-  // Errors are ignored, because the shared cache may belong to another user.
+  // Errors are ignored, because the shared cache of compiled libraries may belong to another user.
   if (shared !== undefined) await add(shared, prefix, (output) => copyFileSync(path, output)).catch(() => {});
   return path;
 }

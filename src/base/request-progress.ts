@@ -3,7 +3,7 @@ import { currentRequestId } from './request-id.ts';
 
 const REQUESTS_MAX = 100;
 
-/** The latest message by request ID, oldest request first. */
+/** The latest progress message of each API request, by request ID, oldest request first. */
 const latest = new Map<string, string>();
 
 /** Prints progress for the operator, and keeps it for the client of the current request. */

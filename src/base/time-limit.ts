@@ -14,7 +14,10 @@ export interface TimeLimit {
   readonly limitMs: number;
   /** The end of the error message: whether the operation continues, and what the user should do. */
   readonly outcome: string;
-  /** Called at each check. True restarts the limit. No further call is made while a promise is pending. */
+  /**
+   * Polled for the step's progress. True restarts the time limit. No further call is made while a returned promise is
+   * pending.
+   */
   readonly isProgressing?: () => boolean | Promise<boolean>;
 }
 

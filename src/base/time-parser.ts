@@ -212,7 +212,8 @@ function isOneTime({ days, monthDay, year, daysAgo, agoUs, clocksUs, weekday, zo
   const dates = [days, monthDay, daysAgo ?? agoUs].filter((date) => date !== undefined).length;
   if (agoUs !== undefined && weekday !== undefined) return false;
   if (dates > 1 || (dates === 0 && clocksUs === undefined && weekday === undefined)) return false;
-  if (year !== undefined) return false; // A leftover year either duplicates the date's year or has no date.
+  // A separate year token is invalid here: the parsed date already has a year, or there is no date.
+  if (year !== undefined) return false;
   // the -05 in 2026-12-18-05 is not an offset
   if (clocksUs === undefined) return zones?.some(({ name }) => name === '') !== true;
   return agoUs === undefined || (agoUs === 0 && daysAgo !== undefined);

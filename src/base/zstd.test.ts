@@ -28,7 +28,7 @@ test('frames interoperate with standard zstd, even after corrupt or truncated fr
           assert(decompress(frame, 0, piece.length).equals(piece));
           assert(decompress(zstdCompressSync(piece), 0, piece.length).equals(piece));
         } else if (how === 'shorter') {
-          // Content that is shorter than expected is not an error, because callers check the length.
+          // Decompressed content that is shorter than expected is not an error, because callers check the length.
           assert(decompress(frame, 0, piece.length + 10).equals(piece));
         } else {
           const wrong = Buffer.from(frame);

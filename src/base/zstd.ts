@@ -35,7 +35,7 @@ interface Handle {
 
 interface Context {
   readonly handle: Handle;
-  /** The remaining bytes of the output and of the input. */
+  /** The number of bytes that remain in zstd's output buffer and input buffer. */
   readonly left: Uint32Array;
   readonly hasFailed: () => boolean;
 }
@@ -99,7 +99,7 @@ export function decompress(
 ): Buffer {
   if (decompressor !== undefined) {
     if (run(decompressor, stored, at, memory, 0) === rawLength) return memory.subarray(0, rawLength);
-    // Replace the context, which may have stopped in the middle of a frame.
+    // Replace the zstd context, which may have stopped in the middle of a frame.
     decompressor = makeContext(createZstdDecompress());
   }
   const raw = zstdDecompressSync(stored.subarray(at), {
@@ -139,7 +139,10 @@ function isHandle(handle: unknown): handle is Handle {
   );
 }
 
-/** Creates both contexts, and keeps them only if they behave like the documented functions. */
+/**
+ * Creates reusable zstd contexts for compression and decompression, and keeps them only if they behave like Node's
+ * documented zstd functions.
+ */
 function start(): void {
   compressor = makeContext(createZstdCompress(OPTIONS));
   decompressor = makeContext(createZstdDecompress());

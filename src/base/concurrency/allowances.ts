@@ -13,7 +13,10 @@ export class Allowances {
     this.#limit = limit;
   }
 
-  /** Waits for `amount` (at most the limit), and holds it until `until` is aborted. Rejects if that happens first. */
+  /**
+   * Waits until `amount` of the resource (at most the limit) is free, and holds it until `until` is aborted. Rejects if
+   * the abort comes first.
+   */
   take(owner: string, amount: number, until: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
       until.throwIfAborted();

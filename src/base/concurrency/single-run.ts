@@ -15,12 +15,12 @@ export class SingleRun {
     this.#isWanted = isWanted;
   }
 
-  /** Resolves when the current run has ended. Undefined if no run is in progress. */
+  /** Resolves when the current run of the background task has ended. Undefined if the task is not running. */
   get current(): Promise<void> | undefined {
     return this.#current;
   }
 
-  /** Call when there is work. Starts a run unless one is in progress. */
+  /** Call when there is work. Starts the background task unless it is running. */
   start(): void {
     this.#current ??= this.#run().finally(() => {
       this.#current = undefined;
@@ -28,7 +28,7 @@ export class SingleRun {
     });
   }
 
-  /** Resolves when no run is in progress or wanted. */
+  /** Resolves when the background task is not running and has no work left. */
   async settled(): Promise<void> {
     while (this.#current !== undefined) await this.#current;
   }

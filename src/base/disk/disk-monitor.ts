@@ -1,4 +1,7 @@
-/** Watches the file systems of a platform: tells whether they are full, logs changes, and refills the reserve. */
+/**
+ * Watches the file systems of a platform: tells whether they are full, logs changes, and reserves emergency disk space
+ * again after it was used.
+ */
 import { StrataError } from '../errors.ts';
 import { formatBytes } from '../format.ts';
 import type { Logger } from '../log.ts';

@@ -18,7 +18,7 @@ export interface Room {
 
 const PIECE_BYTES = 128 * 1024;
 const PIECE_COUNT = 128;
-/** The default amount to release: enough for one deletion, or for a few SQLite transactions. */
+/** The default amount of reserved disk space to release: enough for one deletion, or for a few SQLite transactions. */
 const STEP: Room = { bytes: 512 * 1024, inodes: 16 };
 const TOP_UP_INTERVAL_MS = 1_000;
 const MAX_ATTEMPTS = 4;
@@ -33,14 +33,14 @@ export class DiskReserve {
     this.#directory = join(dataDirectory, 'reserve');
   }
 
-  /** Releases reserve files until the disk has `wanted` free. */
+  /** Deletes files that reserve disk space until the disk has `wanted` free. */
   makeRoom(wanted: Room = STEP): void {
     const { freeBytes, freeInodes } = readDiskSpace(this.#dataDirectory);
     const count = Math.max(Math.ceil((wanted.bytes - freeBytes) / PIECE_BYTES), wanted.inodes - freeInodes);
     if (count > 0) this.release(count);
   }
 
-  /** Releases part of the reserve after a write has failed. Returns false if the reserve is used up. */
+  /** Releases some reserved disk space after a write has failed. Returns false if none is left. */
   release(pieceCount = 1): boolean {
     this.#isComplete = false;
     try {
@@ -48,7 +48,7 @@ export class DiskReserve {
       for (const name of names) unlinkSync(join(this.#directory, name));
       return names.length > 0;
     } catch {
-      return false; // The reserve directory does not exist yet.
+      return false; // The directory of files that reserve disk space does not exist yet.
     }
   }
 
@@ -72,7 +72,7 @@ export class DiskReserve {
     }
   }
 
-  /** Recreates the reserve's missing files, as far as the disk has room. Calls must not overlap. */
+  /** Recreates the missing files that reserve disk space, as far as the disk has room. Calls must not overlap. */
   async refill(): Promise<void> {
     const hasRoom = (): boolean => readDiskSpace(this.#dataDirectory).level !== 'exhausted';
     if (this.#isComplete || !hasRoom()) return;

@@ -12,8 +12,8 @@ const root = mkdtempSync(join(tmpdir(), 'strata-git-'));
 after(() => rmSync(root, { recursive: true }));
 
 /**
- * Returns the files that git stages after two starts in a directory that had `files`. A name that ends in a slash is a
- * directory.
+ * Returns the files that git stages after Strata has started twice in a directory that had `files`. A name that ends in
+ * a slash is a directory.
  */
 function stagedAfterStarts(files: Readonly<Record<string, string>>): string[] {
   const directory = mkdtempSync(join(root, 'data-'));

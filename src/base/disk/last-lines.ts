@@ -29,7 +29,7 @@ export async function* lastLines(path: string, count: number, until?: AbortSigna
     if (start.missing > 0 && existsSync(path + OLD_LINES)) yield* lastLines(path + OLD_LINES, start.missing);
     let rest = '';
     while (until?.aborted !== true) {
-      // Replace the change notification before reading, so that no later change to the file is missed.
+      // Start waiting for the next change notification before reading the file, so that no later change is missed.
       changed = Promise.withResolvers();
       const { bytesRead } = await file.read(buffer, 0, CHUNK_BYTES, position);
       if (bytesRead > 0) {

@@ -34,7 +34,8 @@ export function encodeFrame(type: number, ...parts: readonly Uint8Array[]): Buff
 /** Extracts frames from chunks as they arrive. Payloads may share memory with a pushed chunk. */
 export class FrameReader {
   /**
-   * A longer frame is rejected as soon as its header arrives. The limit may be raised once the sender is authenticated.
+   * A frame longer than this limit is rejected as soon as its header arrives. The limit may be raised once the sender
+   * is authenticated.
    */
   maxPayloadBytes: number;
   #chunks: Buffer[] = [];

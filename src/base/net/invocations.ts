@@ -40,10 +40,12 @@ interface Invocation {
   thrown?: { readonly error: unknown };
 }
 
-/** Invocations have practically no timeout, because a merge may take hours. Heartbeats detect a node that hangs. */
+/**
+ * Remote method calls have practically no timeout, because a merge may take hours. Heartbeats detect a node that hangs.
+ */
 const UNHURRIED = { timeoutMs: 7 * 24 * 3600 * 1000 };
 
-/** The control plane's side of the invocations on one node. */
+/** The control plane's side of the remote method calls to one node. */
 export class Invocations {
   readonly #connect: () => Promise<Peer>;
   readonly #open = new Map<number, Invocation>();
@@ -103,7 +105,7 @@ export class Invocations {
   }
 }
 
-/** The node's side of invocations. `services` is read at each call. */
+/** A node's side of the control plane's remote method calls. `services` is read at each call. */
 export function invocationHandlers(
   services: Readonly<Record<string, object>>,
 ): Record<'invoke' | 'abort', InvocationHandler> {

@@ -10,7 +10,7 @@ import { callbackify } from 'node:util';
 
 interface Entry {
   addresses: Promise<LookupAddress[]>;
-  /** The time of the next refresh. Infinite during a lookup. */
+  /** When the host name is next looked up in DNS. Infinite during a lookup. */
   dueAtMs: number;
 }
 

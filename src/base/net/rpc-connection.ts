@@ -36,7 +36,7 @@ const PONG = encodeFrame(FRAME.pong);
 const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
-/** The frame limit for a peer whose scope is not a role that this server has methods for. */
+/** The maximum RPC frame size for a peer whose token permits none of this server's methods. */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
 
@@ -130,7 +130,7 @@ export class RpcConnection {
     this.#socket = socket;
     this.#peer = peer;
     this.#options = options;
-    // A failed hello needs no handler here, because pending calls fail with the same error.
+    // A failed RPC handshake needs no handler here, because pending calls fail with the same error.
     this.#greeted.promise.catch(() => {});
     socket.on('error', (error) => this.#onError(error));
     socket.on('close', () => this.#end(this.#lost()));

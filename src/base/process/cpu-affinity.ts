@@ -18,13 +18,13 @@ const MOST_CPUS = 4;
 export interface Cpus {
   /** All CPUs that this process was allowed at its start. */
   readonly all: string;
-  /** The CPU that the commit path shares. */
+  /** The one CPU to which the supervisor, the safekeepers and the walsenders are all pinned. */
   readonly shared: string;
 }
 
 /**
- * Pins the commit path to the shared CPU, but only while some Postgres has commits that wait for safekeepers. Pinning
- * slows down other work: starting a Postgres takes 50% longer.
+ * Pins the processes that handle commits to one CPU, but only while some Postgres has commits that wait for
+ * safekeepers. Pinning slows down other work: starting a Postgres takes 50% longer.
  */
 export class SharedCpu implements Cpus {
   readonly all: string;
@@ -41,8 +41,8 @@ export class SharedCpu implements Cpus {
   }
 
   /**
-   * Sets the affinity of a new child, which has inherited this process's. A child on the commit path (`isSharing`)
-   * follows this process from now on, and any other gets all CPUs.
+   * Sets the CPU affinity of a new child process, which has inherited this process's. A child that handles commits
+   * (`isSharing`) is pinned whenever this process is, and any other gets all CPUs.
    */
   place(child: ChildProcess, isSharing: boolean): void {
     const pid = child.pid!;
@@ -88,7 +88,10 @@ export function findCpus(): Cpus | undefined {
   }
 }
 
-/** Chooses the last CPU to share, because interrupts and other CPU-bound work usually go to the first. */
+/**
+ * Chooses the last CPU for the processes that handle commits, because interrupts and other CPU-bound work usually go to
+ * the first.
+ */
 export function shareOf(all: string): Cpus | undefined {
   const ranges = all.split(',').map((range) => range.split('-').map(Number));
   const count = ranges.reduce((sum, [first = Number.NaN, last = first]) => sum + last - first + 1, 0);

@@ -126,7 +126,8 @@ function offerToOomKiller(): void {
   try {
     writeFileSync(file, String(Math.min(1000, Number(readFileSync(file, 'utf8')) + 500)));
   } catch {
-    // Failing to raise the OOM score is harmless, because the worker is usually the largest process anyway.
+    // Failing to raise the worker's OOM score is harmless, because the kernel usually kills the worker first anyway, as
+    // the largest process.
   }
 }
 
@@ -175,7 +176,7 @@ class Channel implements Peer {
     call?.reject(Object.assign(new StrataError(code, message), { stack }));
   }
 
-  /** Send errors are ignored, because the other process's exit fails the calls. */
+  /** IPC send errors are ignored, because pending calls fail anyway when the other process exits. */
   #send(message: Message): void {
     this.#port.send?.(message, () => {});
   }

@@ -38,7 +38,7 @@ export interface TimelineTokens {
   readonly write: string;
 }
 
-/** A token that may change. A client reads it for each new connection. */
+/** An authentication token that may be renewed. A client reads the current one for each new connection. */
 export interface TokenHolder {
   readonly token: string;
   /** When set, the token is sent only over TLS, to a peer that these roots certify. */

@@ -16,7 +16,7 @@ export async function identityOf(secret: Uint8Array, role: Role): Promise<Identi
   return new Identity(await credentialsOf(secret, role));
 }
 
-/** An issuer with a new authority, whose roles use TLS. */
+/** Creates a token issuer with a new certificate authority, so that the processes that get its credentials use TLS. */
 export async function tlsIssuer(secret: Uint8Array): Promise<Issuer> {
   // The certificate authority is imported on demand, because it is slow to load.
   const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts');

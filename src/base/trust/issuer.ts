@@ -82,7 +82,7 @@ export class Issuer {
     return { trust: this.trust, token, ...(certificate === undefined ? {} : { certificate }) };
   }
 
-  /** Returns the same tokens until they are due for renewal. */
+  /** Returns a timeline's cached access tokens until they are due for renewal. */
   async timelineTokens(timelineId: string): Promise<TimelineTokens> {
     const cached = this.#timelines.get(timelineId);
     if (cached !== undefined && !isDue(cached.lifetime)) return cached.tokens;

@@ -10,7 +10,7 @@ import { CLOCK_SKEW_MS_MAX } from './credentials.ts';
 
 const CHECK_MS = 1_000;
 const DUE_FRACTION = 1 / 7;
-/** After each failure, the number of checks to skip doubles, up to this limit. */
+/** After each failed token renewal, the number of periodic checks to skip doubles, up to this limit. */
 const SKIPPED_CHECKS_MAX = 32;
 
 /** A token's validity period, in milliseconds since 1970. */

@@ -50,7 +50,8 @@ export class Verifier {
   async #verifySignature(token: string): Promise<Verified> {
     try {
       const payload = decodeJwt(token);
-      // Nothing is verified yet, so the message repeats the audience only if it looks like an installation's id.
+      // The token is not verified yet, so the error message quotes its audience claim only if that looks like an
+      // installation ID.
       if (payload.aud !== this.#installation) {
         const other = /^[0-9a-f]{16}$/.exec(String(payload.aud))?.[0];
         const reason = `: it belongs to installation ${other}, and this is installation ${this.#installation}`;
