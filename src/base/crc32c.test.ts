@@ -11,7 +11,7 @@ test('crc32c matches the published test vectors (RFC 3720, appendix B.4)', () =>
   assert.equal(crc32c(Buffer.alloc(0)), 0);
 });
 
-test('the sliced CRC equals the bitwise definition, for any offset and split', () => {
+test('the table-driven CRC equals the bitwise definition, for any offset and chunking', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(200), fc.nat(200), (bytes, a, b) => {
       const start = Math.min(a, bytes.length);

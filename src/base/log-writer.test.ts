@@ -17,7 +17,7 @@ test('log lines that do not fit on the disk are dropped and counted', async () =
   writer.flushSync(); // The descriptor stays open, because a write may still be in progress.
 });
 
-test('lines beyond the limit of the queue are dropped, and the log says how many', async (context) => {
+test('log lines that overflow the write queue are dropped, and their number is logged', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-log-writer-'));
   const path = join(directory, 'log');
   const file = openSync(path, 'a');

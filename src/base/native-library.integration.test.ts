@@ -26,7 +26,7 @@ const build = (directory: string): Promise<string> => buildNativeLibrary(sources
 delete process.env['NODE_COMPILE_CACHE']; // The shared compile cache may contain earlier builds of the library.
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test('a library is compiled once, and named after the hashes of its sources and bytes', async () => {
+test('a native library is compiled once, and named after the hashes of its sources and bytes', async () => {
   const path = await build(join(root, 'lib'));
   assert.match(path, /number-[0-9a-f]{16}-[0-9a-f]{16}\.so$/);
   assert.equal(statSync(path).mode & 0o777, 0o755);
@@ -36,7 +36,7 @@ test('a library is compiled once, and named after the hashes of its sources and 
   assert.deepEqual(readdirSync(join(root, 'lib')).length, 1);
 });
 
-test('a truncated library is compiled again', async () => {
+test('a native library whose file is truncated is compiled again', async () => {
   const path = await build(join(root, 'lib'));
   const bytes = readFileSync(path);
   truncateSync(path, 5000);
@@ -48,7 +48,7 @@ test('two concurrent builds of a library do not interfere', async () => {
   assert.equal(first, second);
 });
 
-test('an intact library in the shared cache is reused for other directories', async () => {
+test('an intact native library in the shared compile cache is reused for other directories', async () => {
   const shared = join(root, 'shared');
   const { PATH } = process.env;
   process.env['NODE_COMPILE_CACHE'] = shared;

@@ -6,7 +6,7 @@ import { hasChanged, timeLimitSignal, withTimeLimit } from './time-limit.ts';
 const LIMIT = { step: 'counting', limitMs: 20, outcome: 'it was cancelled' };
 const forever = (signal: AbortSignal): Promise<void> => sleep(2 ** 30, undefined, { signal });
 
-test('a timeout error names the step, its duration and the outcome', async () => {
+test('a timeout error names the step that timed out, its duration and what happens next', async () => {
   const expected = { code: 'timeout', message: 'counting timed out after 0.02 s: it was cancelled' };
   await assert.rejects(withTimeLimit(LIMIT, forever), expected);
   const signal = timeLimitSignal(LIMIT);
@@ -18,7 +18,7 @@ for (const [kind, answer] of [
   ['synchronously', (value: boolean) => value],
   ['asynchronously', (value: boolean) => Promise.resolve(value)],
 ] as const) {
-  test(`a step times out only when its progress stops, if reported ${kind}`, async () => {
+  test(`a step times out only when it stops making progress (progress reported ${kind})`, async () => {
     let checkCount = 0;
     const isProgressing = () => answer(++checkCount <= 20);
     const message = 'counting made no progress for 0.02 s: it was cancelled';
@@ -33,7 +33,7 @@ test('a progress check that hangs or fails does not count as progress', async ()
   }
 });
 
-test('a pause of the waiting process does not use up the limit', async () => {
+test("a pause of the waiting process does not count towards a step's time limit", async () => {
   await withTimeLimit(LIMIT, async (signal) => {
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5 * LIMIT.limitMs);
     await sleep(0);
@@ -41,12 +41,12 @@ test('a pause of the waiting process does not use up the limit', async () => {
   });
 });
 
-test('an error thrown by the work itself is passed on unchanged', async () => {
+test('work that throws under a time limit passes its own error on unchanged', async () => {
   const work = () => Promise.reject(new Error('its own'));
   await assert.rejects(withTimeLimit(LIMIT, work), { message: 'its own' });
 });
 
-test('hasChanged compares a value with that of the previous call', () => {
+test('hasChanged reports whether a value differs from its value at the previous call', () => {
   const values = [1, 1, 2, 2];
   const isProgressing = hasChanged(() => values.shift());
   assert.deepEqual([isProgressing(), isProgressing(), isProgressing()], [false, true, false]);

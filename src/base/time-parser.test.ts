@@ -77,7 +77,7 @@ test('a time without a full date means its most recent occurrence', () => {
   });
 });
 
-test('machine-printed times parse the same in any zone, to the microsecond', () => {
+test('timestamps printed by programs parse the same in any time zone, to the microsecond', () => {
   const printed = {
     '2026-12-18T00:10:33.123456789Z': '2026-12-18 00:10:33.123456+00:00 (UTC)',
     '2026-12-18 00:10:33.123456+00': '2026-12-18 00:10:33.123456+00:00',
@@ -147,7 +147,7 @@ test('an invalid time, or one with extra words, is rejected with example formats
   assert.throws(() => readTime(`${'1s'.repeat(100_000)} ago`, reader), { code: 'bad-request' });
 });
 
-test('without a current time and zone, relative and zoneless times are rejected', () => {
+test('relative and zoneless times are rejected if the parser is given no clock and zone', () => {
   for (const text of ['now', '10m ago', 'yesterday 14:00', '14:00 UTC', 'Dec 18 14:00 UTC', '2026-12-18T12:00:00']) {
     assert.throws(() => readTime(text), /" is not a time with a zone such as 2026-01-31T12:00:00.123456Z/, text);
   }

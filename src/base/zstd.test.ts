@@ -11,7 +11,7 @@ const pieces = fc.oneof(
   fc.integer({ min: 0, max: 100_000 }).map((length) => randomBytes(length)),
 );
 
-test('frames interoperate with standard zstd, even after corrupt or truncated frames', () => {
+test('zstd frames interoperate with standard zstd, even after a corrupt or truncated one', () => {
   const steps = fc.array(
     fc.tuple(pieces, fc.constantFrom('right', 'right', 'damaged', 'short', 'longer', 'shorter'), fc.nat()),
     { maxLength: 20 },

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { setImmediate as laterTurn } from 'node:timers/promises';
 import { SingleRun } from './single-run.ts';
 
-test('SingleRun processes all work, even work that arrives just as a run ends', async () => {
+test('SingleRun processes all work, even work that arrives just as its background task ends', async () => {
   // The second item arrives this many microtask turns after the first, which covers the moments before, during and
   // after the run's end.
   for (let turns = 0; turns < 12; turns++) {

@@ -44,7 +44,7 @@ describe('the generated .gitignore', { skip: noGit }, () => {
     assert.deepEqual(stagedAfterStarts(withRules), ['.gitignore', 'app.js']);
   });
 
-  test('git ignores a single file by its exact name', () => {
+  test('the generated ignore rule for a single file matches only its exact name', () => {
     const directory = mkdtempSync(join(root, 'file-'));
     for (const name of ['[a]* ', 'ab']) writeFileSync(join(directory, name), '');
     addIgnoreRules(directory, [ruleForName('[a]* ')]);
@@ -52,7 +52,7 @@ describe('the generated .gitignore', { skip: noGit }, () => {
   });
 });
 
-test('an ignore file that cannot be written is reported, not thrown', () => {
+test('a failure to write .gitignore is returned, not thrown', () => {
   const directory = mkdtempSync(join(root, 'blocked-'));
   mkdirSync(join(directory, '.gitignore'));
   assert.match(String(ignoreOwnEntries(directory, OWN)), /EISDIR/);

@@ -5,7 +5,7 @@ import { encodeFrame, FrameReader } from './frames.ts';
 
 const STREAMED = 7;
 
-test('frames round-trip under any chunking, whether read whole or in parts', () => {
+test('message frames round-trip however the stream is chunked, read whole or in parts', () => {
   const frames = fc.array(
     fc.record({ type: fc.constantFrom(1, STREAMED), payload: fc.uint8Array({ maxLength: 300 }) }),
   );

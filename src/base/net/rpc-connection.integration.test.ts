@@ -27,7 +27,7 @@ async function serve(context: TestContext, options: Partial<RpcServerOptions> = 
   return { host, port: server.port, role: 'control', token: agent } as const;
 }
 
-test('either end calls the other over one TLS connection, within the scopes of each method', async (context) => {
+test('both ends of a TLS RPC connection can call the methods that their scopes allow', async (context) => {
   const joined = Promise.withResolvers<RpcConnection>();
   const join = allow(['agent'], (_: unknown, { connection }) => ({ result: joined.resolve(connection) }));
   const server = await serve(context, { methods: { ...methods, join } });
@@ -53,7 +53,7 @@ test('either end calls the other over one TLS connection, within the scopes of e
   await assert.rejects(back.call('start', {}), { code: 'unavailable' });
 });
 
-test('a client sends nothing to a peer of another role, node or authority', async (context) => {
+test('an RPC client sends nothing to a peer whose certificate has the wrong role, node or CA', async (context) => {
   const stranger = new Identity(await (await tlsIssuer(SECRET)).credentials('pageserver'));
   for (const [identity, expected, message] of [
     [agent, { role: 'pageserver' }, /its certificate is for role agent/],
@@ -86,7 +86,7 @@ test('a TLS server rejects plain connections, and uses a new certificate immedia
   assert.deepEqual((await open.call('whoAmI', {})).result, { scope: 'agent', node: 'agent-1' });
 });
 
-test('an open connection outlives its token, but a new one is rejected as expired', async (context) => {
+test('an open RPC connection outlives its token, but a new one is rejected as expired', async (context) => {
   const server = await serve(context);
   const open = await connectRpc(server);
   const laterMs = Date.now() + 8 * 24 * 3600_000;
@@ -95,7 +95,7 @@ test('an open connection outlives its token, but a new one is rejected as expire
   await assert.rejects(connectRpc(server), { code: 'unauthorized', message: /control refused.*expired at/ });
 });
 
-test('the newest common version is chosen, and a mismatch names both ranges', async (context) => {
+test('RPC peers choose their newest common version, and a mismatch error names both ranges', async (context) => {
   assert.equal(chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(6, 3), 0), 4);
   assert.equal(chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(2, 1), 0), 2);
   assert.throws(() => chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(1, 0), 0), /upgrade the client/);
@@ -106,7 +106,7 @@ test('the newest common version is chosen, and a mismatch names both ranges', as
   assert.match(String(reader.next()?.payload), /versions 8 to 9 of the RPC protocol.* version 1: upgrade the server/);
 });
 
-test('a call fails when its peer goes silent, but not while the peer is only slow', async (context) => {
+test('an RPC call fails when its peer goes silent, but not while the peer is only slow', async (context) => {
   const identity = await identityOf(SECRET, 'control');
   const answer = Promise.withResolvers<{ result: null }>();
   const server = await serve(context, { identity, methods: { slow: allow(['agent'], () => answer.promise) } });
@@ -127,7 +127,7 @@ test('a call fails when its peer goes silent, but not while the peer is only slo
   await assert.rejects(call, { code: 'unavailable', message: /did not answer 200 pings/ });
 });
 
-test('only consecutive missed pings count, and none while the socket is paused', (context) => {
+test('only consecutive missed pings count against a peer, and none while the socket is paused', (context) => {
   context.mock.timers.enable({ apis: ['setInterval'] });
   const socket = { bytesRead: 0, writable: true, isPaused: () => isPaused, write: () => {}, once: () => {} };
   let isPaused = false;

@@ -56,7 +56,7 @@ test('RPC calls return their results and attachments, even large and concurrent 
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test("a missing or forged token is disconnected, and a compute's token may call nothing", async (context) => {
+test("an RPC client with no valid token is disconnected, and a compute's may call nothing", async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
@@ -67,7 +67,7 @@ test("a missing or forged token is disconnected, and a compute's token may call 
   await assert.rejects(large, { code: 'unavailable' });
 });
 
-test('a large frame before authentication is rejected by its header', async (context) => {
+test('an oversized RPC frame before authentication is rejected as soon as its header arrives', async (context) => {
   const header = Buffer.alloc(5);
   header.writeUInt32LE(1 << 20, 0);
   header[4] = HELLO;
@@ -84,7 +84,7 @@ test('a malformed request closes only its own connection', async (context) => {
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
 });
 
-test('a call fails with a timeout error, unless its method has its own limit', async (context) => {
+test('an RPC call times out, unless its method has its own time limit', async (context) => {
   const caller = await client(context, await serve(context));
   await caller.call('echo', {});
   assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Cleanup } from './cleanup.ts';
 
-test('shutdown continues in reverse order after a step fails or hangs', async () => {
+test('the remaining shutdown steps run, in reverse order, after one step fails or hangs', async () => {
   const events: string[] = [];
   const cleanup = new Cleanup(10);
   cleanup.add(() => void events.push('first registered'));

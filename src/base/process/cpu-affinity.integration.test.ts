@@ -8,7 +8,7 @@ import { findCpus, pinToCpus, shareOf, SharedCpu } from './cpu-affinity.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('the last CPU is shared on machines with two to four CPUs, and none otherwise', () => {
+test('commit processes are pinned to the last CPU only on machines with two to four CPUs', () => {
   for (const [all, shared] of [
     ['0-1', '1'],
     ['0,2', '2'],
@@ -33,7 +33,7 @@ test("keepTo sets a process's CPU affinity, and ignores a process that has exite
   await pinToCpus('0', 2 ** 30, log);
 });
 
-test('commit-path processes share one CPU for as long as any walsender is pinned', async (context) => {
+test('the processes that handle commits stay on one CPU while any walsender is pinned', async (context) => {
   const found = findCpus();
   if (found === undefined) return context.skip('there are not few processors');
   const cpu = new SharedCpu(found, log);

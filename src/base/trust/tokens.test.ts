@@ -90,7 +90,7 @@ async function hold(context: TestContext) {
   return { state, passSeconds };
 }
 
-test('a token is renewed after a day, and within a second of a suspend or a clock step', async (context) => {
+test('a token is renewed after a day, even if the machine has slept or its clock has jumped', async (context) => {
   const { state, passSeconds } = await hold(context);
   let nowMs = START_MS;
   context.mock.method(Date, 'now', () => nowMs);
@@ -109,7 +109,7 @@ test('a token is renewed after a day, and within a second of a suspend or a cloc
   }
 });
 
-test('a failed renewal is retried with backoff until it succeeds', async (context) => {
+test('a failed token renewal is retried with backoff until it succeeds', async (context) => {
   const { state, passSeconds } = await hold(context);
   const first = state.token;
   state.isDown = true;
