@@ -130,7 +130,8 @@ export class Clients {
     if (access.handsOver === 'none' || !canBeHandedOff(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
-    // Terminating TLS here reveals the client's role, so that rate limiting does not slow down other roles.
+    // Terminating TLS in the proxy reveals the client's database role, so that the rate limit on wrong passwords does
+    // not slow down other roles.
     if (this.#passwords.isSlowed(attempt)) return false;
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
       // Do not hand off to a primary that stands in for a read-only endpoint, because its certificate has different

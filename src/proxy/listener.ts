@@ -60,8 +60,7 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        : // Bind to the network device, or this socket would conflict with the one that listens on all loopback
-          // addresses.
+        : // Bind to the network device, to avoid a conflict with the socket that listens on all loopback addresses.
           { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;

@@ -45,7 +45,7 @@ export class RelayedLogins {
     postgres.write(said);
   }
 
-  /** A wrong password yields random keys, so that Postgres rejects and logs the attempt. */
+  /** For a wrong password, the proxy logs in with random SCRAM keys, so that Postgres rejects and logs the attempt. */
   async #keys({ client, compute, user, database }: RelayedClient): Promise<ScramKeys> {
     const { verifier } = await compute.roleLogin(user, database);
     try {

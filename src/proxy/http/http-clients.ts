@@ -62,7 +62,7 @@ export class HttpClients {
     this.#server.on('upgrade', (request, socket, head) => this.#upgrade(request, socket, head));
   }
 
-  /** Serves HTTP on `stream`. */
+  /** Serves HTTP requests on a client's connection, `stream`. */
   serve(stream: Duplex, arrival: Arrival): void {
     // Only a WebSocket sets `isPasswordAhead`. Reject HTTP inside one, because nested tunnels could overflow the stack.
     if (arrival.isPasswordAhead === true) return void stream.destroy();

@@ -33,7 +33,10 @@ export class JsonReader {
     return this.#open.length;
   }
 
-  /** Returns true once for each slice of input. The caller should then yield to the event loop. */
+  /**
+   * Returns true each time that a few milliseconds' worth of JSON input has been read. The caller should then yield to
+   * the event loop.
+   */
   endsSlice(): boolean {
     if (this.#at - this.#pausedAt < SLICE_LENGTH) return false;
     this.#pausedAt = this.#at;

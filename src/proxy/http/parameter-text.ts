@@ -12,7 +12,7 @@ export function* readParameterText(reader: JsonReader, first: '{' | '['): Sliced
   const isArray = first === '[';
   const quote = isArray ? '"' : '';
   const escapeJson = isArray ? escapeElement : (text: string) => text;
-  /** The depth outside the object that is being copied as JSON, if there is one. */
+  /** The JSON nesting depth just outside the object that is being copied into the parameter's text, if there is one. */
   let objectDepth: number | undefined;
   let needsComma = false;
   for (let token: Token = first; ; token = reader.next()) {

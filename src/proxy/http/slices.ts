@@ -6,7 +6,10 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 
 export type Sliced<T> = Generator<void, T, void>;
 
-/** The input of one slice, in bytes or characters. It takes a few milliseconds at most. */
+/**
+ * How much input is processed before yielding to the event loop, in bytes or characters. It takes a few milliseconds at
+ * most.
+ */
 export const SLICE_LENGTH = 32 * 1024;
 
 /**
@@ -18,7 +21,7 @@ export function runSliced<T>(work: Sliced<T>, signal: AbortSignal): T | Promise<
   return first.done === true ? first.value : runRest(work, signal);
 }
 
-/** Runs all slices without a pause. */
+/** Runs a generator's computation to its end, without yielding to the event loop. */
 export function runAtOnce<T>(work: Sliced<T>): T {
   for (;;) {
     const step = work.next();

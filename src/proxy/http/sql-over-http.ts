@@ -27,7 +27,10 @@ export interface SqlService {
   readonly uploads: Allowances;
 }
 
-/** A longer body is read only from a client that has logged in, and within its endpoint's allowance. */
+/**
+ * A request body longer than this is read only from a client that has logged in, and within its endpoint's memory limit
+ * for requests.
+ */
 const SMALL_BODY_BYTES = 1024 * 1024;
 /** A client that reads none of its response for this long is disconnected, which frees the response's memory. */
 const UNREAD_RESPONSE_MS = 60_000;

@@ -81,7 +81,7 @@ class BodyReader {
     try {
       if (this.#json.next() !== '{') throw refused('not a JSON object');
       const members = yield* this.#members();
-      this.#json.next(); // Reading another token throws if any text follows the JSON value.
+      this.#json.next(); // Check for trailing text: reading another token throws if anything follows the JSON value.
       return members;
     } catch (error) {
       throw error instanceof SyntaxError ? refused(error.message) : error;

@@ -50,7 +50,7 @@ export class WebSocketTunnels {
 
 function streamOf(webSocket: WebSocket): Duplex {
   const close = webSocket.close.bind(webSocket);
-  // The stream wrapper passes no close code when it ends.
+  // The stream that wraps the WebSocket sends no close code when it ends.
   webSocket.close = (code = NORMAL_END, reason) => close(code, reason);
   const stream = createWebSocketStream(webSocket);
   stream.on('error', () => stream.destroy());

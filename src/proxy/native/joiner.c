@@ -30,7 +30,9 @@ struct side {
 	int fd;
 	uint32_t events;
 	bool has_ended;
-	/* Bytes from the other side that are not sent yet. The other side is not read again until they are. */
+	/*
+	 * Bytes read from the other socket of the pair that are not sent yet. That socket is not read again until they are.
+	 */
 	char *unsent;
 	size_t unsent_start, unsent_end;
 };
@@ -95,7 +97,7 @@ static bool copy_from(struct side *side, char *bytes)
 	return other->unsent != NULL;
 }
 
-/* A socket that awaits nothing leaves the set, because epoll would keep reporting its hangup. */
+/* Remove a socket that awaits no event from the epoll set, because epoll would keep reporting its hangup. */
 static bool await_events(int epoll, struct side *side, uint32_t events)
 {
 	struct epoll_event event = {.events = events, .data.ptr = side};
@@ -158,7 +160,10 @@ static void *run(void *argument)
 	struct joiner *joiner = argument;
 	for (bool is_running = true; is_running;) {
 		struct epoll_event ready[EVENTS_MAX];
-		/* Finished pairs are freed after the batch, because a later event in it can refer to them. */
+		/*
+		 * Finished socket pairs are freed only after the batch of epoll events, because a later event in it can refer
+		 * to them.
+		 */
 		struct pair *finished[EVENTS_MAX];
 		int count = epoll_wait(joiner->epoll, ready, EVENTS_MAX, -1), finished_count = 0;
 		for (int index = 0; index < count; index++) {

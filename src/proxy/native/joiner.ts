@@ -6,7 +6,10 @@ import type { NativeSockets } from './native.ts';
 
 export class Joiner {
   readonly #sockets: NativeSockets;
-  /** Carries pairs of descriptors to the thread, and back when their connection has ended. */
+  /**
+   * The control socket, which carries pairs of descriptors to the thread that copies bytes between them, and back when
+   * their connection has ended.
+   */
   readonly #thread: Socket;
   /**
    * Each connection's end callback, by the client's descriptor. Only the main thread closes descriptors, so none is
@@ -51,7 +54,7 @@ export class Joiner {
     };
   }
 
-  /** Ends the thread when all connections have ended. */
+  /** Ends the native thread that copies bytes between sockets, once all its connections have ended. */
   close(): void {
     if (this.#endings.size === 0) this.#thread.destroy();
     else setTimeout(() => this.close(), 10).unref();

@@ -16,11 +16,11 @@ export interface NativeSockets extends SocketHandoff {
    */
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;
-  /** Returns the number of bytes sent. This and the following functions return a negative errno on failure. */
+  /** Returns the number of bytes sent on the socket, or a negative errno, as the following functions do on failure. */
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;
   copyDescriptor(fd: number): number;
-  /** Shuts down both directions. */
+  /** Shuts down both directions of a socket. */
   cutConnection(fd: number): number;
   /** Starts the thread for joiner.ts, and returns the descriptor of its control socket. */
   startJoiner(): number;

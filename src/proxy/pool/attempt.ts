@@ -33,9 +33,9 @@ export class Attempt {
   isAnswered = false;
   /** True if the client has sent a cancel request. */
   isCancelled = false;
-  /** The prepared statements that this attempt's messages bind. */
+  /** The prepared statements that the client's Bind messages have named since it took the server connection. */
   bound: Statement[] = [];
-  /** An error that is withheld from the client, and dropped if the messages are retried. */
+  /** An error from Postgres that is withheld from the client, and dropped if the pool retries the client's messages. */
   heldError: Buffer | undefined;
 
   constructor(isRetainedLonger: boolean) {
@@ -46,7 +46,7 @@ export class Attempt {
     return bytes.length <= RETAINED_BYTES_MAX;
   }
 
-  /** Starts a new attempt. No message may be in flight. */
+  /** Starts recording the client's messages afresh, for a possible retry. No message may be in flight. */
   begin(): void {
     this.#clear();
     this.#repeats = 0;
@@ -67,13 +67,16 @@ export class Attempt {
     if (statement !== undefined && !this.isAnswered) this.bound.push(statement);
   }
 
-  /** Whether to withhold the first response, an error, until it is known whether the messages are sent again. */
+  /**
+   * Whether to withhold Postgres' first response, an error, from the client until the pool knows whether it will retry
+   * the client's messages.
+   */
   holds(error: Buffer, isLastBatch: boolean): boolean {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
     const { severity, code } = decodeErrorResponse(error.subarray(5));
     const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
-    // Retry an outdated statement only in the last batch, because a later batch would be executed before the retried
-    // one.
+    // Retry a stale prepared statement only if no messages follow its Sync, because Postgres would execute those before
+    // the retry.
     if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
     this.heldError = error;
     return true;
@@ -91,7 +94,8 @@ export class Attempt {
    */
   noteSeen(isWhole: boolean): void {
     if (!this.#isRetainedLonger || !this.isAnswered || this.#isSeen) return;
-    // An exchange that only prepared statements needs no replay, because the pool prepares them wherever they are used.
+    // Messages that only prepared statements need not be saved for a retry, because the pool prepares a statement on
+    // any connection that needs it.
     if (isWhole && this.#isWhole && this.#retained.every((message) => PREPARES.has(message[0]!)))
       this.isAnswered = false;
     else this.#isSeen = true;

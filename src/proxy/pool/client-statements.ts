@@ -54,12 +54,12 @@ interface Unnamed {
 export class ClientStatements {
   readonly #shared: SharedStatements;
   readonly #named = new NamedStatements();
-  /** Statements whose Close Postgres has not reached yet, with their names. */
+  /** Prepared statements, with their names, whose Close message Postgres has not processed yet. */
   readonly #closing = new Map<Prepared, string>();
   #unnamed: Unnamed | undefined;
   /**
-   * Names with a Parse or Close whose outcome is still unknown, each with the number of the Sync by which it will be
-   * known.
+   * Names of prepared statements with a Parse or Close whose outcome is still unknown, each with the number of the Sync
+   * by which it will be known.
    */
   readonly #unsettled = new Map<string, number>();
   /** True if a DEALLOCATE was sent, and Postgres may not have reached it yet. */
@@ -90,14 +90,14 @@ export class ClientStatements {
     // Wait if a Parse or Close before an earlier Sync is unanswered, because its outcome decides what the statement
     // name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
-    // Earlier pending messages may still drop the existing statement.
+    // Earlier messages that Postgres has not processed yet may still drop the existing prepared statement of this name.
     if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered;
     const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.get(name) : undefined;
     if (prepared === undefined || isDecided(server, prepared)) return true;
     const isDescribe = type === FROM_CLIENT.describe;
     if (isDescribe && prepared.description?.returnsRows === false) {
-      // The pool itself describes a statement that returns no rows. It waits for earlier messages, which may deallocate
-      // the statement.
+      // The pool itself answers the Describe of a statement that returns no rows. It first waits for earlier messages,
+      // which may deallocate the statement.
       if (hasResponded(server)) return true;
     } else if (!prepared.isDescribing) {
       if (prepared.isNamed && prepared.statement.settings !== settings) {
@@ -120,14 +120,17 @@ export class ClientStatements {
     this.#expectsDeallocate = true;
   }
 
-  /** Executes a DEALLOCATE that Postgres has reached. Returns the response for the shim. */
+  /**
+   * Drops a client's prepared statement when Postgres executes its DEALLOCATE. Returns the response for the shim, which
+   * is waiting for the outcome.
+   */
   deallocate(identifier: Buffer): Buffer {
     return encodeForShim(REPORT.deallocate, Buffer.from([Number(this.#drop(identifier))]));
   }
 
   /**
-   * Drops the statement as of Postgres' position in the pipeline. Postgres has not yet reached the Parse of a statement
-   * without a description, or the Close of a closing one.
+   * Drops the prepared statement that has this name at the point of the pipeline that Postgres has reached. At that
+   * point, a statement whose Parse is unanswered does not exist yet, and one whose Close is unanswered still exists.
    */
   #drop(identifier: Buffer): boolean {
     let name = identifier.toString();
@@ -154,8 +157,8 @@ export class ClientStatements {
   }
 
   /**
-   * Drops all statements, as DEALLOCATE ALL does. A statement without a description stays, because its Parse comes
-   * later in the pipeline.
+   * Drops all prepared statements, as DEALLOCATE ALL does. A statement that Postgres has not described yet stays,
+   * because its Parse comes later in the pipeline.
    */
   dropAll(): void {
     for (const [name, { description }] of this.#named) if (description !== undefined) this.#named.delete(name);
@@ -189,7 +192,8 @@ export class ClientStatements {
     const entries: Buffer[] = [];
     const closing = Array.from(this.#closing, ([prepared, name]) => [name, prepared] as const);
     for (const [name, { statement, description, preparedAtMs }] of [...this.#named, ...closing]) {
-      // Skip a statement without a description, because Postgres has not reached its Parse yet.
+      // Skip a prepared statement that Postgres has not described yet, because Postgres has not reached its Parse
+      // message.
       if (description === undefined) continue;
       const { definition } = statement;
       const resultTypes = description.returnsRows ? `{${description.resultOids.join()}}` : '';
@@ -219,15 +223,15 @@ export class ClientStatements {
     const parsed = server.statements.find(prepared);
     if (parsed === undefined || !serves(parsed, prepared)) {
       if (type === FROM_CLIENT.describe && description?.returnsRows === false) {
-        // The pool responds itself, because Postgres describes a statement that returns no rows without revalidating
-        // it.
+        // The pool answers the Describe itself, because Postgres would not revalidate a statement that returns no rows
+        // either.
         server.send(CLOSE_NOTHING, { isOwn: true, instead: Buffer.concat([description.encodeParameters(), NO_DATA]) });
       } else {
         rejectChanged(server, type, prepared);
       }
     } else if (prepared.isNamed) {
-      // Stop sharing the parsed statement if the settings have changed, because Postgres may now analyze its text again
-      // under settings that other clients do not have.
+      // Stop sharing the prepared statement between clients if the session's settings have changed, because Postgres
+      // may now analyze its text again under settings that other clients do not have.
       if (statement.settings !== settings) Object.assign(parsed, { owner: prepared, sentAt: 0 });
       server.statements.noteUsed(statement);
       const mapError = (error: Buffer): Buffer => withName(error, statement.name, name!);
@@ -303,15 +307,15 @@ function hasResponded(server: ServerConnection): boolean {
 function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boolean {
   if (owner !== prepared && sentAt < prepared.describedAt) return false;
   if (description === undefined || prepared.description === undefined) {
-    // Without a description, a statement serves only the client whose own Parse is still in progress.
+    // Until Postgres has described a prepared statement, only the client that sent its Parse may use it.
     return owner === prepared && description === prepared.description;
   }
   return description.equals(prepared.description);
 }
 
 /**
- * Returns true if the server connection has a statement that serves the client, or if a Parse in this batch has shown
- * that the statement changed.
+ * Returns true if the server connection has a prepared statement that the client can use, or if a Parse since the last
+ * Sync has shown that the statement's result columns changed.
  */
 function isDecided(server: ServerConnection, prepared: Prepared): boolean {
   const parsed = server.statements.find(prepared);

@@ -75,7 +75,10 @@ test('the next query waits until a pending cancel request has arrived', async ()
   assert.ok(!server.isQuiet);
 });
 
-/** A client with its own settings sends a query on a connection whose cleanup is not answered yet. */
+/**
+ * A client with its own settings sends a query on a pooled connection that Postgres is still resetting after the
+ * previous client.
+ */
 function startBehindCleanup() {
   const started = startClient();
   const { stream, postgres, server } = started;

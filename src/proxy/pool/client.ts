@@ -35,7 +35,7 @@ import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.
  */
 type Wait =
   | 'none'
-  /** Waiting, without a server connection, for the read-write endpoint to be found and woken. */
+  /** The pooled client is waiting, without a server connection, for the read-write endpoint to be found and woken. */
   | 'writer'
   /** Waiting in the queue for a server connection. */
   | 'connection'
@@ -43,18 +43,30 @@ type Wait =
   | 'replay'
   /** Waiting for the results of the pool's own queries on the server connection. */
   | 'pool-queries'
-  /** Waiting for the responses that decide how the next message is sent, or for a cancel request to reach Postgres. */
+  /**
+   * The pooled client is waiting for Postgres' responses that decide how its next message is sent, or for its cancel
+   * request to reach Postgres.
+   */
   | 'responses'
-  /** Waiting for all results, because the next message may have to go to another compute. */
+  /**
+   * The pooled client is waiting for all pending results, because its next message may have to go to the primary
+   * instead of the replica, or the reverse.
+   */
   | 'results'
-  /** Waiting for other clients to have their turn on the event loop, and for Postgres to read what it was sent. */
+  /**
+   * The pooled client is waiting for other clients to have their turn on the event loop, and for Postgres to read the
+   * messages already sent.
+   */
   | 'turn'
-  /** Waiting, without a server connection, for the client to read its pending responses. */
+  /** The pooled client has no server connection, and the pool is waiting for it to read its pending responses. */
   | 'reader';
 
 /** How much input is buffered for a waiting client before its socket is paused. */
 const WAITING_BYTES_MAX = 64 * 1024;
-/** How much of a client's input one turn of the event loop handles. Each message counts for a few bytes more. */
+/**
+ * How many bytes of a client's input one turn of the event loop handles. Each message is charged a few bytes of
+ * overhead.
+ */
 const TURN_BYTES = 128 * 1024;
 const MESSAGE_COST_BYTES = 32;
 
@@ -90,10 +102,11 @@ export class PooledClient implements Borrower, Served {
   #hasGivenUp = false;
   /** True while the client's socket is full. */
   #isUnread = false;
-  /** A pending response about prepared statements, for which the shim is waiting. */
+  /** The pool's unsent reply to the shim, which has asked about the client's prepared statements and is waiting. */
   #owedAnswer: Buffer | undefined;
   /**
-   * True if the server connection was taken only to query its replay position, and does not have this client's state.
+   * True if the server connection was taken only to query the read replica's replay LSN, and does not have this
+   * client's session state.
    */
   #isProbing = false;
 
@@ -136,7 +149,8 @@ export class PooledClient implements Borrower, Served {
       this.#process();
     };
     this.#stream.on('data', (chunk: Buffer) => {
-      if (this.#hasEnded) return; // The rest of a lost transaction must not run outside it.
+      // If a transaction was lost with its server connection, its remaining statements must not run outside it.
+      if (this.#hasEnded) return;
       this.#incoming.push(chunk);
       this.#process();
       if (this.#incoming.bufferedBytes > WAITING_BYTES_MAX && this.#isHeld) this.#stream.pause();
@@ -225,7 +239,8 @@ export class PooledClient implements Borrower, Served {
     if (type === FROM_SERVER.ready) this.#tellSettings();
     if (type === FROM_SERVER.parameterStatus) {
       const { name, value } = decodeParameterStatus(message.bytes);
-      // Drop a ParameterStatus with a value that the client already has. It only undoes the previous client's change.
+      // Do not forward a ParameterStatus with a value that the client already has. It only reverts a setting that the
+      // server connection's previous client changed.
       if (this.#parameters.get(name) === value) return;
       this.#parameters = new Map(this.#parameters).set(name, value);
     }
@@ -255,7 +270,7 @@ export class PooledClient implements Borrower, Served {
       server.pause();
       this.#stream.once('drain', () => server.resume());
     }
-    // A COPY cannot end without the messages that are waiting.
+    // A COPY FROM STDIN cannot end until the client's buffered messages are forwarded.
     if (this.#wait !== 'results' || (server?.isQuiet === false && !server.isCopying)) return;
     this.#wait = 'none';
     this.#process();
@@ -291,7 +306,10 @@ export class PooledClient implements Borrower, Served {
     this.#server?.flush();
   }
 
-  /** Sends the pending response to the shim. It cannot be sent between the pieces of a CopyData message. */
+  /**
+   * Sends the pool's pending reply about prepared statements to the shim. It cannot be sent in the middle of a CopyData
+   * message.
+   */
   #sendOwedAnswer(): void {
     if (this.#owedAnswer === undefined || this.#incoming.isInsideMessage) return;
     this.#server?.sendData(this.#owedAnswer);
@@ -303,8 +321,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   sessionChanged(state: SessionState): void {
-    // Ignore state changes after a read replica has rejected a write, because the write is retried from the earlier
-    // state.
+    // Ignore changes of session state after a read replica has rejected a write, because the write is retried on the
+    // primary with the state from before it.
     if (this.#forwarding?.refused === undefined && !this.#isProbing) this.#left.update(state);
   }
 
@@ -461,7 +479,7 @@ export class PooledClient implements Borrower, Served {
       if (server === undefined) return this.#incoming.putBack(bytes);
     } else if (this.#forwarding !== undefined && !server.isCopying && !COPY_MESSAGES.has(type)) {
       if (this.#hasOnlyBegun(this.#forwarding, server) && this.#sending.writes(type, bytes)) {
-        // Move to the primary at once, because the read replica would reject this write anyway.
+        // Send this write straight to the primary, because the read replica would reject it anyway.
         this.#forwarding.refused = [];
         this.#move(this.#forwarding, [], server);
       }
@@ -558,7 +576,10 @@ export class PooledClient implements Borrower, Served {
     return true;
   }
 
-  /** Moves the rejected messages to the primary. The replica must have responded to all of them. */
+  /**
+   * Resends to the primary the messages that the read replica has rejected as writes. The replica must have responded
+   * to all of them.
+   */
   #move(forwarding: Forwarding, refused: readonly Buffer[], server: ServerConnection): void {
     if (server.isInTransaction) {
       server.ask(encodeQuery('ROLLBACK'));
@@ -601,8 +622,8 @@ export class PooledClient implements Borrower, Served {
     const forwarding = this.#forwarding;
     this.#isProbing = forwarding?.writtenLsn !== undefined && this.#lender === this.#source;
     if (this.#isProbing) {
-      // Wait for replay before restoring the client's settings, which may name a role that the read replica has not
-      // replayed yet.
+      // Wait for the read replica to replay the client's writes before restoring the client's settings, which may name
+      // a newly created role.
       this.#wait = 'replay';
       return forwarding?.askReplayed(server, this.#askedReplayed);
     }
@@ -635,7 +656,7 @@ export class PooledClient implements Borrower, Served {
     const messages = this.#attempt.takeForRetry(true);
     if (messages === undefined) return;
     for (const statement of bound) this.#server?.statements.forget(statement);
-    this.#endWait('results'); // Put the retried messages before those that were waiting.
+    this.#endWait('results'); // Queue the messages to be retried ahead of the client's other buffered messages.
     this.#incoming.putBack(messages);
     this.#process();
   }

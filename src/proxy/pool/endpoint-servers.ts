@@ -21,17 +21,20 @@ import { encodeNotice, SessionError } from './session-error.ts';
 
 /** The pool's share of max_connections. The proxies that use a compute divide it equally. */
 const SHARE = 0.6;
-/** Up to this many connections per group are opened on demand, without delay. */
+/** Up to this many server connections per role, database and startup parameters are opened on demand, without delay. */
 const SOON_OPEN = 8;
 const PATIENCE_MS = 50;
 /**
- * If connections are released at least this often, CPU is the bottleneck, and more connections would slow down every
- * transaction.
+ * If clients return server connections to the pool at least this often, CPU is the bottleneck, and more connections
+ * would slow down every transaction.
  */
 const BRISK_MS = 0.5;
 const IDLE_MS = 10_000;
 const WAIT_MAX_MS = 60_000;
-/** The fraction of the maximum wait after which a client gets a notice that explains the wait. */
+/**
+ * A client that has waited for a server connection for this fraction of the timeout gets a notice that explains the
+ * wait.
+ */
 const NOTICE_AFTER = 1 / 12;
 /** The retry interval while no further connection can be opened. */
 const RETRY_MS = 250;
@@ -99,7 +102,7 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // Any remaining idle connection is retired. Close one to make room for a new connection.
+    // Any idle server connection that is left cannot serve new clients. Close one to make room for a new connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -173,8 +176,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Asks the primary to send its WAL now. Only one request runs at a time, and clients that still wait afterwards ask
-   * again.
+   * Asks the primary to send its WAL to the read replicas now. Only one request runs at a time, and clients that are
+   * still waiting for replay afterwards ask again.
    */
   sendWal(): void {
     const { compute } = this.#watch;
@@ -290,7 +293,7 @@ export class EndpointServers implements GroupOwner {
       this.#serverCount++;
       group.servers.add(server);
       group.reported ??= login.parameters;
-      // Share one object, because parameter maps are compared by identity.
+      // Reuse one object for equal ParameterStatus values, because these maps are compared by identity.
       if (isDeepStrictEqual(login.parameters, group.reported)) server.parameters = group.reported;
       else group.reported = login.parameters;
       return server;
@@ -339,7 +342,9 @@ export class EndpointServers implements GroupOwner {
 
   #refused(group: ServerGroup, error: unknown): void {
     if (error instanceof SessionError && isTooMany(error)) {
-      this.#refusal = error; // The next periodic check, or a released connection, serves the waiting clients.
+      // Clients that wait for a server connection are served at the next periodic check, or when a connection is
+      // released.
+      this.#refusal = error;
       return;
     }
     if (error instanceof SessionError && error.response !== undefined && group.servers.size > 0) {
@@ -371,8 +376,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Returns the longest-waiting group among those that have fewer connections than `group` would have after giving one
-   * up.
+   * Chooses the connection group to which `group` should give up a server connection: the longest-waiting one among
+   * those that have fewer connections than `group` would have afterwards.
    */
   #poorerThan(group: ServerGroup): ServerGroup | undefined {
     let found: ServerGroup | undefined;

@@ -19,10 +19,16 @@ import { REPORT } from './session/channel.ts';
 import type { Pin } from './session/carried-state.ts';
 import { SessionError } from './session-error.ts';
 
-/** The startup parameter that makes the shim send its reports. It also keeps these backends in their own groups. */
+/**
+ * The startup parameter that makes the shim send the reports needed to forward writes from a replica to the primary. It
+ * also keeps these backends apart from the pool's others.
+ */
 export const FORWARDING_PARAMETER = 'strata.pool_forwards';
 export const REPLAY_POLL_MS = 2;
-/** How long a read waits for replay. A conflicting query on the replica can delay replay for at most half of this. */
+/**
+ * How long a client's read waits for the replica to replay that client's writes. A conflicting query on the replica can
+ * delay replay for at most half of this.
+ */
 const REPLAY_TIMEOUT_MS = 60_000;
 export const NOT_REPLAYED = new SessionError(
   '57P03',
@@ -49,14 +55,16 @@ export class Forwarding {
   /** True if the next messages must go to the primary. */
   isDue = false;
   /**
-   * The Queries that bring a new transaction to the state of the client's transaction, while that can still move to the
-   * primary. The replica reports them before each ReadyForQuery, so they never outlive their transaction.
+   * The Query messages that recreate the client's open transaction on the primary, for as long as it can still be moved
+   * there from the replica. The replica reports them before each ReadyForQuery, so they never outlive their
+   * transaction.
    */
   begin: readonly Buffer[] | undefined;
   /** An LSN that covers the client's writes. Undefined once the replica has replayed them all. */
   writtenLsn: Lsn | undefined;
   /**
-   * True if, at the last rejected write, the backend had contacted another server, so the messages must not run again.
+   * True if the replica's backend had contacted another server before it last rejected a write. No rollback undoes
+   * that, so the messages must not be retried on the primary.
    */
   hasOutsideEffects = false;
   #isRefusal = false;
@@ -87,7 +95,8 @@ export class Forwarding {
   noteError(): boolean {
     const isRefusal = this.#isRefusal;
     this.#isRefusal = false;
-    this.#mustDeliver = true; // Do not withhold the error, because the client may wait for it before it sends a Sync.
+    // Do not withhold the replica's error from the client, which may wait for it before it sends a Sync.
+    this.#mustDeliver = true;
     return isRefusal;
   }
 
@@ -129,7 +138,7 @@ export class Forwarding {
     server.flush();
   }
 
-  /** Returns true, once per wait, when the wait for replay has timed out. */
+  /** Returns true, once per wait, when a client's wait for the replica to replay its writes has timed out. */
   isReplayLate(): boolean {
     if (this.#replayDeadlineMs === undefined || Date.now() <= this.#replayDeadlineMs) return false;
     this.#replayDeadlineMs = undefined;

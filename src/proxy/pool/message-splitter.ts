@@ -21,13 +21,15 @@ export class MessageSplitter {
   readonly #bulkTypes: readonly [number, number?];
   #chunk: Buffer = NO_BYTES;
   #at = 0;
-  /** The chunks after the current one, and their total size. */
+  /** The buffered input chunks after the one being parsed, and their total size. */
   #later: Buffer[] = [];
   #laterBytes = 0;
-  /** The remaining bytes of the current bulk message. */
+  /** The remaining bytes of the row or COPY data message that is being passed on in pieces. */
   #bulkLeft = 0;
   #bulkLeftBefore = 0;
-  /** The last piece found: its message type, its chunk, and its range in that chunk. */
+  /**
+   * The message, or part of a message, that was parsed last: its type, its input chunk, and its range in that chunk.
+   */
   type = 0;
   chunk: Buffer = NO_BYTES;
   from = 0;
@@ -41,7 +43,7 @@ export class MessageSplitter {
     return this.#chunk.length - this.#at + this.#laterBytes;
   }
 
-  /** True if the last piece ended in the middle of a message. */
+  /** True if the bytes returned last ended in the middle of a protocol message. */
   get isInsideMessage(): boolean {
     return this.#bulkLeft > 0;
   }
@@ -77,13 +79,13 @@ export class MessageSplitter {
     this.#at = 0;
   }
 
-  /** Makes the next call find the last piece again, even if it is only a part of a message. */
+  /** Makes the next call return the same protocol message, or part of a message, again. */
   unread(): void {
     this.#at = this.from;
     this.#bulkLeft = this.#bulkLeftBefore;
   }
 
-  /** The bytes of the last piece found. */
+  /** The bytes of the protocol message, or part of a message, that was parsed last. */
   get bytes(): Buffer {
     const { chunk, from, to } = this;
     return from === 0 && to === chunk.length ? chunk : chunk.subarray(from, to);
@@ -94,8 +96,8 @@ export class MessageSplitter {
   }
 
   /**
-   * Finds a message, a run of bulk messages, or part of a bulk message. Returns false if more input is needed. Throws
-   * ProtocolError for an invalid length.
+   * Finds the next protocol message. For rows and COPY data, it may find several messages or part of one. Returns false
+   * if more input is needed. Throws ProtocolError for an invalid length.
    */
   find(): boolean {
     this.#bulkLeftBefore = this.#bulkLeft;

@@ -8,10 +8,10 @@ import type { Connection } from '../native/connections.ts';
 const COPIED_BYTES_MAX = 32 * 1024;
 
 export class Outgoing {
-  /** All pending parts except the last. */
+  /** All buffers that are waiting to be written, except the last. */
   #parts: Buffer[] = [];
   #bytes = 0;
-  /** The last pending part, which may still grow. */
+  /** The last buffer that is waiting to be written. Adjacent bytes may still extend it. */
   #chunk: Buffer | undefined;
   #from = 0;
   #to = 0;

@@ -53,7 +53,7 @@ export interface RoutedSession {
   readonly endpointId: string;
   readonly clientAddress: string;
   readonly home: ServerGroup;
-  /** Returns the group of connections to another shard. */
+  /** Returns the group of pooled server connections to another shard than the home shard. */
   readonly groupOf: (endpointId: string) => Promise<ServerGroup>;
   readonly wakeHome: () => Promise<ComputeHandle>;
 }
@@ -169,7 +169,8 @@ export class Pool {
     const proved = await this.#authenticate(client, session, signal);
     if (proved === undefined) return undefined;
     const { endpointId, isStandIn, login, keys } = proved;
-    // The session stays on its branch when the default branch changes, and so do the connections that it shares.
+    // A pooled session stays on its branch when the project's default branch changes, and so do the server connections
+    // that it uses.
     const request = { ...session.request, endpointId: session.request.endpointId ?? proved.defaultEndpointId };
     const parameters = new Map([...session.parameters].filter(([name]) => !name.startsWith('_pq_.')));
     if (login.isHomeShard === true) parameters.set(ROUTING_PARAMETER, 'on');

@@ -99,14 +99,17 @@ export class Sending {
 }
 
 /**
- * Returns true if a message must wait until the session state is known to be restored. That applies to messages that
- * could commit, or that are too large to retry.
+ * Returns true if a client's message must wait until Postgres confirms that it has restored the client's session state.
+ * That applies to messages that could commit, or that are too large to retry.
  */
 function isHeldUp(server: ServerConnection, traits: StatementTraits, bytes: Buffer): boolean {
   return server.isAnsweringPool && (traits.endsTransaction || !Attempt.canKeep(bytes));
 }
 
-/** The traits assumed for a statement that the pool does not know: one prepared with SQL, or a nonexistent one. */
+/**
+ * The properties assumed for a prepared statement whose text the pool does not know: one created with PREPARE, or a
+ * nonexistent one.
+ */
 const SQL_PREPARED = traitsOf(Buffer.from('EXECUTE'));
 
 /** Returns the byte range of the statement text in a Query or Parse. */

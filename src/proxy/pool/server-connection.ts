@@ -51,11 +51,13 @@ const ENDS = {
 export interface Served {
   readonly address: string;
   readonly pins: readonly Pin[];
-  /** Receives the cutter's current piece: one or more messages of one type, or part of a message. */
+  /** Receives the next output from Postgres: one or more messages of one type, or part of a message. */
   receive(message: MessageSplitter): void;
-  /** Called after all messages of a chunk have been received. */
+  /** Called after all messages of one read from Postgres' socket have been delivered. */
   flush(): void;
-  /** Responses have arrived, so a message that was waiting for them may be ready. */
+  /**
+   * Called when responses have arrived from Postgres, so a client message that was waiting for them may now be sent.
+   */
   responded(): void;
   /** Called when every message sent has its response. */
   allAnswered(): void;
@@ -88,8 +90,8 @@ export interface OwnAnswer {
 }
 
 /**
- * The messages that one ReadyForQuery completes. For the pool's own messages, `ends` lists the types that complete
- * them.
+ * A batch: the messages sent to Postgres that one ReadyForQuery completes. For the pool's own messages, `ends` lists
+ * the response types that complete them.
  */
 interface Batch {
   sent: number;
@@ -113,7 +115,7 @@ export class ServerConnection implements Sender {
   readonly #socket: Connection;
   readonly #incoming = new MessageSplitter([FROM_SERVER.dataRow, FROM_SERVER.copyData]);
   readonly statements = new ServerStatements(this);
-  /** The batches whose responses are incomplete, oldest first. */
+  /** The batches of messages sent to Postgres whose responses are incomplete, oldest first. */
   readonly #expected: Batch[] = [];
   /** The messages sent since the last Sync. */
   #open: Batch | undefined;
@@ -130,9 +132,12 @@ export class ServerConnection implements Sender {
   oids: OidTranslation | undefined;
   /** The ID of the last client served, whose state is still in the session. */
   lastServedId = 0;
-  /** The session state in this backend. The last client may have changed its state on another connection since. */
+  /**
+   * The session state that this backend has. It may be outdated, if the backend's last client has since changed its
+   * state on another server connection.
+   */
   session = NEW_SESSION;
-  /** True if the backend keeps traces of its last client, and so can serve no other. */
+  /** True if the backend has state from its last client that cannot be reset, and so can serve no other client. */
   isRetired = false;
   #isParsingLocally = false;
   parameters: ReadonlyMap<string, string>;
@@ -204,8 +209,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * The key of the settings under which statements are now parsed. Undefined if those statements cannot be shared with
-   * other clients.
+   * Identifies the session settings under which this connection now parses statements. Undefined if those statements
+   * cannot be shared with other clients.
    */
   get parsedUnder(): string | undefined {
     return this.#isParsingLocally || this.session.pins.length > 0 ? undefined : this.session.settingsKey;
@@ -225,8 +230,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if Postgres may already have finished the pool's restore. Its acknowledgement arrives only with the response
-   * to the client's message.
+   * True if Postgres may already have restored the client's session state as the pool asked. The acknowledgement
+   * arrives only with the response to the client's next message.
    */
   get isPastPool(): boolean {
     const [first, second = this.#open] = this.#expected;
@@ -241,7 +246,7 @@ export class ServerConnection implements Sender {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
   }
 
-  /** True if nothing was sent after the batch that Postgres is responding to. */
+  /** True if nothing was sent after the Sync or Query that Postgres is currently responding to. */
   get isAtLastBatch(): boolean {
     return this.#expected.length === 1 && this.#open === undefined;
   }
@@ -251,7 +256,7 @@ export class ServerConnection implements Sender {
     return this.#open !== undefined;
   }
 
-  /** True if every message has its response, including those of the open batch. */
+  /** True if every message sent to Postgres has its response, including those after the last Sync. */
   get hasAnsweredAll(): boolean {
     return this.#expected.length === 0 && this.#open?.sent === this.#open?.done;
   }
@@ -278,7 +283,8 @@ export class ServerConnection implements Sender {
     // Wait for a pending cancel request, which would otherwise hit the new message.
     if (this.cancelling !== undefined && this.isQuiet) return false;
     const isQuery = type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall;
-    // Postgres ignores COPY messages unless a COPY begins first, and skips a Query if the open batch fails.
+    // Postgres ignores COPY messages unless a COPY begins first, and skips a Query if an earlier message since the last
+    // Sync fails.
     const dependsOnEarlier = isQuery ? this.#open !== undefined : COPY_MESSAGES.has(type);
     if (!dependsOnEarlier || this.hasAnsweredAll || this.#open?.hasFailed === true) return true;
     this.requestResponses();
@@ -297,7 +303,7 @@ export class ServerConnection implements Sender {
     return true;
   }
 
-  /** Makes Postgres send its responses to the open batch without waiting for a Sync. */
+  /** Makes Postgres send its responses to the messages since the last Sync, without waiting for another Sync. */
   requestResponses(): void {
     const open = this.#open;
     if (open === undefined || open.flushed === open.sent) return;
@@ -307,7 +313,8 @@ export class ServerConnection implements Sender {
 
   /** Sends a Query or function call, which gets its own ReadyForQuery. */
   sendQuery(bytes: Buffer): void {
-    // `accepts` ensured that the open batch has all its responses. This query's ReadyForQuery ends it.
+    // `accepts` ensured that all messages since the last Sync have their responses. This query's ReadyForQuery
+    // completes them too.
     this.#open = undefined;
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true });
     this.syncCount++;
@@ -381,7 +388,7 @@ export class ServerConnection implements Sender {
     this.lastServedId = 0;
     if (this.isRetired) return this.end();
     this.restore(NEW_SESSION);
-    // Send an empty query, because Postgres sends the restore's acknowledgement only with a response.
+    // Send an empty query, because Postgres acknowledges a restore of session state only along with a response.
     this.ask(encodeQuery(''));
     this.flush();
   }
@@ -443,7 +450,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Forgets the messages sent, which the shim is discarding. `resume` is the private message that ends the discarding.
+   * Stops expecting responses to the messages sent, because the shim is discarding them. `resume` is the private
+   * message that makes the shim stop discarding.
    */
   takeBack(resume: Buffer): void {
     this.#forgetSent();
@@ -552,13 +560,14 @@ export class ServerConnection implements Sender {
   }
 
   #noteSession(state: SessionState): void {
-    // A report that precedes a restore describes the state that the restore replaces.
+    // Ignore a report of session state from the shim while a restore of session state is pending, because it describes
+    // the state that is being replaced.
     if (this.isAnsweringPool && this.#expected.some(({ own }) => own?.ends === ENDS.restore)) return;
     this.session = state;
     this.served?.sessionChanged(state);
   }
 
-  /** Removes the oldest batch, whose response is complete. */
+  /** Removes the oldest batch of sent messages from the queue, once Postgres' response to it is complete. */
   #answered(): void {
     if (this.#expected.length === 1) this.#expected.pop();
     else this.#expected.shift();
@@ -580,7 +589,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Runs the acknowledgement of the current message. Returns true if the response is to one of the pool's own messages.
+   * Runs the callback of the message that Postgres has just acknowledged. Returns true if the pool, rather than the
+   * client, sent that message.
    */
   #acknowledge(batch: Batch, message: MessageSplitter): boolean {
     const acknowledgement = currentOf(batch);
@@ -594,7 +604,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Handles an error in the batch. Returns true if the client has received replacement messages instead of the error.
+   * Handles an ErrorResponse to a batch of extended protocol messages. Returns true if the client was sent other
+   * messages in place of the error.
    */
   #fail(batch: Batch, error: MessageSplitter): boolean {
     const instead = currentOf(batch)?.mapError?.(error.bytes);
@@ -641,7 +652,10 @@ export class ServerConnection implements Sender {
   }
 }
 
-/** Undoes the batch's unacknowledged messages. The first of them has failed, and Postgres skipped the rest. */
+/**
+ * Reverts the pool's bookkeeping for the unacknowledged messages before a Sync. The first of them has failed, and
+ * Postgres skipped the rest.
+ */
 function undoAll(batch: Batch): void {
   if (batch.acknowledgements.length === 0) return;
   for (const { index, acknowledgement } of batch.acknowledgements.splice(0).reverse()) {
@@ -649,7 +663,7 @@ function undoAll(batch: Batch): void {
   }
 }
 
-/** The acknowledgement of the message that Postgres is responding to, if it has one. */
+/** The handler for the outcome of the message that Postgres is responding to, if it has one. */
 function currentOf({ acknowledgements, done }: Batch): Acknowledgement | undefined {
   const first = acknowledgements[0];
   return first?.index === done ? first.acknowledgement : undefined;

@@ -9,9 +9,15 @@ import type { ServerConnection } from './server-connection.ts';
 import type { Borrower, ServerSource } from './server-source.ts';
 import { SharedStatements } from './statements.ts';
 
-/** The number of connection releases over which `releaseEveryMs` is averaged. */
+/**
+ * The number of samples in the moving average `releaseEveryMs`, the interval at which clients return server
+ * connections.
+ */
 const AVERAGED = 64;
-/** Longer intervals between releases are clamped, because an idle period does not predict the load that follows. */
+/**
+ * Longer intervals between two returns of a connection to the pool are clamped to this, because an idle period does not
+ * predict the load that follows.
+ */
 const LONGEST_COUNTED_MS = 50;
 
 /** Shares the connection limit of one endpoint among its groups (endpoint-servers.ts). */
@@ -19,7 +25,7 @@ export interface GroupOwner extends Pick<ServerSource, 'dropIdle' | 'sendWal' | 
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined;
   release(group: ServerGroup, server: ServerConnection): void;
   cancelClient(user: string, processId: number): boolean;
-  /** Closes the idle connections that the group must not keep. */
+  /** Closes those idle server connections of a connection group that may no longer be reused. */
   sweep(group: ServerGroup): void;
 }
 
@@ -34,9 +40,9 @@ export class ServerGroup implements ServerSource {
   readonly waiting = new Map<Borrower, number>();
   openingCount = 0;
   readonly keys: ScramKeys;
-  /** The role's login when the group was created. */
+  /** The role's login details when this group of server connections was created. */
   readonly login: RoleLogin;
-  /** Identifies the session defaults of the group's newest connection. */
+  /** Identifies the default session settings with which this group's newest server connection started. */
   settingsId: string;
   /** If true, the group accepts no new clients (catalog/catalog-watch.ts). */
   isRetired = false;
@@ -51,7 +57,7 @@ export class ServerGroup implements ServerSource {
   filling: NodeJS.Timeout | undefined;
   /** The time when a connection was last released. */
   releasedMs = 0;
-  /** The moving average of the interval between releases. */
+  /** The moving average of the interval at which clients return server connections to this group. */
   releaseEveryMs = LONGEST_COUNTED_MS;
 
   constructor(

@@ -13,7 +13,7 @@ export interface ServerSource extends PoolView {
    */
   acquire(client: Borrower): ServerConnection | undefined;
   release(server: ServerConnection): void;
-  /** Removes the client from the queue. */
+  /** Removes the client from the queue of clients that wait for a server connection. */
   leave(client: Borrower): void;
   /** Called when a client that holds no connection has disconnected. */
   forget(client: Borrower): void;

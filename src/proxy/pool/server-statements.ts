@@ -15,7 +15,7 @@ const DESCRIBE_UNNAMED = encodeDescribe('');
 export interface Acknowledgement {
   /** True if the pool sent the message, so that the client must not see the response. */
   readonly isOwn?: boolean;
-  /** Messages that the client gets instead of the response. */
+  /** Messages that the pool sends to the client in place of Postgres' response. */
   readonly instead?: Buffer;
   /** Returns the messages that the client gets instead of an error. */
   readonly mapError?: ((error: Buffer) => Buffer) | undefined;
@@ -30,12 +30,12 @@ export interface Sender {
   readonly syncCount: number;
   /** True if all Syncs have their responses. */
   readonly areSyncsAnswered: boolean;
-  /** The key of the settings that Postgres has at this point of its responses. */
+  /** Identifies the session settings that were in effect when Postgres sent the response now being processed. */
   readonly parsedUnder: string | undefined;
   send(bytes: Buffer, acknowledgement?: Acknowledgement): void;
 }
 
-/** One Parse on a server connection. */
+/** A prepared statement as one Parse message has created it on a server connection. */
 export interface Parsed {
   /** The client's statement for which the Parse was sent. */
   owner: Prepared | undefined;
@@ -48,7 +48,7 @@ export interface Parsed {
 
 export class ServerStatements {
   readonly #server: Sender;
-  /** The most recently used statement is the last. */
+  /** The server connection's prepared statements, with the most recently used one last. */
   readonly #named = new Map<Statement, Parsed>();
   #unnamed = parsedFor(undefined, IN_DOUBT);
 
@@ -57,15 +57,18 @@ export class ServerStatements {
   }
 
   /**
-   * Forgets the statements after DEALLOCATE ALL. A statement without a description stays, because its Parse comes later
-   * in the pipeline.
+   * Forgets the prepared statements after DEALLOCATE ALL. A statement that Postgres has not described yet stays,
+   * because its Parse comes later in the pipeline.
    */
   clear(): void {
     for (const [statement, { description }] of this.#named)
       if (description !== undefined) this.#named.delete(statement);
   }
 
-  /** The statement that the next message would find under the name that `prepared` has on server connections. */
+  /**
+   * Returns the server connection's prepared statement that the next message would use for the client's statement
+   * `prepared`.
+   */
   find(prepared: Prepared): Parsed | undefined {
     const parsed = prepared.isNamed ? this.#named.get(prepared.statement) : this.#unnamed;
     if (parsed === undefined || parsed.syncCount === IN_DOUBT) return undefined;
@@ -97,8 +100,8 @@ export class ServerStatements {
       isOwn: true,
       described: (description) => {
         parsed.description = description;
-        // Share the statement only if its settings still apply. An earlier statement in the pipeline may have changed
-        // them after the Parse was sent.
+        // Let other clients use the prepared statement only if Postgres parsed it under the expected settings. An
+        // earlier statement in the pipeline may have changed them after the Parse was sent.
         const isShareable = statement.settings === this.#server.parsedUnder;
         if (!isShareable) parsed.sentAt = 0;
         prepared.noteDescription(description, isShareable);

@@ -4,8 +4,8 @@ export interface StatementTraits {
   /** True if the text can end an open transaction block. */
   readonly endsTransaction: boolean;
   /**
-   * True if the text obviously needs the primary, so that the attempt on a replica can be skipped. Postgres decides for
-   * all other statements.
+   * True if the SQL text obviously needs the primary, so that it need not be tried on a read replica first. For all
+   * other statements, the replica decides.
    */
   readonly writes: boolean;
   /** True if the text contains a DEALLOCATE, so later messages may not find their statement. */
@@ -47,17 +47,17 @@ interface Known {
   readonly traits: StatementTraits;
 }
 
-/** Cached traits, by the hash of the text's shape. */
+/** Cached results of scanning SQL texts, by the hash of the text with its numeric literals normalized. */
 const known = new Map<number, Known>();
 /**
- * The shape of the current text: its bytes, with each numeric literal replaced by 0. Literals do not affect the traits,
- * but digits in names, such as md5, are kept.
+ * The SQL text being scanned, with each numeric literal replaced by 0. Literals do not affect the scan's result, but
+ * digits in names, such as md5, are kept.
  */
 const shape = Buffer.alloc(KNOWN_TEXT_BYTES_MAX);
 
 /**
- * Returns the traits of the text between `from` and `to`. Most texts repeat, so a cached one is recognized without
- * creating a string.
+ * Scans the SQL text between `from` and `to` for the properties that the pool needs. Most texts repeat, so a cached one
+ * is recognized without creating a string.
  */
 export function traitsOf(bytes: Buffer, from = 0, to = bytes.length): StatementTraits {
   if (to - from > KNOWN_TEXT_BYTES_MAX) return scan(bytes, from, to);

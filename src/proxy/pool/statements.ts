@@ -22,7 +22,7 @@ export const NAME_PREFIX = `strata_${randomBytes(6).toString('hex')}_`;
 
 const SHARED_MAX = 5_000;
 const SHARED_BYTES_MAX = 16 * 1024 * 1024;
-/** A statement whose text and settings together exceed this size is not shared. */
+/** A prepared statement whose text and settings together exceed this size is not shared between clients. */
 const KEY_BYTES_MAX = 256 * 1024;
 /**
  * Matches FETCH and EXECUTE. Their result columns are those of a cursor or another statement, and Postgres lets them
@@ -69,9 +69,15 @@ export class Prepared {
   readonly isNamed: boolean;
   /** The time of the Parse, for pg_prepared_statements, which lists only named statements. */
   readonly preparedAtMs: number;
-  /** The description as of the client's Parse. Undefined until Postgres has sent it. */
+  /**
+   * The statement's parameter types and result columns as of the client's Parse. Undefined until Postgres has sent
+   * them.
+   */
   description: Description | undefined;
-  /** When the description arrived (`nextMoment`). A Parse that was sent earlier may have seen an older schema. */
+  /**
+   * The logical time (`nextMoment`) when Postgres described the statement. A Parse that was sent earlier may have seen
+   * an older schema.
+   */
   describedAt = Infinity;
   /** True while one of the pool's own Describe messages is in progress. */
   isDescribing = false;
@@ -83,8 +89,8 @@ export class Prepared {
   }
 
   /**
-   * Records the statement's description. Unless `isShareable`, no other client's Parse serves this statement until it
-   * is parsed again.
+   * Records a prepared statement's parameter types and result columns. Unless `isShareable`, this client uses no other
+   * client's copy of the statement until it is parsed again.
    */
   noteDescription(description: Description, isShareable: boolean): void {
     this.isDescribing = false;

@@ -20,7 +20,10 @@ const SIGNALS_RETAINED_MS = 1000;
 
 interface Watched {
   signals: PoolSignals;
-  /** A timer that runs between two calls, and removes the entry unless the pool reads it again. */
+  /**
+   * A timer that runs between two polls of the gateway, and removes the endpoint's cached pool signals unless the pool
+   * reads them again.
+   */
   expiry: NodeJS.Timeout | undefined;
   isCalling: boolean;
 }
@@ -31,7 +34,7 @@ export class GatewayClient {
   lastCallMs = performance.now();
   readonly #identity: Identity;
   readonly #onLost: () => void;
-  /** The watched pool signals, by endpoint ID. */
+  /** The latest signals from each compute to the connection pool, by endpoint ID. */
   readonly #watched = new Map<string, Watched>();
   #connection: Promise<RpcConnection> | undefined;
   #isClosed = false;

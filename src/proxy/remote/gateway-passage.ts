@@ -89,7 +89,7 @@ export class GatewayPassage implements Passage {
   settled(): void {
     if (this.#isSettled) return;
     this.#isSettled = true;
-    // Losing the connection also releases the ticket.
+    // Losing the RPC connection to the gateway also releases the ticket.
     this.#parts.door.call('leave', { ticketId: this.#ticketId }).catch(() => {});
   }
 
@@ -102,7 +102,9 @@ export class GatewayPassage implements Passage {
     if (outcome.kind === 'returned') await serveReturned(await this.connect(), tls!.returned);
   }
 
-  /** The connection is registered as a session at once, so that it can be cut even while it is being opened. */
+  /**
+   * The connection to the gateway is registered at once, so that the proxy can close it even while it is being opened.
+   */
   async #dial(opening: Buffer): Promise<Socket> {
     const { door: gateway, sessions } = this.#parts;
     const { name, host, port } = gateway.contact;

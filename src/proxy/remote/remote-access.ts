@@ -48,8 +48,8 @@ export class RemoteAccess implements ComputeAccess {
       const gateway = this.#gateways.get(keyOf(contact));
       if (gateway !== undefined) gateway.contact = contact;
     }
-    // Cut sessions only if the endpoint has a route to another agent. A missing route proves nothing, because a control
-    // plane that has just started does not know all computes yet.
+    // Close an endpoint's sessions only if it is now routed to another agent. A missing route proves nothing, because a
+    // control plane that has just started does not know all computes yet.
     for (const { endpointId, agent } of update.routes ?? []) {
       if (agent !== undefined) this.sessions.cutOthers(endpointId, agent);
     }

@@ -45,8 +45,8 @@ export class GatewaySessions {
   }
 
   /**
-   * Cuts the endpoint's sessions on all agents except this one. A compute elsewhere is fenced, even if it does not know
-   * that yet.
+   * Closes the endpoint's sessions on all agents except the given one. A compute on any other agent has been replaced,
+   * even if it does not know that yet.
    */
   cutOthers(endpointId: string, agent: string): void {
     for (const { door: gateway, cut } of this.#sessions.get(endpointId)?.keys() ?? [])

@@ -18,7 +18,10 @@ export function accessOf(verdict: Verdict, key: string | undefined): Buffer | un
   return route === 'reference' || route === 'all' ? verdict.access && encodeAccess(verdict.access) : undefined;
 }
 
-/** Returns the access message for one shard key. A NULL key has no bucket. */
+/**
+ * Returns the message that tells a shard's shim to restrict a statement to the bucket of one shard key. A NULL key has
+ * no bucket.
+ */
 export function accessOfKey(key: string | undefined): Buffer {
   return encodeAccess('oneKey', key === undefined ? BUCKET_COUNT : bucketOf(key));
 }

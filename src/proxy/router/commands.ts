@@ -37,7 +37,7 @@ export interface Command {
   /** The search path, if the routing verdict depended on it. */
   searchPath: readonly string[] | undefined;
   types: readonly number[] | undefined;
-  /** The link to the shard that has the command's portal. */
+  /** The client's connection to the shard that has this statement's portal. */
   link: Link | undefined;
   hasRun: boolean;
   /** The rows of a scatter read that the client has not fetched. */
@@ -96,8 +96,8 @@ export class Commands {
   }
 
   /**
-   * Returns the step's Query or Bind as a command, still without a routing verdict. Returns undefined if the Bind names
-   * no statement.
+   * Converts a client's Query or Bind message to a command that is not routed yet. Returns undefined if the Bind names
+   * no prepared statement.
    */
   of({ query, bind, messages }: Step): Command | undefined {
     if (query !== undefined) return this.#command(query.subarray(5, -1), undefined);
@@ -110,7 +110,10 @@ export class Commands {
     );
   }
 
-  /** Routes the command synchronously in the common case. Returns false if `decide` is needed. */
+  /**
+   * Chooses the statement's shard synchronously in the common case. Returns false if the asynchronous `decide` is
+   * needed.
+   */
   decideQuickly(command: Command): boolean {
     const { schema, bound, text } = command;
     if (!this.#isPlain) return false;
@@ -149,8 +152,8 @@ export class Commands {
   }
 
   /**
-   * In a failed transaction, Postgres executes nothing but its end, so other statements need no route. Postgres must
-   * not get a text that could end the transaction unnoticed.
+   * In a failed transaction, Postgres executes only statements that end it, so other statements need no routing. But
+   * SQL that could end the transaction without the router noticing must not be sent.
    */
   async decideInFailure(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
@@ -160,7 +163,7 @@ export class Commands {
     if (NOT_UNDERSTOOD.has(verdict.code)) throw new Rejection(verdict.code, verdict.message, verdict.location);
   }
 
-  /** Whether the command has the same route under another schema. */
+  /** Whether the statement would go to the same shards under another version of the schema. */
   async staysUnder(command: Command, schema: RoutingSchema): Promise<boolean> {
     const { text, searchPath, verdict: before } = command;
     const verdict = await schema.verdict(text, { searchPath, isScatter: before.route === 'scatter' });

@@ -15,9 +15,9 @@ const COPY_FAIL = encodeMessage('f', cstring('the COPY has failed in the router 
 export interface CopyIn {
   readonly text: Buffer;
   readonly links: readonly Link[];
-  /** Splits the data among shards. Undefined if one link gets all data. */
+  /** Splits the COPY data among shards. Undefined if one shard gets all of it. */
   readonly splitter: CopySplitter | undefined;
-  /** Called when the client has been asked for its data. */
+  /** Called when the client has been asked to send its COPY data. */
   readonly onStarted: () => void;
 }
 

@@ -16,7 +16,10 @@ export class ShardError extends Error {
   }
 }
 
-/** A server connection was lost. `isUntouched` means that it had executed nothing of the exchange. */
+/**
+ * A server connection to a shard was lost. `isUntouched` means that the shard had executed none of the pending
+ * messages.
+ */
 export class LinkLost extends SessionError {
   isUntouched = false;
   /** True if the session has lost state that another connection would not have. */
@@ -28,7 +31,7 @@ export class LinkLost extends SessionError {
   }
 }
 
-/** Rethrows the error of an exchange that is safe to retry on another connection. */
+/** Rethrows an error from a shard, for a request that is safe to retry on another connection. */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;
   throw error;

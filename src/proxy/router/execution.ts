@@ -69,8 +69,8 @@ export class Execution implements Session {
   }
 
   /**
-   * The access message for the current exchange. COMMIT, SET CONSTRAINTS and FETCH need one too, because they run the
-   * deferred triggers and the functions of earlier statements.
+   * The message that tells the shard which data the current request may use. COMMIT, SET CONSTRAINTS and FETCH need one
+   * too, because they run the deferred triggers and the functions of earlier statements.
    */
   get access(): Buffer | undefined {
     const { command } = this;
@@ -90,7 +90,7 @@ export class Execution implements Session {
     }
   }
 
-  /** The command that the step binds or executes, with its verdict. */
+  /** The statement that the client's current messages bind or execute, with its routing decision. */
   commandOf(step: Step): Command | undefined | Promise<Command> {
     this.command = undefined;
     if ((step.query ?? step.bind) === undefined) return this.#portals.commandOf(step);
@@ -132,7 +132,7 @@ export class Execution implements Session {
     if (this.#transaction !== undefined) this.#shards.parameters = link.parameters ?? this.#shards.parameters;
   }
 
-  /** Commits the implicit transaction of a batch. */
+  /** Commits the implicit transaction of a batch of client messages. */
   async endBatch(): Promise<void> {
     const transaction = this.#transaction;
     if (transaction?.isExplicit !== false) return;
@@ -187,7 +187,10 @@ export class Execution implements Session {
     return this.#runAlone(step, () => ({ link, ...NO_BUCKETS }));
   }
 
-  /** Runs a single statement on one shard. It takes one round trip, unless the shard rejects the buckets. */
+  /**
+   * Runs a single statement on one shard. It takes one round trip, unless the shard reports that it does not serve the
+   * statement's buckets.
+   */
   async #runAlone(step: Step, find: (layout: Shards['database']['layout']) => Place, isRead = false): Promise<void> {
     const shards = this.#shards;
     const { command } = this;
@@ -196,8 +199,8 @@ export class Execution implements Session {
       await shards.acquire(link);
       const entry = { first, end, isRead, schemaId: (command?.schema ?? this.schema).id };
       try {
-        // A shard that is being removed may stop before it has rejected a statement, which could then not be retried.
-        // In that case, wait for admission before sending.
+        // A shard that is being removed may stop before it has rejected a statement, which could then not be retried
+        // safely. For such a shard, wait until it has accepted the transaction before sending the statement.
         const isAhead = shards.database.isSettled;
         if (!isAhead && (await link.enter(entry, 0n).catch(asUntouched)) === undefined) return undefined;
         if (!(await link.forward(step.messages, this.#out, isAhead ? entry : undefined))) return undefined;
@@ -255,7 +258,9 @@ export class Execution implements Session {
     await this.endBatch();
   }
 
-  /** Joins the shards that the command needs. Returns the one that gets the client's messages. */
+  /**
+   * Starts the transaction on the shards that the statement needs. Returns the shard that gets the client's messages.
+   */
   async #place(transaction: Transaction, step: Step, command: Command | undefined): Promise<Link> {
     const cursorLink = this.#portals.linkOf(step, command);
     if (command === undefined) return cursorLink === undefined ? transaction.anyMember() : transaction.join(cursorLink);
@@ -272,8 +277,8 @@ export class Execution implements Session {
       if (verdict.route === 'all' ? verdict.needsClean : verdict.route === 'reference' && verdict.deletes)
         await global.clean();
     }
-    // Plan again if the schema has changed, because the shards check only the schema with which the transaction
-    // entered.
+    // Plan the statement again if the schema has changed, because the shards verify only the schema version that the
+    // router stated when the transaction began.
     if (schema.id !== this.schema.id) {
       await this.commands.decide(command);
       return this.#place(transaction, step, command);
@@ -325,7 +330,7 @@ export class Execution implements Session {
     } else {
       await link.forward(step.messages, this.#out);
     }
-    // The shim checks the schema only in the executor, which COPY does not use.
+    // The shim verifies the router's schema version only in Postgres' executor, which COPY does not use.
     if ('copiesTable' in verdict && transaction.schema === undefined) await run(link, CHECK_SCHEMA);
     if (verdict.route === 'reference') await this.#global!.copyReferences();
     if (verdict.route === 'all') {
@@ -405,8 +410,8 @@ export class Execution implements Session {
   }
 
   /**
-   * Returns the shard whose COMMIT decides the outcome. The other shards have written nothing, unless the transaction
-   * is global.
+   * Returns the shard whose COMMIT decides the transaction's outcome. The other shards have written nothing, unless the
+   * transaction uses two-phase commit.
    */
   #committer(transaction: Transaction): Link | undefined {
     return this.#global === undefined ? transaction.lead : this.#shards.home;

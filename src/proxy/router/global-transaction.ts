@@ -41,12 +41,15 @@ export class GlobalTransaction {
     this.#transaction = transaction;
   }
 
-  /** The links to all shards except the home shard. */
+  /** The client's connections to all shards except the home shard. */
   get others(): Link[] {
     return this.places.slice(1).map(({ link }) => link);
   }
 
-  /** Joins all shards, and takes the global lock on each. Afterwards, the transaction has the current schema. */
+  /**
+   * Starts the transaction on all shards, and takes the global lock, which prevents schema changes, on each.
+   * Afterwards, the transaction has the current schema.
+   */
   async lock(isExclusive: boolean): Promise<void> {
     if (this.#lock === 'exclusive' || (this.#lock === 'shared' && !isExclusive)) return;
     const { home, database } = this.#shards;
@@ -62,7 +65,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Takes the global lock again after ROLLBACK TO SAVEPOINT, which may have released it and restored an earlier schema.
+   * Takes the lock for all-shard transactions again after ROLLBACK TO SAVEPOINT, which may have released it and
+   * restored an earlier schema.
    */
   async relock(): Promise<void> {
     this.#lock = 'none';
@@ -70,8 +74,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Deletes the rows that the shards do not own. Until `publish`, DDL can then enable or disable the guard triggers of
-   * the table `exposed`.
+   * Deletes the rows that each shard still has of other shards' buckets. Until `publish`, DDL may then enable or
+   * disable the triggers that check shard keys on the table `exposed`.
    */
   async clean(exposed?: string): Promise<void> {
     const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));
@@ -98,7 +102,7 @@ export class GlobalTransaction {
     throw new Rejection('ST-S011', `the copies of reference table ${table} would differ between the shards: ${steps}`);
   }
 
-  /** Stores the schema that a DDL statement has left on all shards. */
+  /** Stores the schema that results from a DDL statement on every shard, for the routers to read. */
   async publish(declared?: Declared): Promise<void> {
     const described = await call<Described>(this.#shards.home, 'describe');
     const schema = nextSchema(this.#transaction.schema!.schema, described.catalog, declared);

@@ -14,24 +14,24 @@ import { CarriedState, type Pin } from '../pool/session/carried-state.ts';
 import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
 import { CANCELED, LinkLost, ShardError } from './errors.ts';
 
-/** Receives the responses of an exchange, except for errors, ParameterStatus and ReadyForQuery. */
+/** Receives a shard's responses to one request, except for errors, ParameterStatus and ReadyForQuery. */
 export interface Sink {
   receive(message: MessageSplitter): void;
-  /** Called after a chunk, if more responses are to come. */
+  /** Called after each read from the shard's socket, if more responses are to come. */
   flush?(link: Link): void;
 }
 
-/** The routed client, as its links see it. */
+/** A client of the router, as its connections to the shards see it. */
 export interface LinkOwner {
   readonly processId: number;
   readonly address: string;
   readonly isIdle: boolean;
   readonly statements: ClientStatements;
-  /** The access message for the running statement (access.ts). */
+  /** The message that tells a shard which data the running statement may use (access.ts). */
   readonly access: Buffer | undefined;
   cancel(): Promise<void>;
   tell(message: Buffer, link: Link): void;
-  /** Called when a link has lost its connection between exchanges. */
+  /** Called when a server connection to a shard is lost while no request is pending on it. */
   lost(error: LinkLost): void;
   /**
    * Called when the shard has a different schema than the router assumed. Resolves to whether the running statement may
@@ -42,9 +42,9 @@ export interface LinkOwner {
 
 /** The buckets and schema that the router assumes for a transaction (compute/shim/sessions/shard.c). */
 export interface Entry extends BucketRange {
-  /** The schema that the shard must have, or 0 to skip the check. */
+  /** The ID of the schema version that the shard must have, or 0 to skip the check. */
   readonly schemaId: number;
-  /** True for a single read, which may run while its bucket is moving. */
+  /** True for a single read-only statement, which may run while its bucket is moving to another shard. */
   readonly isRead?: boolean;
 }
 
@@ -57,7 +57,7 @@ export class Link implements Borrower, Served {
   readonly isHome: boolean;
   readonly left = new CarriedState();
   server: ServerConnection | undefined;
-  /** The entry that the shard has admitted for the current transaction. */
+  /** The buckets and schema version that the shard has accepted for the current transaction. */
   entry: Entry | undefined;
   /** The ParameterStatus values that Postgres reported last. */
   parameters: ReadonlyMap<string, string> | undefined;
@@ -69,7 +69,7 @@ export class Link implements Borrower, Served {
   #sink: Sink | undefined;
   #error: Buffer | undefined;
   #lost: LinkLost | undefined;
-  /** The payload of the shim's reply in this exchange. */
+  /** The payload of the shim's reply to the router's current request. */
   #reply: Buffer | undefined;
 
   constructor(name: string, isHome: boolean, owner: LinkOwner, openSource: (link: Link) => Promise<ServerSource>) {
@@ -128,7 +128,10 @@ export class Link implements Borrower, Served {
     this.#source!.release(server);
   }
 
-  /** Closes the link after the client has disconnected. Postgres rolls back a transaction that is still open. */
+  /**
+   * Gives up the connection to the shard after the client has disconnected. Postgres rolls back a transaction that is
+   * still open.
+   */
   close(): void {
     const { server } = this;
     this.#source?.leave(this);
@@ -157,13 +160,14 @@ export class Link implements Borrower, Served {
     return reply.readBigInt64LE(1);
   }
 
-  /** Sends a private message after what is already queued, and waits for its reply. */
+  /** Sends a private message to the shard's shim after the messages already queued, and waits for its reply. */
   async askShim(message: Buffer): Promise<Buffer> {
     const server = this.#reset(NO_SINK);
     server.sendData(message);
     server.flush();
     try {
-      // A FATAL error can arrive with the reply, if the shard stops. The end of the connection then throws LinkLost.
+      // If the shard is stopping, a FATAL error can arrive along with the shim's reply. LinkLost is then thrown when
+      // the connection ends.
       while (this.#reply === undefined || this.#isTerminated) await this.#change();
     } finally {
       this.#sink = undefined;
@@ -173,8 +177,8 @@ export class Link implements Borrower, Served {
   }
 
   /**
-   * Runs the messages of a client's step. With `ahead`, the shard checks that entry first, and the result is false if
-   * it rejects the step. Throws ShardError if Postgres reports an error.
+   * Runs a group of client messages on the shard. With `ahead`, the shard first checks those buckets and that schema
+   * version, and the result is false if it rejects them. Throws ShardError if Postgres reports an error.
    */
   async forward(messages: readonly Buffer[], sink: Sink, ahead?: Entry): Promise<boolean> {
     const { statements } = this.#owner;
@@ -204,7 +208,10 @@ export class Link implements Borrower, Served {
     return this.finish();
   }
 
-  /** Begins an exchange. The caller sends messages on the connection, and calls `finish`. */
+  /**
+   * Begins a request to the shard. The caller sends messages on the server connection, and calls `finish` to await the
+   * responses.
+   */
   begin(sink: Sink = NO_SINK): ServerConnection {
     const server = this.#reset(sink);
     const { access } = this.#owner;
@@ -303,15 +310,17 @@ export class Link implements Borrower, Served {
         if (server === this.server && this.#error === undefined)
           this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
       };
-      // Invalidate the entry's schema ID, because the shim checks the schema again only after another ENTER.
+      // Forget the schema ID that the shard has accepted, because the shim checks the schema again only after the
+      // router sends another ENTER message.
       this.entry &&= { ...this.entry, schemaId: -1 };
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }
-    // A reply to forwarded messages makes the router resend them, so no other report may count as a reply.
+    // If the shim replies while client messages are in flight, the router takes them as rejected and resends them. The
+    // shim's other reports must therefore not be mistaken for a reply.
     if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
-    // The shim discards the messages that were sent ahead of its reply.
+    // When the shim rejects a transaction, it discards the messages that the router sent without waiting for its reply.
     if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));
   }
 
@@ -348,7 +357,7 @@ export class Link implements Borrower, Served {
     return this.server;
   }
 
-  /** Resolves when responses or a connection have arrived. */
+  /** Resolves when the shard has sent responses, or the pool has provided a server connection. */
   #change(): Promise<void> {
     if (!this.#isQueued) this.#required();
     return (this.#waiter ??= Promise.withResolvers()).promise;

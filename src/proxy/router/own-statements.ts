@@ -37,7 +37,10 @@ export function ownStatement(text: string | Uint8Array, types: Buffer = NO_TYPES
   return { definition: Buffer.concat([typeof text === 'string' ? Buffer.from(text) : text, Buffer.alloc(1), types]) };
 }
 
-/** Runs a statement on one shard. Throws ShardError. The sink gets only what the Execute returns. */
+/**
+ * Runs one of the router's own statements on a shard. Throws ShardError. The result receiver gets only the responses to
+ * the Execute message.
+ */
 export async function run(link: Link, statement: OwnStatement, sink?: Sink): Promise<void> {
   const { encoded, resultFormats } = statement.parameters ?? NO_PARAMETERS;
   const server = link.begin(sink);
@@ -81,7 +84,9 @@ export async function callWithJson(link: Link, request: Buffer): Promise<Buffer>
   return Buffer.concat(rows.pieces).subarray(FIRST_VALUE_AT);
 }
 
-/** Runs `work` on every link, and waits for all of them, so that no link is busy when an error is thrown. */
+/**
+ * Runs `work` on each given shard connection, and waits for all of them, so that none is busy when an error is thrown.
+ */
 export async function onEach<Result>(links: readonly Link[], work: (link: Link) => Promise<Result>): Promise<Result[]> {
   const outcomes = await Promise.allSettled(links.map(work));
   return outcomes.map((outcome) => {
@@ -90,7 +95,7 @@ export async function onEach<Result>(links: readonly Link[], work: (link: Link) 
   });
 }
 
-/** Collects the rows of one exchange. Instances that share `budget` are limited together. */
+/** Collects the rows of one response from a shard. Collectors that share `budget` have a common memory limit. */
 export class HeldRows implements Sink {
   readonly #pieces: Uint8Array<ArrayBuffer>[] = [];
   readonly #budget: { bytes: number };

@@ -70,7 +70,8 @@ export function keyValues(
 
 function textOf(type: KeyType, oid: number, bytes: Buffer, isBinary: boolean, number: number): string {
   if (isBinary && TYPE_OIDS[type].includes(oid)) return binaryKey(type, bytes);
-  // A text parameter for a key of another type is valid only under a cast, which reads it as `resolveKey` does.
+  // A parameter of type text can match a shard key of another type only through a cast, which parses it as `resolveKey`
+  // does.
   const isText =
     TEXT_TYPES.includes(oid) ||
     (!isBinary && (TYPE_OIDS[type].includes(oid) || (type === 'integer' && oid === NUMERIC)));

@@ -18,15 +18,15 @@ export class Portals {
     return portal === undefined ? undefined : this.#portals.get(portal);
   }
 
-  /** The shard of the cursor that the step's messages or its statement name. */
+  /** Returns the shard of the cursor that the client's current messages or their SQL statement name. */
   linkOf(step: Step, command: Command | undefined): Link | undefined {
     const name = command === undefined ? step.portal : command.verdict.route === 'session' && command.verdict.cursor;
     return typeof name === 'string' ? this.#linkOfName(name) : undefined;
   }
 
   /**
-   * Finds an earlier cursor or portal with the name that the step binds, or that its statement declares. That cursor
-   * may already be closed.
+   * Finds an earlier cursor or portal with the name that the client is now binding or declaring. That cursor may
+   * already be closed.
    */
   namesake({ bind, portal }: Step, verdict: Route): { readonly name: string; readonly link: Link } | undefined {
     for (const name of [bind && portal, 'declares' in verdict ? verdict.declares : undefined]) {
@@ -36,7 +36,10 @@ export class Portals {
     return undefined;
   }
 
-  /** Records the portals and cursors that a step creates. Call before the step is sent. */
+  /**
+   * Records the portals and cursors that a group of client messages creates. Call before the messages are sent to a
+   * shard.
+   */
   note({ portal, bind, messages }: Step, command: Command): void {
     if (portal === undefined) return;
     if (bind !== undefined) this.#portals.set(portal, command);

@@ -39,7 +39,7 @@ export class Responses implements Sink {
     else this.#out.add(message.chunk, message.from, message.to);
   }
 
-  /** Called after each chunk of an incomplete response. */
+  /** Called after each part of a shard's response, while more is to come. */
   flush(link: Link): void {
     if (this.#stream.destroyed && !this.#out.isEmpty && !this.#hasGivenUp) {
       this.#hasGivenUp = true;

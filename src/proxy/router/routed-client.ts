@@ -1,6 +1,6 @@
 /**
- * The session of a client of a sharded database. It reads steps, has them executed, and reports errors as Postgres
- * does.
+ * The session of a client of a sharded database. It reads the client's messages, has them executed on the shards, and
+ * reports errors as Postgres does.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import type { Logger } from '../../base/log.ts';
@@ -22,7 +22,7 @@ import type { ShardedDatabase } from './sharded-database.ts';
 import { Shards } from './shards.ts';
 import { ClientInput, newStep, type Step } from './steps.ts';
 
-/** The router yields to other clients after reading this many steps without waiting. */
+/** The router yields to other clients after handling this many consecutive requests of one client without waiting. */
 const TURN_STEPS = 64;
 /** Longer messages are not inspected for pool or router commands. */
 const OWN_COMMAND_BYTES_MAX = 56;
@@ -169,7 +169,10 @@ export class RoutedClient implements LinkOwner {
     return this.#runSeveral(command, command.verdict.ranges);
   }
 
-  /** The statements share an implicit transaction, and each is planned after the one before it has run. */
+  /**
+   * The statements of a multi-statement Query share an implicit transaction, and each is planned after the one before
+   * it has run.
+   */
   async #runSeveral({ text: whole }: Command, ranges: readonly (readonly [number, number])[]): Promise<void> {
     let [counted, offset] = [0, 0];
     for (const [index, [from, to]] of ranges.entries()) {

@@ -1,4 +1,4 @@
-/** One stored schema, with the routing verdicts that were computed under it. */
+/** One version of a sharded database's schema, with the routing decisions that are cached for it. */
 import { isUtf8 } from 'node:buffer';
 import type { KeySource } from '../../sharding/keys.ts';
 import { withMarkers } from '../../sharding/literals.ts';
@@ -25,7 +25,10 @@ export class RoutingSchema {
   readonly schema: ShardedSchema;
   /** The parameter types that Postgres has inferred, by the definition in a Parse message. */
   readonly parameterTypes = new Cache<readonly number[]>();
-  /** The routing facts of statements that are parsed again for each execution, by their definition. */
+  /**
+   * Cached routing information for statements that clients parse again for each execution, keyed by their text and
+   * parameter types.
+   */
   readonly parsed = new Cache<Judged>();
   readonly #verdicts = new Cache<Verdict>();
   readonly #shapes = new Cache<Verdict | null>();
@@ -50,8 +53,8 @@ export class RoutingSchema {
   }
 
   /**
-   * Returns the routing verdict shared by all statements of a shape (sharding/literals.ts), in which the key's literals
-   * are parameters. Returns undefined if each statement must be planned separately.
+   * Returns the routing decision shared by all statements that differ only in their literals (sharding/literals.ts). It
+   * treats the shard key's literals as parameters. Returns undefined if each statement must be planned separately.
    */
   verdictOfShape(shape: string): Verdict | undefined {
     const known = this.#shapes.get(shape);

@@ -19,8 +19,8 @@ const COPY_DONE = encodeMessage('c');
 const UNDEFINED_FUNCTION = '\0C42883\0';
 
 /**
- * The first of `places` is the home shard. For a portal, the client's own Bind has already described the result. With
- * `held`, the rows go there instead of to the client.
+ * Runs a scatter read on the shards in `places`, of which the first is the home shard. For a portal, the client's own
+ * Bind has already described the result. With `held`, the rows are buffered there instead of being sent to the client.
  */
 export async function runScatter(
   command: Command,
@@ -87,7 +87,8 @@ async function gather(
     names,
   );
   const typeNames = names.take()[0] as string[];
-  combineQuery(plan, typeNames, []); // Rejects unsupported types before any row is read.
+  // Rejects a scatter read with column types that cannot be combined across shards, before any row is read.
+  combineQuery(plan, typeNames, []);
   const budget = { bytes: 0 };
   const queries = new Map(places.map((place) => [place.link, statement(shardQuery(plan, place))]));
   const parts = await onEach([...queries.keys()], async (link) => {

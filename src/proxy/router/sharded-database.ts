@@ -20,12 +20,15 @@ export type Layout = readonly ShardRoute[];
 export type WakeHome = () => Promise<ComputeHandle>;
 
 const POLL_MS = 3;
-/** After this delay, a client retries its shard, which may have abandoned the bucket move. */
+/**
+ * A client that waits for a bucket to move retries the old shard after this delay, because the move may have been
+ * abandoned.
+ */
 const RETRY_MS = 30;
 const UNSETTLED_MS = 1000;
 
 interface ShardSchema {
-  /** The ID of the routing schema at the time when the shard was queried. */
+  /** The ID of the schema version that the router was planning with when it queried this shard. */
   readonly askedFor: number;
   readonly schema: RoutingSchema;
   readonly oids: OidTranslation | undefined;
@@ -77,15 +80,15 @@ export class ShardedDatabase {
   }
 
   /**
-   * Returns the shard's schema if it was read under the current routing schema. Otherwise returns undefined, and the
-   * shard must be queried.
+   * Returns the shard's cached schema, if the router has not changed to another schema version since reading it.
+   * Otherwise returns undefined, and the shard must be queried.
    */
   known(compute: ComputeHandle): ShardSchema | undefined {
     const known = this.#shards.get(compute.endpointId);
     return known?.askedFor === this.schema.id ? known : undefined;
   }
 
-  /** Reads the schema of one shard. With `isNewer`, it becomes the routing schema. */
+  /** Reads the schema of one shard. With `isNewer`, the router plans statements with it from now on. */
   async ask(compute: ComputeHandle, isNewer: boolean): Promise<ShardSchema> {
     const before = this.#shards.get(compute.endpointId);
     const { schema: text } = await compute.shardState(before?.schema.id ?? 0);

@@ -1,4 +1,4 @@
-/** One client's links to the shards, and the session settings that it carries from one to the next. */
+/** One client's connections to the shards, and the session settings that it carries from one shard to the next. */
 import type { BucketRange, ShardRoute } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { bucketOf } from '../../sharding/buckets.ts';
@@ -23,11 +23,11 @@ export class Shards {
   readonly database: ShardedDatabase;
   readonly home: Link;
   readonly isReadOnly: boolean;
-  /** The session state of the link that ended the last transaction. */
+  /** The session state on the shard that ended the client's last transaction. */
   state: SessionState = NEW_SESSION;
   /** The session's current ParameterStatus values. */
   parameters: ReadonlyMap<string, string>;
-  /** True if the client has canceled the running step. */
+  /** True if the client has canceled its running request. */
   isCanceled = false;
   hasLeft = false;
   /** Cancel requests are ignored during a two-phase commit, and while a failure is handled. */
@@ -35,7 +35,7 @@ export class Shards {
   readonly #session: RoutedSession;
   readonly #stream: Connection;
   readonly #owner: LinkOwner;
-  /** The client's links, by the shard's endpoint ID. */
+  /** The client's connections to shards, by the shard's endpoint ID. */
   readonly #links = new Map<string, Link>();
 
   constructor(database: ShardedDatabase, session: RoutedSession, stream: Connection, owner: LinkOwner) {
@@ -79,7 +79,7 @@ export class Shards {
   /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
   async acquire(link: Link): Promise<void> {
     this.throwIfCanceled();
-    // A shard that an undone split has removed can stop just as it provides the connection.
+    // A shard that is removed by undoing a split can stop just as the pool provides a connection to it.
     const server = await link.acquire(this.state).catch(asUntouched);
     if (link.isHome) return;
     const { compute } = server.login;
@@ -91,12 +91,15 @@ export class Shards {
     }
   }
 
-  /** Throws if the client has canceled. A cancel request that arrives between two exchanges reaches no shard. */
+  /**
+   * Throws if the client has canceled its statement. This check is needed because a cancel request reaches no shard
+   * while none is executing anything.
+   */
   throwIfCanceled(): void {
     if (this.isCanceled && !this.ignoresCancel) throw CANCELED;
   }
 
-  /** Continues the session with the settings that the transaction has left on this link. */
+  /** Continues the client's session with the settings that its transaction has left on this shard. */
   adopt(link: Link): void {
     this.state = link.left.state;
     this.parameters = link.parameters ?? this.parameters;

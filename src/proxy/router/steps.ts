@@ -8,18 +8,18 @@ import { MessageSplitter } from '../pool/message-splitter.ts';
 import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 
 export interface Step {
-  /** The step's messages, without Sync and Flush. */
+  /** The client messages that go to one shard together, without Sync and Flush. */
   readonly messages: Buffer[];
-  /** Set if the step is a Query or a FunctionCall, which is then its only message. */
+  /** Set if this group of client messages is a single Query or FunctionCall. */
   query: Buffer | undefined;
   portal: string | undefined;
   bind: Buffer | undefined;
   execute: Buffer | undefined;
-  /** True if the client expects a ReadyForQuery after this step. */
+  /** True if the client expects a ReadyForQuery after this group of messages. */
   endsBatch: boolean;
 }
 
-/** How much input is buffered from a client while its step runs. */
+/** How much further input is buffered from a client while its current request runs. */
 const WAITING_BYTES_MAX = 256 * 1024;
 const STEP_MESSAGES_MAX = 64;
 const HEADER_BYTES = 5;
@@ -76,7 +76,8 @@ export class ClientInput {
   }
 
   /**
-   * Returns the next step, or undefined if it is incomplete. COPY messages outside a COPY are dropped, as in Postgres.
+   * Returns the next group of client messages that go to one shard together, or undefined if it is incomplete. COPY
+   * messages outside a COPY are dropped, as in Postgres.
    */
   nextStep(): Step | undefined {
     const incoming = this.#incoming;

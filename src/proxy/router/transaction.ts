@@ -34,15 +34,18 @@ export class Transaction {
   writesHome = false;
   /** The size of the rows that the router has buffered for the transaction's portals. */
   readonly held = { bytes: 0 };
-  /** Set while the transaction holds the global lock, under which the schema cannot change. */
+  /** Set while the transaction holds the global lock on all shards, under which the schema cannot change. */
   schema: RoutingSchema | undefined;
   readonly #shards: Shards;
-  /** The BEGIN for shards that join. Undefined for maintenance, where each shard runs its own transactions. */
+  /**
+   * The BEGIN statement that each shard runs when the transaction first needs it. Undefined for maintenance commands,
+   * for which each shard runs its own transactions.
+   */
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
   /**
-   * The joined shards that hold state which the transaction needs. The other joined shards have only run statements
-   * that another shard can repeat.
+   * The shards in the transaction that hold state which it needs. Its other shards have only run statements that any
+   * shard can repeat.
    */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
@@ -58,7 +61,7 @@ export class Transaction {
     return [...this.#members];
   }
 
-  /** The joined shard that runs the statements which any shard could run. */
+  /** The shard that this transaction uses for statements which any shard could run. */
   get lead(): Link | undefined {
     const { home } = this.#shards;
     return this.failedAt ?? this.key?.link ?? (this.#members.has(home) ? home : undefined);
@@ -85,8 +88,8 @@ export class Transaction {
   }
 
   /**
-   * Joins a shard for a statement that uses no sharded rows. `schemaId` is the schema under which the statement was
-   * planned.
+   * Adds a shard to the transaction, for a statement that uses no sharded rows. `schemaId` is the schema version under
+   * which the statement was planned.
    */
   join(link: Link, schemaId = this.#shards.database.schema.id): Promise<Link> {
     return this.#shards.whenAdmitted(async () =>
@@ -107,7 +110,7 @@ export class Transaction {
     return link;
   }
 
-  /** Joins all shards. The layout then cannot change until the transaction ends. */
+  /** Starts the transaction on all shards. No bucket can then move between shards until the transaction ends. */
   joinAll(schemaId = 0): Promise<Place[]> {
     return this.#shards.whenAdmitted(async (layout: Layout) => {
       const places = layout.map((shard) => ({ link: this.#shards.linkTo(shard), first: shard.first, end: shard.end }));
@@ -127,8 +130,8 @@ export class Transaction {
   }
 
   /**
-   * Marks the transaction as failed. If no shard has joined, this acquires no connection, because the lack of one may
-   * be the failure.
+   * Marks the transaction as failed. If it has not started on any shard, this acquires no connection, because the lack
+   * of one may be the failure.
    */
   async fail(): Promise<void> {
     this.hasFailed = true;
@@ -162,7 +165,7 @@ export class Transaction {
     if (lead !== undefined) this.#shards.adopt(lead);
   }
 
-  /** Commits on one shard, which stays joined until `end`. */
+  /** Commits on one shard, which stays part of the router's transaction until `end` is called. */
   async commitAt(link: Link): Promise<void> {
     link.begin().sendQuery(COMMIT);
     await link.finish();
@@ -172,7 +175,7 @@ export class Transaction {
     return this.members.filter((other) => other !== link);
   }
 
-  /** Enters the transaction on a shard. Returns false if the shard rejects the buckets. */
+  /** Asks a shard to accept the transaction. Returns false if the shard does not serve the requested buckets. */
   async #enter({ link, first, end }: Place, plannedUnder: number): Promise<boolean> {
     const schemaId = this.schema === undefined ? plannedUnder : 0;
     const held = link.entry;
@@ -218,7 +221,7 @@ export class Transaction {
     this.#members.delete(link);
     this.#needed.delete(link);
     try {
-      // Without a transaction block, the entry lasts until the next ReadyForQuery.
+      // Outside a transaction block, the shard's acceptance of the buckets lasts only until the next ReadyForQuery.
       if (link.server?.isInTransaction === true) link.begin().sendQuery(query);
       else if (link.server !== undefined && this.#begin === undefined) link.begin().sendSync();
       else return;

@@ -42,7 +42,7 @@ export interface ComputeHandle {
 /** Permission for one connection to a compute. It postpones a suspend until `settled` is called, or until a timeout. */
 export interface Passage {
   readonly compute: ComputeHandle;
-  /** The TLS clients that may be handed off. */
+  /** Which kinds of TLS client may have their sockets handed off to Postgres. */
   readonly tlsClients: TlsClients;
   /** True if the compute is the primary, standing in for the read-only endpoint that the client named. */
   readonly isStandIn: boolean;
@@ -55,7 +55,10 @@ export interface Passage {
    * it. The client must be paused, and stays paused.
    */
   handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
-  /** Records the BackendKeyData of the session opened by `connect`, if cancel requests are routed by that key. */
+  /**
+   * Records the BackendKeyData of the session opened by `connect`, if cancel requests are routed to computes by that
+   * key.
+   */
   noteCancelKey?(key: Buffer): void;
   /** Call when the session is ready, rejected or closed. Further calls have no effect. */
   settled(): void;
@@ -69,7 +72,7 @@ export interface Handoff {
   readonly tls?: {
     /** The number of leading bytes of `read` that the proxy has already responded to. */
     readonly answeredBytes: number;
-    /** Serves the client from its first packet if Postgres returns the client to the proxy. */
+    /** Serves the client from its first packet if Postgres passes it back to the proxy after a socket handoff. */
     readonly returned: (client: Duplex) => void;
   };
 }

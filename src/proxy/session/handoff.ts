@@ -19,10 +19,16 @@ import { directSessions } from './session-metrics.ts';
 
 const CERTIFICATE_BYTES_MAX = 128 * 1024;
 
-/** The handoff connection. It is a subclass, so that it is never handed off itself. */
+/**
+ * The connection to Postgres over which a client's socket was handed off. It has its own subclass, so that it is never
+ * handed off like a client's socket.
+ */
 class HandoffSocket extends Socket {}
 
-/** For each client that Postgres has returned: the certificate that Postgres has shown to it. */
+/**
+ * For each client that Postgres has passed back to the proxy after a socket handoff: the TLS certificate that Postgres
+ * showed to it.
+ */
 const returnedClients = new WeakMap<Duplex, X509Certificate>();
 
 /**
@@ -56,7 +62,10 @@ export function certificateShownTo(client: Duplex): X509Certificate | undefined 
   return returnedClients.get(client) ?? (client instanceof TLSSocket ? client.getX509Certificate() : undefined);
 }
 
-/** `stream` carries what Postgres sends on the handoff connection after it has reported a returned client. */
+/**
+ * Serves a client that Postgres has passed back to the proxy after a socket handoff. `stream` carries the client's
+ * bytes, which Postgres decrypts.
+ */
 export async function serveReturned(stream: Duplex, returned: (client: Duplex) => void): Promise<void> {
   const length = (await readBytes(stream, 4))?.readUInt32BE(0) ?? Infinity;
   const der = length > CERTIFICATE_BYTES_MAX ? undefined : await readBytes(stream, length);

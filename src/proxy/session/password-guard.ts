@@ -12,7 +12,7 @@ import { wrongPasswords } from './session-metrics.ts';
 
 /** The number of wrong passwords allowed without delay. Programs with an outdated password retry it repeatedly. */
 const FREE_COUNT = 30;
-/** One wrong password is forgotten per interval. */
+/** The rate limiter's count of wrong passwords drops by one per this interval. */
 const FORGOTTEN_MS = 1000;
 const WAIT_MAX_MS = 10_000;
 /** All wrong passwords are forgotten after this time, however many there were. */
@@ -23,7 +23,10 @@ export interface PasswordAttempt extends Pick<EndpointRequest, 'endpointId' | 's
   readonly user: string;
 }
 
-/** The role of a client whose startup message is encrypted, so that only Postgres sees it. */
+/**
+ * The placeholder role name for rate limiting a client whose startup message is encrypted, so that only Postgres sees
+ * its real role.
+ */
 export const UNKNOWN_ROLE = '';
 
 /** Reports whether the password was wrong. Only the first call counts. */
@@ -49,7 +52,7 @@ export class PasswordGuard {
     this.#clock = clock;
   }
 
-  /** Returns whether this attempt would be delayed. */
+  /** Returns whether the password rate limit would delay this login attempt. */
   isSlowed(attempt: PasswordAttempt): boolean {
     return this.#waitMs(idOf(attempt)) > 0;
   }
@@ -58,7 +61,7 @@ export class PasswordGuard {
   async admit(attempt: PasswordAttempt, signal: AbortSignal): Promise<PasswordTried> {
     const id = idOf(attempt);
     const waitMs = this.#waitMs(id);
-    // A delayed attempt counts as wrong until it succeeds, so that concurrent attempts wait longer.
+    // A delayed login attempt counts as a wrong password until it succeeds, so that concurrent attempts wait longer.
     const isCounted = waitMs > 0;
     if (isCounted) {
       if (waitMs > WAIT_MAX_MS) throw refusal(attempt, waitMs);

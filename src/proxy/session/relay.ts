@@ -37,7 +37,8 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    // Leave closing a TLS tunnel to the agent. Closing it here could reset it before the last bytes arrive.
+    // Let the compute agent close a TLS tunnel to its gateway. Closing it in the proxy could reset it before the last
+    // bytes arrive.
     upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
   };
   upstream.pipe(client);

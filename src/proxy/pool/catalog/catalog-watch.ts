@@ -29,13 +29,16 @@ export interface WatchedGroups {
 export class CatalogWatch {
   readonly #endpoint: WatchedGroups;
   readonly #logins: Logins;
-  /** The compute on which the last connection was opened. */
+  /** The compute to which the pool opened its latest server connection. */
   #place: ComputeHandle | undefined;
   #timer: NodeJS.Timeout | undefined;
   #claimedDatabases: readonly number[] = [];
   /** The number of proxies whose pools share the compute's connections. */
   proxyCount = 1;
-  /** Server connections whose session defaults are older than those of another connection in their group. */
+  /**
+   * Server connections that started with older role and database settings than another connection of the same role and
+   * database.
+   */
   readonly #outdated = new WeakSet<ServerConnection>();
 
   constructor(endpoint: WatchedGroups, logins: Logins) {
@@ -43,12 +46,12 @@ export class CatalogWatch {
     this.#logins = logins;
   }
 
-  /** The compute to which the last connection was opened. */
+  /** The compute to which the pool opened its latest server connection. */
   get compute(): ComputeHandle | undefined {
     return this.#place;
   }
 
-  /** Clients with equal keys can share server connections. */
+  /** Returns a grouping key. Pooled clients with equal keys can share server connections. */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
     // If a startup parameter sets a role, the key includes the catalog version. Postgres checks the privilege to use
@@ -67,8 +70,8 @@ export class CatalogWatch {
   }
 
   /**
-   * Checks a newly opened session before it joins the group. Throws SessionError if the group's names now belong to
-   * another role or database.
+   * Checks a new server connection before it joins its connection group. Throws SessionError if the group's role name
+   * or database name now refers to another role or database.
    */
   async admit(group: ServerGroup, place: ComputeHandle): Promise<void> {
     const login = await this.#logins.ask(place, group.request);
@@ -79,14 +82,16 @@ export class CatalogWatch {
     if (login.databaseOid !== group.login.databaseOid) throw replaced('3D000', `database "${database}"`);
     if (login.roleOid !== group.login.roleOid) throw replaced('28000', `role "${user}"`);
     if (login.settingsId === group.settingsId) return;
-    // The old session defaults no longer exist. Switch the group's clients to the new ones once, so that they do not
-    // alternate between the two.
+    // The default settings of the role or database have changed. Switch the connection group's clients to the new
+    // defaults once, so that they do not alternate between old and new.
     group.settingsId = login.settingsId;
     for (const server of group.servers) this.#outdated.add(server);
     this.#endpoint.sweep(group);
   }
 
-  /** Runs once a second. Retires the groups that have no clients and whose login has changed. */
+  /**
+   * Runs once a second. Stops using connection groups that have no clients and whose role's login details have changed.
+   */
   tend(): void {
     const groups = [...this.#endpoint.groups];
     if (groups.every((group) => group.servers.size === 0 && group.openingCount === 0)) return this.close();

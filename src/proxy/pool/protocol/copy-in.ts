@@ -30,7 +30,10 @@ export class CopyIn {
   #fence: 'none' | 'sent' | 'closed' = 'none';
   #hasSyncs: boolean;
   #isInsideMessage = false;
-  /** The last ReadyForQuery since the fence was sent. The next response shows whether it is the fence's own. */
+  /**
+   * The last ReadyForQuery since the pool sent its own Sync, Close, Sync sequence to resynchronize after a COPY. The
+   * next response shows whether it is for the pool or the client.
+   */
   #heldReady: Buffer | undefined;
 
   /** `hasSyncs` is true if a Sync was sent after the COPY command. */
@@ -78,7 +81,8 @@ export class CopyIn {
   /** Processes a message from Postgres during the COPY. Returns true if the message needs no further handling. */
   receive(type: number, bytes: Buffer): boolean {
     if (type === FROM_SERVER.commandComplete) {
-      this.#phase = 'over'; // Postgres has read up to CopyDone, so it has ignored every Sync.
+      // Postgres has read the COPY data up to CopyDone, so it has ignored every Sync sent during the COPY.
+      this.#phase = 'over';
     } else if (type === FROM_SERVER.error) {
       this.#fail();
     } else if (type === FROM_SERVER.closeComplete) {

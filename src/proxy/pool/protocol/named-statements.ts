@@ -10,7 +10,10 @@ const OVERHEAD_BYTES = 1024;
 export class NamedStatements extends Map<string, Prepared> {
   #bytes = 0;
 
-  /** Throws a SessionError if a Parse message of this length would exceed the limit. */
+  /**
+   * Throws a SessionError if a Parse message of this length would exceed the memory limit for a client's prepared
+   * statements.
+   */
   assertRoom(messageBytes: number): void {
     if (this.#bytes + messageBytes + OVERHEAD_BYTES <= BYTES_MAX) return;
     throw new SessionError(

@@ -11,7 +11,10 @@ export interface Pin {
 }
 
 const FAILED_RESTORES_MAX = 3;
-/** The SQLSTATE class of a backend that was terminated, which says nothing about the client's state. */
+/**
+ * The SQLSTATE class of a terminated backend. Such an error does not mean that the client's session state cannot be
+ * restored.
+ */
 const OPERATOR_INTERVENTION = '57';
 
 export class CarriedState {
@@ -36,7 +39,10 @@ export class CarriedState {
     this.#state = state;
   }
 
-  /** Returns false if another connection would fail too, for example because the session's role was dropped. */
+  /**
+   * Returns false if restoring the client's session state would fail on another server connection too, for example
+   * because its role was dropped.
+   */
   noteFailedRestore(sqlState: string): boolean {
     return sqlState.startsWith(OPERATOR_INTERVENTION) || ++this.#failedRestores < FAILED_RESTORES_MAX;
   }
@@ -45,7 +51,10 @@ export class CarriedState {
     this.#failedRestores = 0;
   }
 
-  /** Sets the client's pins to exactly these reasons. Existing pins keep their start times. */
+  /**
+   * Replaces the reasons why the client is pinned to its server connection. Reasons that already applied keep their
+   * start times.
+   */
   #pin(reasons: readonly string[]): void {
     const before = this.#pins;
     this.#pins = reasons.map(

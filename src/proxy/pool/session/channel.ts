@@ -24,17 +24,19 @@ export const REPORT = {
   listStatements: 0x4c, // message kind 'L'
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
   deallocate: 0x58, // message kind 'X'
-  // The following reports come only from the backends of forwarding clients (compute/shim/sessions/forward.c).
+  // The shim sends the following reports only for clients whose writes are forwarded from a replica to the primary
+  // (compute/shim/sessions/forward.c).
   refused: 0x72, // message kind 'r'
   begun: 0x62, // message kind 'b'
   position: 0x77, // message kind 'w'
-  // The following kinds concern only the router (compute/shim/sessions/shard.c).
+  // The following kinds of private message between the shim and the pool are used only for sharded databases
+  // (compute/shim/sessions/shard.c).
   entered: 0x4e, // message kind 'N'
   access: 0x41, // message kind 'A'
   clock: 0x57, // message kind 'W'
   privileged: 0x56, // message kind 'V'
   schemaChanged: 0x43, // message kind 'C'
-  /** Has no effect except that the shim stops discarding messages. */
+  /** A private message whose only effect is that the shim stops discarding the messages that it receives. */
   resume: 0x55, // message kind 'U'
   settingsRestored: 0x47, // message kind 'G'
 } as const;
@@ -42,7 +44,10 @@ export const REPORT = {
 export const KIND_OFFSET = 5;
 export const PAYLOAD_OFFSET = 6;
 
-/** Encodes a message for the shim. Its kind is that of the report that it causes or responds to. */
+/**
+ * Encodes a private message from the pool to the shim. It has the same kind byte as the shim's message that it requests
+ * or answers.
+ */
 export function encodeForShim(kind: number, ...payload: readonly Buffer[]): Buffer {
   return encodeMessage('~', Buffer.from([kind]), ...payload);
 }

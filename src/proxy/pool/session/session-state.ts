@@ -9,9 +9,12 @@ import { encodeForShim, KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './channel.ts
  * retain no socket buffer.
  */
 export interface SessionState {
-  /** The saved settings. Empty until the client changes a setting. */
+  /** The session's settings, as the shim has serialized them. Empty until the client changes a setting. */
   readonly settings: string;
-  /** The settings without custom placeholders. Clients share prepared statements if this is equal. */
+  /**
+   * The session's settings, without custom ones that no extension defines. Clients share prepared statements if this
+   * value is equal.
+   */
   readonly settingsKey: string;
   readonly sequences: string;
   /** Why the session cannot move to another server connection. */
@@ -50,7 +53,10 @@ export function withPins(state: SessionState, payload: Buffer): SessionState {
   return { ...state, pins: payload.toString('latin1', 1).split('\0').slice(0, -1) };
 }
 
-/** Whether a report of pins says that the backend keeps traces of its client, and so can serve no other. */
+/**
+ * Whether the shim's report of why a session is pinned says that the backend has state that cannot be reset, and so can
+ * serve no other client.
+ */
 export function retiresBackend(payload: Buffer): boolean {
   return payload[0] === 1;
 }
