@@ -22,7 +22,7 @@ const [outside] = Object.values(networkInterfaces())
   .filter(({ internal, family }) => !internal && family === 'IPv4');
 
 test(
-  'non-loopback clients must use TLS, and wakes get the client and server addresses',
+  'remote clients must use TLS, and a wake request has the client and server addresses',
   { skip: outside === undefined },
   async (context) => {
     const host = outside!.address;

@@ -61,7 +61,7 @@ test('Postgres values convert to their JSON equivalents without losing digits', 
   for (const [text, typeId, expected] of cases) assert.equal(toJson(text, typeId), expected, text);
 });
 
-test('a long value is converted to JSON in several slices', () => {
+test('converting a long Postgres value to JSON yields to the event loop several times', () => {
   const long = '😀"\\\n.é'.repeat(40_000);
   const quoted = (text: string): string => `"${text.replaceAll(/["\\]/g, '\\$&')}"`;
   const numbers = Array.from({ length: 50_000 }, (_, index) => index);

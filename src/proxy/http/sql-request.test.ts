@@ -9,7 +9,7 @@ function parse(body: string | Buffer, headers: Record<string, string> = {}): Ret
   return parseSqlRequest(headers, Buffer.from(body));
 }
 
-test('request parameters reach Postgres exactly as they were written', () => {
+test('the parameters of an HTTP SQL request reach Postgres exactly as they were written', () => {
   const params =
     '[1, 12345678901234567890, 1.10, true, null, "1", "", {"big": 12345678901234567890, "text": ' +
     `"é"}, [1, null, "a\\"b\\\\", [2]]]`;
@@ -67,7 +67,7 @@ test('a request that exceeds a limit is rejected, and the error states the limit
   assert.throws(() => parse(nested(100_000)), { code: 'bad-request', message: /more than 10000 levels/ });
 });
 
-test('a long body is parsed in slices, and parsing stops when the client disconnects', async () => {
+test('a long request body is parsed incrementally, and only until the client disconnects', async () => {
   const values = Array(200_000).fill('[]').join();
   for (const member of [`"params": [[${values}]]`, `"params": [${values}]`, `"other": [${values}]`]) {
     const work = readSqlRequest({}, Buffer.from(`{"query": "", ${member}}`));
@@ -90,7 +90,7 @@ test('headers set the row format and transaction mode; a statement can override 
   assert.deepEqual(parse('{"queries": []}').statements, []);
 });
 
-test('a malformed request is rejected with the reason', () => {
+test('a malformed HTTP SQL request is rejected with the reason', () => {
   const cases: [string | Buffer, RegExp, Record<string, string>?][] = [
     ['', /JSON/],
     ['SELECT 1', /JSON/],

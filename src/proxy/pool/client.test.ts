@@ -47,7 +47,7 @@ function startClient(isPoolFull = false) {
 }
 
 // These tests use fake sockets, because a real Postgres cannot be forced into this order of events.
-test('a write after COMMIT with a cancel pending is not sent on a released connection', async () => {
+test('the pool sends no write on a connection that it released after COMMIT and a cancel', async () => {
   const { stream, postgres, server, client } = startClient();
   stream.receive(encodeQuery('BEGIN'));
   postgres.receive(...result('BEGIN', 'T'));
@@ -60,7 +60,7 @@ test('a write after COMMIT with a cancel pending is not sent on a released conne
   assert.ok(server.isQuiet || server.served === client, 'a statement is running on a connection that serves no client');
 });
 
-test('the next query waits until a pending cancel request has arrived', async () => {
+test("the pool holds a client's next query until its cancel request has reached Postgres", async () => {
   const { stream, postgres, server } = startClient();
   const cancel = Promise.withResolvers<void>();
   stream.receive(encodeQuery('SHOW work_mem'));
@@ -91,7 +91,7 @@ function startBehindCleanup() {
   return { ...started, answerCleanup };
 }
 
-test("a cancel that waits for the previous client's cleanup does not wait for the query", async (context) => {
+test("a cancel waits for the pooled connection's reset, but not for the query to finish", async (context) => {
   const { server, client, answerCleanup } = startBehindCleanup();
   const { mock } = context.mock.method(server, 'cancel', async () => {});
   void client.cancel();
@@ -102,13 +102,13 @@ test("a cancel that waits for the previous client's cleanup does not wait for th
   assert.equal(mock.callCount(), 1);
 });
 
-test("settings reported during the previous client's cleanup do not reach the next client", () => {
+test('settings reported while a pooled connection is reset do not reach its next client', () => {
   const { server, answerCleanup } = startBehindCleanup();
   answerCleanup(encodeForShim(REPORT.settings, Buffer.from('\0\0\0\0reloaded')));
   assert.match(server.session.settings, /own$/);
 });
 
-test('a terminated client leaves the queue, and its later messages are ignored', () => {
+test('a terminated client stops waiting for a connection, and its later messages are ignored', () => {
   const { stream, client, queue } = startClient(true);
   stream.receive(encodeQuery('SELECT 1'));
   assert.equal(queue.size, 1);

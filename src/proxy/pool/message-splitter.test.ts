@@ -4,7 +4,7 @@ import fc from 'fast-check';
 import { encodeMessage } from '../../postgres/wire.ts';
 import { MessageSplitter } from './message-splitter.ts';
 
-test('messages are reassembled unchanged from any chunking; only bulk ones come in pieces', () => {
+test('split input is reassembled into messages; only rows and COPY data come in pieces', () => {
   const messages = fc.array(fc.tuple(fc.constantFrom('C', 'D', 'Z', 'd'), fc.uint8Array({ maxLength: 40 })));
   const cuts = fc.array(fc.nat(400));
   fc.assert(

@@ -13,7 +13,7 @@ test("numeric literals do not affect a statement's cache key, but digits in name
   assert.notEqual(of('SELECT a FROM t1'), of('SELECT a FROM t2'));
 });
 
-test('a statement is detected after any preceding text, but not inside a literal', () => {
+test('the SQL scanner finds a command after any preceding text, but not inside a literal', () => {
   assert.equal(of('SELECT 1; COMMIT').endsTransaction, true);
   assert.equal(of(`SELECT '; COMMIT' AS text`).endsTransaction, false);
 });

@@ -30,7 +30,7 @@ test('a shard that stops right after rejecting a transaction counts as a lost co
   await entering;
 });
 
-test("only the shim's reply to ENTER makes the router resend a statement", async () => {
+test('the router resends a statement only if the shim has refused to begin its transaction', async () => {
   const ignore = (): void => {};
   const server = { isQuiet: false, restore: ignore, sendQuery: ignore, flush: ignore, takeBack: ignore };
   const source = { acquire: () => server } as unknown as ServerSource;

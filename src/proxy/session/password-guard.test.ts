@@ -38,7 +38,7 @@ test('wrong passwords are limited to one a second per role, address and endpoint
   }
 });
 
-test('a flood of wrong passwords blocks logins for a minute; correct ones do not count', async () => {
+test('many wrong passwords block logins for a minute, and correct passwords are not counted', async () => {
   const guarded = new Guarded();
   const flood = await Promise.all(Array.from({ length: 500 }, () => guarded.guard.admit(ATTEMPT, signal)));
   for (const tried of flood) tried(true);
@@ -51,7 +51,7 @@ test('a flood of wrong passwords blocks logins for a minute; correct ones do not
   assert.equal(await guarded.try(false), 0);
 });
 
-test('IPv6 addresses in the same /64 count as one client', async () => {
+test('the password rate limit treats IPv6 addresses in the same /64 as one client', async () => {
   const guarded = new Guarded();
   for (let count = 1; count < 40; count++) await guarded.try(true, { clientAddress: `2001:db8::${count}:1` });
   assert.notEqual(await guarded.try(true, { clientAddress: '2001:db8:0:0:9::1' }), 0);

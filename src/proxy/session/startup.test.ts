@@ -32,7 +32,7 @@ test('a -pooler suffix in the options or the server name requests a pooled sessi
   assert.equal(target('endpoint=ep-calm-sea-12345678').isPooled, false);
 });
 
-test('a point in time is extracted from the options', () => {
+test('a requested LSN or timestamp is extracted from the startup options', () => {
   const found = target('endpoint=ep-a neon_timestamp:2026-03-08T12:00:00Z');
   assert.deepEqual([found.endpointId, found.at], ['ep-a', { timestamp: '2026-03-08T12:00:00Z' }]);
   assert.equal(found.parameters.get('options'), '-c default_transaction_isolation=repeatable\\ read');
