@@ -8,7 +8,9 @@ import type { KeyType } from './keys.ts';
 
 export const BUCKET_COUNT = 4096;
 export const ALL_BUCKETS: BucketRange = { first: 0, end: BUCKET_COUNT };
-/** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
+/**
+ * Each shard allocates from its own range of 2^43 values of each sequence, so the IDs of 1,024 shards stay below 2^53.
+ */
 export const SEQUENCE_BLOCK = 2 ** 43;
 
 export function bucketOf(canonicalKey: string): number {

@@ -1,4 +1,7 @@
-/** Tests schema problems, and the routing verdicts that the random statements do not reach, with a real catalog. */
+/**
+ * Tests the detection of schemas that cannot be sharded, and the routing decisions that the randomized tests do not
+ * cover, with a real catalog.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';

@@ -183,8 +183,8 @@ function numberEnd(bytes: Buffer, at: number, to: number): number {
 }
 
 /**
- * Returns `at`, or -1 if a word or a period directly follows the number that ends there. Versions of Postgres differ in
- * how they read such text.
+ * Returns `at`, the end offset of a number in SQL text, or -1 if a word or a period directly follows the number.
+ * Versions of Postgres differ in how they read such text.
  */
 function wordEnd(bytes: Buffer, at: number, to: number): number {
   return at < to && (KINDS[bytes[at]!]! <= DOLLAR || bytes[at] === PERIOD) ? -1 : at;

@@ -1,11 +1,11 @@
-/** Routes a client's SQL text. The verdict is plain data that the router can cache. */
+/** Decides which shards run a client's SQL text. The decision is plain data that the router can cache. */
 import { parseStatements, statementRanges } from './parse.ts';
 import { type Plan, planStatement } from './plan/plan.ts';
 import { Rejection, type RejectionCode } from './rejection.ts';
 import { planScatter, type ScatterPlan } from './scatter/scatter.ts';
 import { AmbiguousName, type SessionView, type ShardedSchema } from './schema/declaration.ts';
 
-/** A routing request. The search path is needed only after an `ambiguous` verdict. */
+/** A request to route a statement. The search path is needed only if an earlier attempt returned `ambiguous`. */
 export interface Question extends SessionView {
   readonly sql: string;
   /** If true, the statement is planned as a scatter read. */

@@ -25,7 +25,10 @@ const EMPTY = Buffer.alloc(0);
 
 export class Batch {
   readonly #sizes: number[];
-  /** Flat pairs of a shard index and the end offset of its run of rows. The first run begins at 0. */
+  /**
+   * Alternating values: a shard index, then the end offset of the consecutive COPY rows that go to that shard. The
+   * first rows begin at offset 0.
+   */
   readonly #runs: number[] = [];
   #length = 0;
   #end = 0;
@@ -47,7 +50,10 @@ export class Batch {
     this.#runs[this.#length - 1] = this.#end = end;
   }
 
-  /** Returns one buffer per shard, and empties the batch. The result shares no memory with `data`. */
+  /**
+   * Returns the collected COPY rows as one buffer per shard, and empties the batch. The result shares no memory with
+   * `data`.
+   */
   take(data: Buffer): Buffer[] {
     const outputs = this.#sizes.map((size) => (size === 0 ? EMPTY : Buffer.allocUnsafe(size)));
     const offsets = this.#sizes.fill(0);

@@ -53,12 +53,13 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
   if (onError.toLowerCase() !== 'stop') throw unsupported('on_error', onError);
   const header = options.has('header') && options.get('header') === undefined ? 'true' : (text('header') ?? 'false');
   if (!/^(?:true|on|1|match|false|off|0)$/i.test(header)) throw unsupported('header', header);
-  // If a header name equals the DEFAULT marker, Postgres applies the default to the first row, and each shard has its
-  // own first row.
+  // In COPY, if a column name in the header equals the DEFAULT marker, Postgres applies the default to the first row.
+  // Each shard has its own first row, so the result would differ from one server's.
   if (header.toLowerCase() === 'match' && options.has('default')) {
     throw new Rejection('ST-S011', 'COPY with both HEADER MATCH and DEFAULT is not supported');
   }
-  // A function in the WHERE clause could read other rows, or keep state between rows.
+  // A function in COPY's WHERE clause could read other rows or keep state between rows, and each shard sees only some
+  // of the rows.
   if (contains(copy.whereClause, 'FuncCall')) {
     throw new Rejection('ST-S011', 'a function call in the WHERE condition of COPY is not supported');
   }

@@ -1,4 +1,4 @@
-/** Finds and decodes the key in one line of the text or CSV format. */
+/** Finds and decodes the shard key in one line of COPY's text or CSV format. */
 import { Rejection } from '../rejection.ts';
 import { FIRST_SHARD } from './batch.ts';
 import type { CopyFormat } from './format.ts';

@@ -19,7 +19,8 @@ export class TupleReader implements RowReader {
   readonly #shards: KeyShards;
   #part: 'header' | 'tuples' | 'end' = 'header';
   /**
-   * Scan state of the incomplete tuple: the next field's index, and the offsets of its length and of the key's length.
+   * Scan state of a binary COPY tuple that has only partly arrived: the next field's index, and the offsets of the
+   * length words of that field and of the shard key.
    */
   #field = 0;
   #fieldOffset = 2;

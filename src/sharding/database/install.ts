@@ -22,9 +22,9 @@ const OBJECTS = `
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
 /**
- * Postgres evaluates a scan's conditions by increasing cost, so the key comparison precedes every condition with more
- * than one call. These built-in predicates can fail in a single call. A slightly higher cost makes them follow the key
- * comparison too, so they never see a row that awaits cleanup.
+ * Postgres evaluates a scan's conditions by increasing cost, so the shard key comparison precedes every condition with
+ * more than one function call. These built-in predicates can raise an error in a single call. A slightly higher cost
+ * makes them follow the key comparison too, so they never see a leftover row that belongs to another shard.
  */
 const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
@@ -54,7 +54,10 @@ const RIGHTS = `
     END LOOP;
   END $$`;
 
-/** An earlier release has stored the catalog without `isOfExtension`. Routers read only the home shard's catalog. */
+/**
+ * A schema description that an earlier release of Strata stored lacks `isOfExtension`. Routers read only the home
+ * shard's description.
+ */
 const MARK_EXTENSION_ROUTINES = `
   UPDATE strata_shards.schema SET content = jsonb_set(content::jsonb, '{catalog,routines}', (
     SELECT jsonb_agg(routine || jsonb_build_object('isOfExtension', (routine ->> 'oid')::oid IN (

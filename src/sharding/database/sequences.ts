@@ -28,8 +28,8 @@ export const SEQUENCES = `
     UPDATE strata_shards.shard SET sequences = NULL WHERE (sequences -> 'end')::int <= owned_end $$`;
 
 /**
- * Selects the sequences that this shard has used, as an item of a change batch (row-changes.ts). Requires a safe search
- * path.
+ * Selects the sequences that this shard has used, as an item in a batch of changes for another shard (row-changes.ts).
+ * Requires a safe search path.
  */
 export const DRAWN_SEQUENCES = `
   SELECT jsonb_build_object('sequences',
@@ -39,8 +39,8 @@ export const DRAWN_SEQUENCES = `
     AND last_value > (number - 1) * ${SEQUENCE_BLOCK} AND last_value < max_value`;
 
 /**
- * Finds the highest ID in use. A database restored from a sharded database's dump has IDs from the blocks of those
- * shards.
+ * Finds the highest sequence value in use. A database restored from a sharded database's dump has IDs from the sequence
+ * ranges of those shards.
  */
 const HIGHEST_ID = `
   SELECT greatest(

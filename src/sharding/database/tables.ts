@@ -30,7 +30,10 @@ export const TABLES = `
   -- The two-phase commits that the home shard has decided, for as long as another shard may have them prepared.
   CREATE TABLE strata_shards.commits (name text PRIMARY KEY)`;
 
-/** The table `revision_2` shows that the database has the guards, and the functions of this release. */
+/**
+ * The presence of the table `revision_2` shows that a shard has the triggers that check shard keys, and the SQL
+ * functions of this release.
+ */
 export const ADDED_TABLES = `
   CREATE TABLE strata_shards.revision_2 ();
   -- What the source of an undo has drawn: "values" by sequence, and the "end" of its buckets.

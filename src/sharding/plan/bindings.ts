@@ -6,10 +6,16 @@ import type { KeySource, KeyType } from '../keys.ts';
 
 /** One occurrence of a column, or an expression, whose type can be a shard key. */
 export class Slot {
-  /** The key type. Undefined for a string constant or a parameter, which takes the type of its context. */
+  /**
+   * The shard key type of the expression. Undefined for a string constant or a parameter, which takes the type of its
+   * context.
+   */
   readonly type: KeyType | undefined;
   readonly #source: KeySource | undefined;
-  /** The slots that bind this slot. Undefined while it is not bound. */
+  /**
+   * The columns or expressions that fix this one to a single value. Undefined until it is known to equal a constant or
+   * parameter.
+   */
   #reasons: readonly Slot[] | undefined;
   readonly #waiting: Rule[] = [];
 
@@ -19,7 +25,7 @@ export class Slot {
     this.#reasons = source === undefined ? undefined : [];
   }
 
-  /** The constants and parameters that bind the given slots. */
+  /** Returns the constants and parameters that the given columns or expressions are known to equal. */
   static sourcesOf(slots: readonly Slot[]): KeySource[] {
     const sources = new Map<string, KeySource>();
     const seen = new Set(slots);
@@ -34,7 +40,10 @@ export class Slot {
     return this.#reasons !== undefined;
   }
 
-  /** Binds this slot as soon as all `reasons` are bound. A reason that is missing or has another type binds nothing. */
+  /**
+   * Marks this column or expression as fixed to a constant or parameter as soon as all `reasons` are. A reason that is
+   * missing or has another type has no effect.
+   */
   bindTo(reasons: readonly (Slot | undefined)[]): void {
     if (!reasons.every((reason) => reason !== undefined) || !reasons.every((reason) => this.#accepts(reason))) return;
     const unbound = reasons.filter((reason) => !reason.isBound);

@@ -1,4 +1,4 @@
-/** Finds the equalities in a condition, and the slots of their operands. */
+/** Finds the equalities in a SQL condition, and those of their operands that could determine a shard key. */
 import type { Node } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
 import { names } from '../parse.ts';
@@ -6,14 +6,18 @@ import { Slot } from './bindings.ts';
 import { findColumn, type Scope } from './scope.ts';
 
 /**
- * `column IN (values)` binds the column if all values turn out to be equal, as they do in Prisma's relation queries.
+ * `column IN (values)` fixes the column to one value if all values turn out to be equal, as they do in Prisma's
+ * relation queries.
  */
 export interface InList {
   readonly slot: Slot;
   readonly values: readonly (Slot | undefined)[];
 }
 
-/** Adds the binding rules of a condition. It can bind only `filtered`, the columns whose rows it removes. */
+/**
+ * Records which columns a SQL condition fixes to a constant or parameter. It can fix only `filtered`, the columns whose
+ * rows it removes.
+ */
 export function applyCondition(
   condition: Node | undefined,
   scope: Scope,
@@ -34,7 +38,10 @@ export function applyEquality(left: Slot | undefined, right: Slot | undefined, f
   if (right !== undefined && filtered.has(right)) right.bindTo([left]);
 }
 
-/** The slot of a column, a constant or a parameter, or of a cast that preserves one. */
+/**
+ * Returns the shard key analysis' node for a column, a constant or a parameter, or for a cast that preserves such a
+ * value.
+ */
 export function slotOf(expression: Node | undefined, scope: Scope): Slot | undefined {
   if (expression === undefined) return undefined;
   if ('ColumnRef' in expression) return findColumn(scope, names(expression.ColumnRef.fields))?.slot;
@@ -71,7 +78,7 @@ function* equalities(condition: Node): Generator<[Node, Node]> {
   const right = isOneOfOne ? rexpr.List.items![0]! : rexpr;
   if (!('RowExpr' in left && 'RowExpr' in right)) return yield [left, right];
   const [lefts, rights] = [left.RowExpr.args ?? [], right.RowExpr.args ?? []];
-  // Skip rows with `t.*`, which shifts the column positions.
+  // Skip row constructors that contain `t.*`, which shifts the column positions.
   if (lefts.length !== rights.length || [...lefts, ...rights].some(isStar)) return;
   for (const [index, each] of lefts.entries()) yield [each, rights[index]!];
 }

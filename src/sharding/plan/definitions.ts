@@ -18,7 +18,10 @@ export interface AllShardsPlan {
   /** True if each shard runs the statement in its own transactions, outside a transaction block. */
   readonly isSeparate: boolean;
   readonly changesSchema: boolean;
-  /** True if the statement reads rows, so that the rows left behind by a split must be deleted first. */
+  /**
+   * True if the DDL statement reads rows, so that rows which a shard split has left on the wrong shard must be deleted
+   * first.
+   */
   readonly needsClean: boolean;
   /** Set if the statement is an error outside a transaction block. */
   readonly needsBlock?: true;
@@ -66,7 +69,10 @@ function isTemporary(tree: unknown): boolean {
   return relpersistence === 't' || schemaname === 'pg_temp' || Object.values(tree).some(isTemporary);
 }
 
-/** For example at `max(id) + 1`. The parser returns an integer of this size as a float. */
+/**
+ * A sequence may be restarted at a large value, for example `max(id) + 1`. The parser returns an integer of this size
+ * as a float.
+ */
 function restartsBeyondFirstBlock(tree: unknown): boolean {
   if (typeof tree !== 'object' || tree === null) return false;
   const { defname, arg } = tree as DefElem;
@@ -126,8 +132,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
     }
     if (column === undefined) continue;
-    // Reject a column whose values would differ or collide between shards. Each shard computes the column for its
-    // existing rows, before a new sequence has been moved to the shard's block.
+    // Reject a new column whose values would differ or collide between shards. Each shard fills the column for its
+    // existing rows before a new sequence has been set to that shard's own range of values.
     const usage = new Usage(schema);
     new Statements(usage).queries.expressions(column, { from: NO_FROM });
     const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);

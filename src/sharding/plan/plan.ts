@@ -52,8 +52,8 @@ interface ReferencePlan {
   readonly route: 'reference';
   readonly deletes: boolean;
   /**
-   * What the write's triggers may access: the rows of each shard's own keys, or no sharded table. Absent if they need
-   * both.
+   * What the triggers of a write may access on each shard: the rows of that shard's own keys, or no sharded table.
+   * Absent if they need both.
    */
   readonly access?: 'ownKeys' | 'noKey';
 }
@@ -139,7 +139,9 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
   return home !== undefined || changed.some(runsAtHome) ? plan : { ...plan, access: 'ownKeys' };
 }
 
-/** Plans PREPARE, which pg_dump uses for catalog queries. Their route cannot change before EXECUTE. */
+/**
+ * Plans PREPARE, which pg_dump uses for catalog queries. The shard for such a query cannot change before its EXECUTE.
+ */
 function planPrepare(query: Node, schema: ShardedSchema): Plan {
   const usage = new Usage(schema);
   new Statements(usage).analyze(query);

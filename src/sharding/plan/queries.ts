@@ -54,7 +54,7 @@ export class Queries {
     this.#analyzeWrite = analyzeWrite;
   }
 
-  /** Analyzes a SELECT, and returns new slots for its output columns. */
+  /** Analyzes a SELECT, and returns new nodes of the shard key analysis for its output columns. */
   select(select: SelectStmt, outer: Scope | undefined): readonly Column[] {
     if (select.intoClause !== undefined) throw new Rejection('ST-S011', 'SELECT INTO is not supported');
     if (++this.#nesting > NESTING_MAX) throw new Rejection('ST-S012', 'the statement is nested too deeply');
@@ -137,7 +137,10 @@ export class Queries {
     throw new Rejection('ST-S013', `relation "${name}" does not exist`, this.#place(location));
   }
 
-  /** New slots for one occurrence of a table, with its row security policies analyzed. */
+  /**
+   * Creates the shard key analysis' nodes for the columns of one occurrence of a table, and analyzes its row security
+   * policies.
+   */
   tableRows(table: Relation, location: number | undefined): NamedRows {
     const rows = { name: table.name, schema: table.schema, columns: tableColumns(table) };
     for (const policy of this.#within === undefined ? this.#usage.schema.policiesOf(table) : table.policies) {
@@ -151,8 +154,8 @@ export class Queries {
     const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
     const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
     if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
-    // All references to a recursive or data-modifying CTE see the same rows, so a condition on one reference binds
-    // nothing inside the CTE.
+    // All references to a recursive or data-modifying CTE see the same rows, so a condition on one reference cannot fix
+    // a shard key inside the CTE.
     let columns: readonly Column[] | undefined;
     const expand = (): readonly Column[] => {
       if (columns === undefined) {
@@ -227,8 +230,8 @@ export class Queries {
       return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
     });
     const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
-    // A merged join column with an unknown name is still among the other columns, which makes their positions
-    // uncertain.
+    // A column that a join merges from both sides, but whose name is unknown, still appears among the other columns,
+    // which makes their positions uncertain.
     const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
     const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
     if (join.alias !== undefined) {
@@ -263,8 +266,9 @@ export function tableColumns(table: Relation): Column[] {
 }
 
 /**
- * The columns of a query whose rows come from `inputs`: its target list, its rows of VALUES, or the sides of a set
- * operation. A condition on an output column also binds those of its inputs that are in `pushable`.
+ * Returns the columns of a query whose rows come from `inputs`: its target list, its rows of VALUES, or the sides of a
+ * set operation. A condition that fixes an output column to one value also fixes those of its inputs that are in
+ * `pushable`.
  */
 function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Slot | undefined>): Column[] {
   const prefixes = inputs.length === 1 ? inputs : inputs.map(knownPrefix);

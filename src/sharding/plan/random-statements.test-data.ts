@@ -44,7 +44,7 @@ export interface RandomStatement {
   readonly values: readonly string[];
 }
 
-/** The names of three integer columns. The first usually holds the key. */
+/** The names of three integer columns. The first usually holds the shard key. */
 type Columns = readonly [key: string, id: string, x: string];
 
 interface Item {
@@ -67,7 +67,7 @@ export function randomStatement(random: Random): RandomStatement {
     values.push(`${number}`);
     return `$${values.length}::int`;
   };
-  // Sometimes drop the qualifier, which often makes the name ambiguous or refer to another query level.
+  // Sometimes omit a column's table qualifier, which often makes the name ambiguous or refer to another query level.
   const name = (column: string): string => (chance(4) ? column.split('.')[1]! : column);
   const keyOf = (tables: readonly Columns[]): string => name(pick(tables)[chance(95) ? 0 : 1]);
   const other = (tables: readonly Columns[]): string => name(pick(tables)[1 + random(2)]!);

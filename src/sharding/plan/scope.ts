@@ -70,14 +70,18 @@ export function rename(columns: readonly Column[], newNames: readonly string[]):
   return columns.map((column, index) => (index < newNames.length ? { ...column, name: newNames[index] } : column));
 }
 
-/** Returns the columns before the first unknown placeholder, whose positions are certain. */
+/**
+ * Returns the leading columns whose positions are certain: those before the first placeholder for an unknown number of
+ * columns.
+ */
 export function knownPrefix(columns: readonly Column[]): readonly Column[] {
   const index = columns.indexOf(UNKNOWN_COLUMNS);
   return index < 0 ? columns : columns.slice(0, index);
 }
 
 /**
- * Returns copies of the columns that are bound if the originals are. A condition on a copy does not bind its original.
+ * Returns copies of the columns, which count as fixed to one value if the originals are. A condition on a copy does not
+ * fix its original.
  */
 export function copies(columns: readonly Column[]): Column[] {
   return columns.map((column) => {

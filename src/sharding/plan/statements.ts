@@ -1,4 +1,7 @@
-/** Analyzes SELECT, INSERT, UPDATE and DELETE. A written row must have the key of the statement, before and after. */
+/**
+ * Analyzes SELECT, INSERT, UPDATE and DELETE for routing. A written row must have the statement's shard key value, both
+ * before and after the write.
+ */
 import type { DeleteStmt, InsertStmt, Node, OnConflictClause, RangeVar, ResTarget, UpdateStmt } from 'libpg-query';
 import { Rejection } from '../rejection.ts';
 import type { Relation } from '../schema/catalog.ts';
@@ -13,7 +16,7 @@ interface Target {
   readonly table: Relation;
   readonly from: From;
   readonly location: number | undefined;
-  /** The target's shard key column, or undefined if the table is not sharded. */
+  /** The shard key column of the table being written, or undefined if the table is not sharded. */
   readonly key: { readonly name: string; readonly slot: Slot } | undefined;
 }
 

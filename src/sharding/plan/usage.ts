@@ -1,4 +1,4 @@
-/** Collects the tables and functions that a statement uses, and the keys that must be bound. */
+/** Collects the tables and functions that a statement uses, and the shard key columns that it must fix to one value. */
 import { unquoted } from '../../postgres/sql-text.ts';
 import type { Relation, Routine } from '../schema/catalog.ts';
 import { isOpaque, qualifiedName, type ShardedSchema, type TableClass } from '../schema/declaration.ts';
@@ -28,9 +28,9 @@ export interface Use {
 }
 
 export class Usage {
-  /** The shard key columns that the statement uses. All must be bound to the same value. */
+  /** The shard key columns that the statement uses. Its conditions must fix all of them to the same value. */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
-  /** The statement's IN lists. They bind only the columns that no equality binds. */
+  /** The statement's IN lists. They determine a shard key only for columns that no equality condition fixes. */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
   /** A use that requires the home shard: an unsharded table, or a server-specific function. */
@@ -40,8 +40,8 @@ export class Usage {
   readonly insertedInto: Relation[] = [];
   readonly deletedFrom: Relation[] = [];
   /**
-   * A call of a function that the user has confirmed for sharding. Such a call is correct only on the shard of the
-   * statement's key.
+   * A call of a function that the user has declared safe for sharding. Such a call is correct only on the shard of the
+   * statement's shard key.
    */
   confirmed: Use | undefined;
   setsConfig: Use | undefined;
@@ -123,8 +123,8 @@ export class Usage {
   }
 
   /**
-   * Records a `nextval` call. It needs the home shard if the sequence is too small for all shards, or its name is not a
-   * constant.
+   * Records a `nextval` call. It must run on the home shard if the sequence is too small to give each shard its own
+   * range of values, or if its name is not a constant.
    */
   draw(sequence: string | undefined, location: number | undefined): void {
     const parts = sequence?.match(/"(?:[^"]|"")+"|[^\s."]+/g) ?? [];

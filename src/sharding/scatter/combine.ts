@@ -1,4 +1,4 @@
-/** Builds the query that computes the result of a combined read from the rows of all shards. */
+/** Builds the query that computes the final result of a scatter read from the rows of all shards. */
 import { literal } from '../../postgres/sql-text.ts';
 import { Rejection } from '../rejection.ts';
 import { notScatterable } from './sql.ts';
@@ -7,7 +7,10 @@ import type { Merge } from './stages.ts';
 export interface Combination {
   /** The client's statement. Postgres analyzes it without running it, so that its errors are reported. */
   readonly original: string;
-  /** The shard query for an empty bucket range. It gives the partial rows their collations. */
+  /**
+   * The per-shard query of a scatter read, restricted to no buckets. It returns no rows, and only supplies the column
+   * collations for combining the shards' rows.
+   */
   readonly empty: string;
   readonly merges: readonly Merge[];
   /** The SELECT list of the combining query, which is `${select} FROM (merged rows) m${tail}`. */
@@ -47,7 +50,7 @@ export function combinationSql(
 function mergeSql(merge: Merge, column: string, type: string): string {
   if (merge === 'keep' || merge === 'group') return column;
   if (merge === 'min' || merge === 'max') return `${merge}(${column})`;
-  // Float addition is not associative, so the result would depend on where the rows are.
+  // Floating-point addition is not associative, so a sum across shards would depend on which shard has which rows.
   if (type === 'real' || type === 'double precision')
     throw notScatterable(`sum or avg of type ${type}; cast to numeric`);
   if (!EXACT_SUMS.includes(type)) throw notScatterable(`sum of type ${type}`);

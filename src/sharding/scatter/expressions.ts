@@ -88,7 +88,7 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const what = `function ${name.join('.')}`;
   if (call.over !== undefined) throw notScatterable('window functions', location);
   if (aggregate === undefined && !isPlainFunction(call)) throw notScatterable(what, location);
-  // Accept overloads from extensions, which keep a function's meaning for their own types.
+  // Accept overloads of a built-in function from extensions, which are assumed to mean the same for their own types.
   const overloads = schema
     .findRoutines(name.at(-2), name.at(-1)!)
     .filter(({ isOfExtension, volatility }) => isOfExtension !== true || volatility !== 'i');

@@ -61,7 +61,8 @@ export function splitGroups(
       return group;
     }
     if ('FuncCall' in node && aggregateOf(node.FuncCall) !== undefined) {
-      // Reject a nested COLLATE: the merged column has the collation, but no longer imposes it on the other operands.
+      // Reject a nested COLLATE in a scatter read. The column that combines the shards' results has the collation, but
+      // no longer imposes it on the other operands.
       if (!isRoot && contains(node, 'CollateClause')) {
         throw notScatterable('COLLATE in an aggregate within an expression', node.FuncCall.location);
       }

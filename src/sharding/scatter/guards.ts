@@ -6,7 +6,10 @@ import { isDeepStrictEqual } from 'node:util';
 import type { A_Expr, Node, SelectStmt } from 'libpg-query';
 import { contains, names, parseStatements } from '../parse.ts';
 
-/** Operators that never raise an error. They are left unguarded, because CASE would prevent index use. */
+/**
+ * Operators that never raise an error. They are not wrapped in a CASE that checks the row's bucket first, because CASE
+ * would prevent index use.
+ */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
@@ -26,7 +29,10 @@ export function guarded(expression: Node, isOwned: Node): Node {
   return { ...expression, [type]: operands };
 }
 
-/** Guards the conditions of the joins that include the sharded table, and lateral subqueries. */
+/**
+ * Wraps the conditions of joins with the sharded table, and lateral subqueries, so that they are evaluated only for
+ * rows that the shard owns.
+ */
 export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node {
   if ('RangeSubselect' in item && item.RangeSubselect.lateral === true) {
     const { SelectStmt: select } = item.RangeSubselect.subquery as { SelectStmt: SelectStmt };
@@ -45,8 +51,8 @@ export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node
 }
 
 /**
- * Returns true if a row security policy could raise an error. No guard can protect it, because Postgres evaluates
- * policies before the query's conditions.
+ * Returns true if a row security policy could raise an error. A bucket check cannot keep it from seeing other shards'
+ * leftover rows, because Postgres evaluates policies before the query's conditions.
  */
 export function policyCanFail(policy: string): boolean {
   const { whereClause } = (parseStatements(`SELECT WHERE ${policy}`)[0] as { SelectStmt: SelectStmt }).SelectStmt;

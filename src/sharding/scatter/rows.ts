@@ -1,4 +1,7 @@
-/** Splits a query without aggregates. Each shard returns its first LIMIT + OFFSET rows, with all sort keys. */
+/**
+ * Splits a scatter read without aggregates into a per-shard query and a combining query. Each shard returns its first
+ * LIMIT + OFFSET rows, with all sort keys.
+ */
 import type { SelectStmt } from 'libpg-query';
 import type { Output, SortKey } from './outputs.ts';
 import { expressionSql, selectSql } from './sql.ts';

@@ -1,4 +1,7 @@
-/** A schema with the types that are hard to combine, and random scatter reads whose results are deterministic. */
+/**
+ * A test schema with column types that are hard to combine across shards, and random scatter reads whose results are
+ * deterministic.
+ */
 import type { Random } from '../plan/random-statements.test-data.ts';
 
 export const DECLARATION = {

@@ -19,7 +19,10 @@ import { splitRows } from './rows.ts';
 import { analyzeSource } from './source.ts';
 import { expressionSql, notScatterable, selectSql } from './sql.ts';
 
-/** Placeholder for the bucket condition. It is random, so that no statement contains it. */
+/**
+ * Marks where a shard's query gets its condition on buckets. The marker is random, so that no user's statement contains
+ * it.
+ */
 const IS_OWNED = `owned_${randomBytes(16).toString('hex')}`;
 
 /** The plan of a scatter read, as plain JSON data. */

@@ -19,7 +19,10 @@ export interface Source {
   readonly table: RangeVar;
   /** SQL expression for a row's bucket. */
   readonly bucket: string;
-  /** The table's quoted name, if one of its policies could fail on a row that awaits cleanup. */
+  /**
+   * The table's quoted name, if one of its row security policies could raise an error on a leftover row that belongs to
+   * another shard.
+   */
   readonly unsafePolicyTable: string | undefined;
   readonly scope: Scope;
   readonly queries: Queries;

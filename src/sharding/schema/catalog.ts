@@ -19,7 +19,7 @@ export interface Relation {
   /** True for a system catalog, or a member of an extension. */
   readonly isSystem: boolean;
   readonly isUnlogged: boolean;
-  /** True for a sequence whose range fits a block of values for each shard. */
+  /** True for a sequence that is large enough to give each shard its own range of values. */
   readonly isLargeSequence: boolean;
   /** The relation's columns. Empty for a system catalog. */
   readonly columns: readonly Column[];
@@ -92,8 +92,8 @@ export const OWN_QUERY = '/* strata shards */';
 
 const FIRST_USER_OID = 16384;
 /**
- * Excludes the guard triggers by name, because they are not marked internal while DDL switches all triggers
- * (database/guards.ts).
+ * Excludes Strata's triggers that check shard keys by name, because they are not marked internal while DDL enables or
+ * disables all triggers (database/guards.ts).
  */
 const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;

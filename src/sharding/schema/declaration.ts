@@ -1,4 +1,7 @@
-/** Applies a user's declaration of shard keys and table classes to a catalog. */
+/**
+ * Applies a user's declaration of shard keys, and of which tables are sharded, reference or unsharded, to a database's
+ * catalog.
+ */
 import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { KEY_TYPES, type KeyType } from '../keys.ts';
@@ -31,7 +34,10 @@ export class ShardedSchema {
   readonly catalog: Catalog;
   readonly declaration: Declaration;
   readonly keyType: KeyType;
-  /** The first function that any statement may run without naming it, and that needs a confirmation. */
+  /**
+   * The first function that any statement may run implicitly, for example through an operator, and that the user has
+   * yet to declare safe for sharding.
+   */
   readonly implicitRoutine: Routine | undefined;
   readonly #relations: ReadonlyMap<number, Relation>;
   readonly #routines: ReadonlyMap<number, Routine>;
@@ -113,7 +119,10 @@ export class ShardedSchema {
     return this.#visible(this.#routinesByName.get(name), schema);
   }
 
-  /** A partition or child table has the class of its parent. Relations other than tables are unsharded. */
+  /**
+   * A partition or child table is sharded, reference or unsharded as its parent is. Relations other than tables are
+   * unsharded.
+   */
   classOf(relation: Relation): TableClass {
     const [parent] = relation.parents;
     if (parent !== undefined) return this.classOf(this.relation(parent));

@@ -76,8 +76,8 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
       yield { kind: 'small_sequence', object, message };
     }
   }
-  // The key must be NOT NULL, because a row without one belongs to no shard. Check child tables too, which need not
-  // have their parent's constraint.
+  // The shard key must be NOT NULL, because a row without one belongs to no shard. Check child tables too, which need
+  // not have their parent's constraint.
   const nullable = members.find(({ columns }) => columns.some(({ name, isNullable }) => name === key && isNullable));
   if (nullable !== undefined) {
     const message = `shard key ${key} can be NULL: add a NOT NULL constraint, or validate it`;

@@ -27,7 +27,7 @@ export interface SchemaContent {
   readonly keyType: KeyType;
 }
 
-/** The stored schema as one shard has it. */
+/** One shard's copy of the schema description that routers use to plan statements. */
 export interface StoredSchema {
   /**
    * The random ID of this version of the schema. A counter could repeat, because a restore can take a branch back to an
