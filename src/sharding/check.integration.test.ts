@@ -77,7 +77,7 @@ async function assertVerdicts(expected: Record<string, string>, changes: Partial
   assert.deepEqual(Object.fromEntries(actual), expected);
 }
 
-test('each class of statement gets the expected route', async () => {
+test('each kind of statement is routed to the expected shards', async () => {
   await assertVerdicts({
     'SELECT * FROM orders WHERE tenant_id = $1 FOR UPDATE': 'shard',
     'SELECT * FROM tenants t JOIN plans p ON p.id = t.plan JOIN big ON tenant_id = t.id WHERE t.id = 7': 'shard',
@@ -100,7 +100,7 @@ test('each class of statement gets the expected route', async () => {
   });
 });
 
-test('each rejection reason has a stable code', async () => {
+test('each reason for rejecting a statement on shards has a stable error code', async () => {
   await assertVerdicts({
     'SELECT count(*) FROM orders': 'ST-S001',
     'SELECT * FROM orders WHERE tenant_id IN ($1 /*, ... */)': 'ST-S001',
@@ -147,7 +147,7 @@ test('each rejection reason has a stable code', async () => {
   });
 });
 
-test('the placeholders of pg_stat_statements do not cause a rejection', () =>
+test('the $n placeholders of pg_stat_statements do not make a statement unroutable', () =>
   assertVerdicts({
     'SAVEPOINT $1': 'session',
     'release $1': 'session',
@@ -160,7 +160,7 @@ test('the placeholders of pg_stat_statements do not cause a rejection', () =>
     'SELECT FROM tenants WHERE id = $1 AND plan IN ($2 /*, ... */)': 'shard',
   }));
 
-test('a confirmed function may run in a statement that has a shard key', async () => {
+test('a function that the user has declared safe may run in a statement with a shard key', async () => {
   await assertVerdicts(
     {
       'SELECT rank_of(o) FROM orders o WHERE tenant_id = 7': 'shard',
@@ -171,7 +171,7 @@ test('a confirmed function may run in a statement that has a shard key', async (
   );
 });
 
-test('a function behind an operator needs a confirmation for every statement', async () => {
+test('a function behind an operator must be declared safe before any statement is routed', async () => {
   await client.query(`
     CREATE FUNCTION beats(int, int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM orders';
     CREATE OPERATOR >>> (LEFTARG = int, RIGHTARG = int, FUNCTION = beats)`);
@@ -179,7 +179,7 @@ test('a function behind an operator needs a confirmation for every statement', a
   await client.query('DROP FUNCTION beats CASCADE');
 });
 
-test('text and UUID keys bind through the casts that Postgres writes into views', async () => {
+test('text and UUID shard keys are recognized through the casts that Postgres adds to views', async () => {
   const only = { sharded: [], reference: [], unsharded: [] };
   await assertVerdicts(
     {
@@ -226,7 +226,7 @@ test('oversized, too deep or exponential statements are rejected, and the parser
   assert.deepEqual(verdicts, [...Array<string>(7).fill('ST-S012'), 'shard']);
 });
 
-test('a rejection gives the character position of the table, or of the view that uses it', async () => {
+test('a routing error gives the position in the SQL of the table, or of the view using it', async () => {
   const queries = ["SELECT 'é😀' FROM orders", 'SELECT * FROM big'];
   const { statements } = await checkShards(client, DECLARATION, queries);
   assert.deepEqual(
@@ -276,7 +276,7 @@ test('the constraints and functions that would not hold across shards are report
   );
 });
 
-test('an invalid declaration gets an error that names the value', async () => {
+test('an invalid declaration of shard keys gets an error that names the invalid value', async () => {
   const cases: [Partial<Declaration>, RegExp][] = [
     [{ key: 'Tenant_ID', sharded: [] }, /no table has a column "Tenant_ID"/],
     [{ key: 'total' }, /column public\.orders\.total \(numeric\) cannot be a shard key/],

@@ -82,7 +82,7 @@ function treeOf(sql: string, replace: (text: string) => string = (text) => text)
   }
 }
 
-test(`a statement's shape and literals reproduce its parse tree (seed ${SEED})`, async () => {
+test(`putting extracted literals back into a statement gives its parse tree (seed ${SEED})`, async () => {
   await loadParser();
   const random = seededRandom(SEED);
   const pick = (items: readonly string[]): string => items[random(items.length)]!;
@@ -108,7 +108,7 @@ test(`a statement's shape and literals reproduce its parse tree (seed ${SEED})`,
   assert.ok(compared > total / 3);
 });
 
-test('statements that differ only in their literals have one shape', () => {
+test('statements that differ only in their literals normalize to the same text', () => {
   const { shape, values } = literalsOf("SELECT a1, 1.5, $1 FROM t WHERE k = 007 AND b = 'it''s';")!;
   assert.deepEqual(values, ['7', "it's"]);
   assert.equal(literalsOf("SELECT a1, 1.5, $1 FROM t WHERE k = 5000000000 AND b = '';")!.shape, shape);

@@ -70,7 +70,7 @@ function split(splitter: CopySplitter, data: Buffer, chunkBytes: () => number): 
 }
 
 for (const version of testsAll ? [15, 16, 17, 18, 19] : [17]) {
-  test(`the shards together load the same rows as one Postgres ${version} (seed ${SEED})`, async (t) => {
+  test(`a COPY split across shards loads the same rows as Postgres ${version} (seed ${SEED})`, async (t) => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb();
     await postgres.start({ fsync: 'off', jit: 'off' });

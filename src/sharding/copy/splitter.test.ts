@@ -15,10 +15,10 @@ function splitter(options: string, type: KeyType = 'integer'): CopySplitter {
   return new CopySplitter(copyFormat(statement.CopyStmt, {} as Relation, 'k'), type, [ALL_BUCKETS]);
 }
 
-void describe('the COPY splitter', () => {
+void describe('splitting COPY data among shards', () => {
   before(loadParser);
 
-  test('options that cannot be honoured exactly are rejected', () => {
+  test('COPY options that shards cannot honour exactly are rejected', () => {
     const rejected = [
       "(ENCODING 'latin1')",
       '(ON_ERROR ignore)',
@@ -33,7 +33,7 @@ void describe('the COPY splitter', () => {
     splitter('(FREEZE, ON_ERROR stop, FORMAT csv, FORCE_NULL *) WHERE k > 1');
   });
 
-  test('a data rejection includes the line number', () => {
+  test('an error about invalid COPY data includes the line number', () => {
     for (const [options, data, code, line] of [
       ['', '1\ta\nx\ta\n', 'ST-S010', 2],
       ['CSV HEADER', 'k,a\n1,"a\nb"\nx,a\n', 'ST-S010', 4],
@@ -46,7 +46,7 @@ void describe('the COPY splitter', () => {
     }
   });
 
-  test('a long row can arrive in small chunks', () => {
+  test('a long COPY row is routed correctly when it arrives in small chunks', () => {
     const copy = splitter('CSV');
     const chunk = Buffer.alloc(100, 'a\n');
     copy.push(Buffer.from('1,"'));
@@ -54,12 +54,12 @@ void describe('the COPY splitter', () => {
     assert.equal(copy.push(Buffer.from('"\n'))[0]!.length, 10_000_005);
   });
 
-  test('a binary row that is too long is rejected before it arrives', () => {
+  test('an oversized binary COPY row is rejected before all of it has arrived', () => {
     const data = Buffer.from('PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0\0\x02\x7f\0\0\0', 'latin1');
     assert.throws(() => splitter('BINARY').push(data), { code: 'ST-S012' });
   });
 
-  test('a binary key has the text that Postgres prints', () => {
+  test('a binary shard key is converted to the text that Postgres prints', () => {
     const key = (type: KeyType, hex: string): string => binaryKey(type, Buffer.from(hex, 'hex'));
     assert.equal(key('integer', 'fffe'), '-2');
     assert.equal(key('integer', '7fffffffffffffff'), '9223372036854775807');
@@ -67,7 +67,7 @@ void describe('the COPY splitter', () => {
     for (const type of ['integer', 'uuid', 'text'] as const) assert.throws(() => key(type, 'ff'), { code: 'ST-S010' });
   });
 
-  test('a short key has the bucket that the general functions compute', () => {
+  test('the fast path for short shard keys computes the same bucket as the general one', () => {
     for (let length = 55; length >= 0; length--) {
       const key = Buffer.alloc(length, `${length} key `);
       assert.equal(shortKeyBucket('text', false, key, 0, length), bucketOf(canonicalKey('text', key.toString())));

@@ -54,7 +54,7 @@ async function outcome(client: Client, { text, values }: RandomStatement): Promi
   }
 }
 
-test(`an accepted statement behaves the same on its shard as on one Postgres (seed ${SEED})`, async (t) => {
+test(`a routable statement behaves the same on its shard as on one Postgres (seed ${SEED})`, async (t) => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   await postgres.start({ fsync: 'off', jit: 'off' });

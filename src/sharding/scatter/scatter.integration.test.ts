@@ -150,7 +150,7 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
     assert.ok(valid > STATEMENTS * 0.8);
   });
 
-  await t.test('a scatter COPY TO returns the same lines, with one header', async () => {
+  await t.test('COPY TO across all shards returns the same lines as one Postgres, with one header', async () => {
     for (const text of COPIES) {
       const plan = planOf(text);
       assert.ok(plan.isCopy && !plan.isCombined);
@@ -173,13 +173,13 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
     }
   });
 
-  await t.test('a name that could refer to a user-defined aggregate is rejected', async () => {
+  await t.test('a scatter read is rejected if a name in it could refer to a user-defined aggregate', async () => {
     await admin.query('CREATE AGGREGATE sum(text) (sfunc = textcat, stype = text)');
     const changed = new ShardedSchema(await readCatalog(admin), DECLARATION);
     assert.throws(() => planScatter(parseStatements('SELECT sum(t) FROM a')[0]!, changed), { code: 'ST-S017' });
   });
 
-  await t.test('the router and Postgres compute the same bucket', async () => {
+  await t.test('the router and Postgres compute the same bucket for a shard key', async () => {
     for (const [typeName, keys] of Object.entries(KEYS)) {
       const type = KEY_TYPES.get(typeName)!;
       const sql = `SELECT ${bucketExpression(type, 'k')} AS bucket FROM (SELECT $1::${typeName} AS k) s`;
