@@ -33,7 +33,7 @@ export async function provideKeys(
   try {
     for (let attempt = 1; ; attempt++) {
       const failure = await loadOrInitialize(options, kubernetes, api).catch(toStrataError);
-      // A restarted container still has its files, so it can proceed without the Kubernetes API.
+      // A restarted control plane container still has its key files, so it can start without the Kubernetes API.
       if (failure === undefined || (failure.code === 'unavailable' && isInitialized(options.dataDir))) break;
       if (failure.message !== reported)
         context.progress(`could not set up the cluster yet: ${failure.message}; retrying`);
@@ -60,7 +60,8 @@ async function loadOrInitialize(
       data: readKeys(dataDir),
     });
   };
-  // After the Secret was emptied, a new pod may have stored new keys, which the metadata database rejects.
+  // After the Kubernetes Secret with the cluster's keys was emptied, a new pod may have stored new keys, which the
+  // metadata database rejects.
   if (secret.data?.[NODE_FILE_NAME] === undefined || (isInitialized(dataDir) && !hasCluster(secret))) {
     await createClusterKeys(dataDir);
     await store();

@@ -17,7 +17,7 @@ export interface ReportedCompute extends Pick<
 }
 
 export interface AgentReport {
-  /** Sequence number, which increases with each report from this agent process. */
+  /** Sequence number of a heartbeat report, which increases with each report from this agent process. */
   readonly sequence: number;
   /** The computes that accept connections. */
   readonly computes: readonly ReportedCompute[];
@@ -28,11 +28,14 @@ export interface AgentReport {
   readonly sizeRefusal?: string | undefined;
 }
 
-/** The result of a start or stop. Reports numbered up to `sequence` predate its completion. */
+/**
+ * The result of starting or stopping a compute. The agent's heartbeat reports numbered up to `sequence` predate its
+ * completion.
+ */
 export interface Changed<Result> {
   readonly result: Result;
   readonly sequence: number;
-  /** The host's memory after the change. */
+  /** The host's memory usage after the compute was started or stopped. */
   readonly memory: HostMemory;
 }
 
@@ -85,8 +88,8 @@ export class AgentService {
   }
 
   /**
-   * Starts a compute, replacing any that is running. The control plane did not know of that compute, so its
-   * specification is outdated.
+   * Starts an endpoint's compute, replacing any that is already running. The control plane did not know of the running
+   * compute, so that compute's specification is outdated.
    */
   start(spec: ComputeSpec): Promise<Changed<StartedCompute>> {
     const { computes } = this.#options.agent;
@@ -108,7 +111,8 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is missing from `owners` started after the directories were listed. At worst it loses its cache.
+    // An endpoint that is missing from `owners` started after the compute directories were listed. At worst this
+    // cleanup deletes its cache.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

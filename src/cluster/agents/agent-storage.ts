@@ -13,7 +13,10 @@ import { secondAddress } from '../link/protocol.ts';
 import { PageserverRoutes } from '../pageservers/routes.ts';
 
 const NEW_GROUP_TIMEOUT_MS = 30_000;
-/** How long a route outlives its last use, because a compute releases its leases after it has exited. */
+/**
+ * How long the agent retains the route to a project's storage after its last use. A compute still needs the route after
+ * it has exited, to release its leases.
+ */
 const LINGER_MS = 60_000;
 
 /** The control plane calls `follow` through the RPC service `storage`. */
@@ -82,7 +85,7 @@ export class AgentStorage {
 
   #point(timelineId: string, tenantId: string): void {
     const route = this.#routes.get(tenantId);
-    if (route === undefined) return; // The route is missing only while the agent is stopping.
+    if (route === undefined) return; // The route to the project's storage is missing only while the agent is stopping.
     const safekeepers = addressesOf(this.#link.safekeeperGroups[route.safekeeperGroup - 1]!.current);
     const targets = [secondAddress('pageserver', route.pageserver), ...safekeepers];
     this.#relay.point(

@@ -64,18 +64,18 @@ interface Entry extends ReportedCompute {
   readonly spec?: ComputeSpec;
 }
 
-/** A start or stop in progress. */
+/** The start or stop of this compute that is in progress, if any. */
 interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timelineId' | 'readOnly'> {
   readonly node: ClusterNode;
   readonly spec?: ComputeSpec | undefined;
   readonly done: Promise<unknown>;
 }
 
-/** How long a start waits while no agent is up. */
+/** How long a compute start waits for an agent while no agent is up. */
 const AGENT_WAIT_MS = 10_000;
 
 export class ComputeTable {
-  /** Undefined if agents are shared between projects. */
+  /** The pool of single-project agents (compute pods). Undefined if agents are shared between projects. */
   pool: AgentPool | undefined;
   readonly #options: ComputeTableOptions;
   /** Running computes, by endpoint ID. */
@@ -84,7 +84,10 @@ export class ComputeTable {
   #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
   #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
   readonly #locks = new KeyedMutex();
-  /** Each agent's last response to a start or stop. A report numbered up to that response's `sequence` is stale. */
+  /**
+   * Each agent's last response to a compute start or stop. A heartbeat report numbered up to that response's `sequence`
+   * is stale.
+   */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
 
@@ -224,7 +227,7 @@ export class ComputeTable {
     });
   }
 
-  /** Moves a compute that has no clients and writes nothing, such as one side of a diff. */
+  /** Moves a compute to another agent. The compute must have no clients and write nothing, like one side of a diff. */
   move(endpointId: string, to: ClusterNode): Promise<void> {
     return this.#locks.run(endpointId, async () => {
       const entry = this.#entries.get(endpointId);
@@ -233,7 +236,8 @@ export class ComputeTable {
       if (entry.spec?.hasNoClients !== true) {
         throw new StrataError('conflict', `endpoint "${endpointId}" has clients, and cannot move to ${to.name}`);
       }
-      // Omit the one-time setup steps. The first start has run them, and they must not be repeated.
+      // Omit the one-time setup steps when restarting the moved compute. Its first start has run them, and they must
+      // not be repeated.
       const { catalog: _c, adoption: _a, disableSubscriptions: _d, sequenceSteps: _s, ...spec } = entry.spec;
       this.#options.log.info({ endpointId, from: entry.node.name, to: to.name }, 'moving a compute');
       try {

@@ -4,7 +4,7 @@ import { lastLines } from '../../base/disk/last-lines.ts';
 import { createLog } from '../../base/log.ts';
 import { withoutPassword } from '../../base/log-line.ts';
 
-/** Number of existing log lines to copy first, which cover Postgres' startup. */
+/** Number of existing lines of the Postgres log to copy before following it. They cover Postgres' startup. */
 const EARLIER_LINES = 200;
 
 /** Returns an idempotent function that follows an endpoint's log until `until` aborts. */

@@ -13,15 +13,15 @@ export interface Candidate {
 export interface PlacementWishes {
   /** The agent that has the endpoint's cache or, for a diff or merge, the other computes involved. */
   readonly preferred?: string | undefined;
-  /** The host of a replica's primary. */
+  /** For a read replica, the host that runs its primary. */
   readonly avoidedHost?: string | undefined;
-  /** The host of each other shard of the branch. */
+  /** For a shard's compute, the hosts that run the branch's other shards. */
   readonly shardHosts?: readonly string[] | undefined;
 }
 
 /**
- * Chooses an agent. Preferences apply only among the agents with enough memory. Returns undefined if there is no
- * candidate.
+ * Chooses the agent on which to start a compute. Placement preferences apply only among the agents with enough memory.
+ * Returns undefined if there is no candidate.
  */
 export function chooseAgent<Agent extends Candidate>(
   agents: readonly Agent[],

@@ -32,7 +32,7 @@ const OBJECTS_AT_A_TIME = 4;
 const UPLOAD_TIMEOUT_MS = 60 * 60_000;
 
 export class BackupLoad {
-  /** Identifies the backup. A later backup to the same directory has a different ID. */
+  /** Unique ID of a backup. A later backup to the same directory has a different ID. */
   readonly id: string;
   readonly adminPassword: string;
   readonly #path: string;
@@ -63,7 +63,10 @@ export class BackupLoad {
     return load;
   }
 
-  /** Copies the metadata as a file. Opening the metadata database later moves its contents into Postgres. */
+  /**
+   * Copies the backup's metadata file into the data directory. Opening the metadata database later moves the file's
+   * contents into Postgres.
+   */
   copyFiles(dataDirectory: string): void {
     if (isInPostgres(dataDirectory)) return;
     makeDirectories(join(dataDirectory, 'tls'), 0o700);

@@ -52,7 +52,7 @@ export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
   }
 }
 
-/** The result includes the timelines whose WAL an earlier attempt initialized. */
+/** The returned timelines include those whose WAL an earlier attempt already initialized. */
 async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
   const written = (await options.pageserver.listTimelines()).flatMap((timeline) => {
     if (timeline.kind === 'loaded') return timeline.lastRecordLsn > timeline.startLsn ? [timeline] : [];
@@ -63,7 +63,8 @@ async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
     options.signal.throwIfAborted();
     await rebuild.rebuild(timelineId);
   }).finally(() => rebuild.close());
-  // Ask the safekeepers directly, because a rebuild silently does nothing if no safekeeper responds.
+  // Ask the safekeepers directly whether they have the timeline, because a WAL rebuild silently does nothing if no
+  // safekeeper responds.
   const members = await listMembers(options);
   return written.map(({ timelineId, lastRecordLsn: retainedLsn }) => {
     const safekeepers = members.flatMap(({ id, timelineIds }) => (timelineIds.has(timelineId) ? id : []));

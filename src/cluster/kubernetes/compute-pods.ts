@@ -163,12 +163,15 @@ export class ComputePods implements AgentPool {
     return this.#queue.wait(projectId, purpose, () => link.until(isOver, timeout));
   }
 
-  /** Returns true if fewer than half of the spares are left. */
+  /** Returns true if fewer than half of the configured spare compute pods are left. */
   #isLow(pods: readonly ComputePod[]): boolean {
     return pods.filter(isSpare).length < (this.#options.monitor.listing?.deployment.spec.replicas ?? 0) / 2;
   }
 
-  /** Assigns a spare to a project. The claim is durable before the pod receives any of the project's data. */
+  /**
+   * Assigns a spare compute pod to a project. The assignment is durable before the pod receives any of the project's
+   * data.
+   */
   #claim(node: ClusterNode, projectId: string): void {
     if (node.row.project_id !== null) return;
     const { metadata, log } = this.#options;
@@ -197,8 +200,8 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      // If the pod's label names another project than its row, the metadata database was restored to a time before the
-      // claim.
+      // If the pod's label names a different project than its row in `nodes`, the metadata database was restored to a
+      // time before the pod was assigned.
       if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
       const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);

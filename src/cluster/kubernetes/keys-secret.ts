@@ -48,7 +48,7 @@ export function writeKeys(dataDir: string, { data = {} }: DataObject): void {
   }
 }
 
-/** Returns true if `strata cluster init` has completed with the keys in the Secret. */
+/** Returns true if `strata cluster init` has completed with the keys that the Kubernetes Secret holds. */
 export function hasCluster({ data }: DataObject): boolean {
   return data?.[METADATA_LOCATION_FILE_NAME] !== undefined;
 }

@@ -29,25 +29,28 @@ export interface ComputePod {
 export interface PodPreferences {
   readonly projectId: string;
   readonly isHidden: boolean;
-  /** The pod that ran the endpoint last. */
+  /** The pod that last ran the endpoint's compute. */
   readonly preferred?: string | undefined;
-  /** The host of a replica's primary. */
+  /** For a read replica, the host that runs its primary. */
   readonly avoidedHost?: string | undefined;
-  /** The host of each other shard of the branch. */
+  /** For a shard's compute, the hosts that run the branch's other shards. */
   readonly shardHosts?: readonly string[];
 }
 
 export interface DeletionFacts {
   readonly lingerMs: number;
-  /** True if wakes are waiting for a spare, which may need the resources that unused pods hold. */
+  /** True if wakes are waiting for a spare pod, which may need the resources that unused pods hold. */
   readonly isStarved: boolean;
   /** Time since a pod that was in use was last deleted. */
   readonly sinceRestartMs: number;
 }
 
-/** Time for the endpoint of one outdated pod to wake again, before the next one is stopped. */
+/** During an upgrade, the pause between stopping two outdated pods, which lets the first pod's endpoint wake again. */
 const RESTART_PAUSE_MS = 10_000;
-/** A spare is deleted after being down for this long. Its Deployment would wait minutes for a lost host. */
+/**
+ * A spare compute pod is deleted after being down for this long. Its Deployment would wait minutes before replacing a
+ * pod on a lost host.
+ */
 const SPARE_DOWN_TIMEOUT_MS = 10_000;
 
 /**
@@ -71,7 +74,8 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodP
   chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.
   chosen = withFewestShards(chosen, shardHosts);
   chosen = narrow(chosen, (pod) => pod.name === preferred);
-  chosen = narrow(chosen, (pod) => pod.projectId !== null); // A claimed pod has cached pages of the project.
+  // A pod that the project has already claimed has cached pages of that project.
+  chosen = narrow(chosen, (pod) => pod.projectId !== null);
   const busy = Map.groupBy(pods.filter(isInUse), ({ host }) => host);
   const loadOf = ({ host }: T): number => busy.get(host)?.length ?? 0;
   return chosen.toSorted((a, b) => loadOf(a) - loadOf(b) || b.unusedMs - a.unusedMs)[0];
@@ -86,7 +90,7 @@ export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: De
   });
   const hasNewSpare = live.some((pod) => pod.projectId === null && pod.state === 'up' && !pod.isOutdated);
   if (!hasNewSpare || facts.sinceRestartMs < RESTART_PAUSE_MS) return unused;
-  // A pod with hidden computes is in the middle of a diff or merge.
+  // A pod with hidden computes, which serve no clients, is in the middle of a diff or merge.
   const outdated = live.find((pod) => pod.isOutdated && pod.endpointCount > 0 && pod.hiddenCount === 0);
   return outdated === undefined ? unused : [...unused, outdated];
 }
@@ -96,8 +100,8 @@ export function isInUse({ endpointCount, hiddenCount }: ComputePod): boolean {
 }
 
 /**
- * Returns a pod's resources in canonical form. The memory limit is that of the maximum size, because exceeding it kills
- * the container.
+ * Returns a pod's resources in Kubernetes' canonical form. The memory limit fits the compute's maximum size, because
+ * exceeding the limit kills the container.
  */
 export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
   const cpu = Number.isInteger(sizeCu) ? String(sizeCu) : `${sizeCu * 1000}m`;
@@ -108,7 +112,7 @@ export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
   };
 }
 
-/** Describes the resource fields that a resize can change. */
+/** Describes the fields of a pod's resources that an in-place resize can change. */
 export function describeResources({ requests, limits }: Resources): string {
   return `requests ${requests?.cpu} CPU and ${requests?.memory}, limits ${limits?.cpu} CPU and ${limits?.memory}`;
 }

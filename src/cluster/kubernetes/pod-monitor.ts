@@ -15,11 +15,14 @@ export interface PodListing {
   readonly deployment: Deployment;
   /** Persistent volume claims. Empty while all safekeepers are ready. */
   readonly claims: readonly VolumeClaim[];
-  /** When the listing began. A pod that existed at that time and is not listed has been deleted. */
+  /** When the request to list the pods began. A pod that existed at that time and is not listed has been deleted. */
   readonly startedAtMs: number;
 }
 
-/** Starts the Kubernetes requests that a listing calls for, and returns their promises. */
+/**
+ * A reconciler: given the current list of pods, starts the Kubernetes requests needed to reach the desired state, and
+ * returns their promises.
+ */
 export type Reconciler = (listing: PodListing) => readonly Promise<unknown>[];
 
 const INTERVAL_MS = 2_000;
@@ -32,7 +35,7 @@ export class PodMonitor {
   readonly #reconcilers: Reconciler[] = [];
   #listing: PodListing | undefined;
   #failure: StrataError | undefined;
-  /** Timer for the next pass. Undefined while a pass is running. */
+  /** Timer for the next pass of listing and reconciling pods. Undefined while a pass is running. */
   #timer: NodeJS.Timeout | undefined;
   #isDue = false;
   #isClosed = false;
@@ -44,12 +47,12 @@ export class PodMonitor {
     void this.#run();
   }
 
-  /** The latest successful listing. */
+  /** The latest list of pods that was fetched successfully. */
   get listing(): PodListing | undefined {
     return this.#listing;
   }
 
-  /** The error of the latest pass, if it failed. */
+  /** The error of the latest pass of listing and reconciling pods, if it failed. */
   get failure(): StrataError | undefined {
     return this.#failure;
   }

@@ -15,7 +15,10 @@ const CLOCK_TOLERANCE_SECONDS = 60;
 
 type Api = Pick<KubernetesApi, 'namespace' | 'get'>;
 
-/** Accepts the token of a pod as a join token. `name` is the prefix of the service accounts. */
+/**
+ * Accepts a pod's service account token as a token for joining the cluster. `name` is the prefix of the service
+ * accounts' names.
+ */
 export class IdentityForPods extends Identity {
   readonly #api: Api;
   readonly #name: string;

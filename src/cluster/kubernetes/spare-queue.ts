@@ -9,7 +9,10 @@ const rejections = counters('strata_pod_wakes_rejected_total', 'Wakes that faile
 export class SpareQueue {
   lastRejectedAtMs: number | undefined;
   readonly #waiting = new Set<{ readonly projectId: string | undefined }>();
-  /** Maps a project to the turn in which it last got a spare while other projects waited. A higher number is later. */
+  /**
+   * Maps a project to the round-robin turn in which it last got a spare pod while other projects waited. A higher
+   * number is later.
+   */
   readonly #turns = new Map<string, number>();
   #turnCount = 0;
 
@@ -29,7 +32,10 @@ export class SpareQueue {
     else this.#turns.set(projectId, ++this.#turnCount);
   }
 
-  /** `until` rejects at the deadline. `projectId` is undefined if the waiter claims no pod. */
+  /**
+   * Queues a wait for a spare pod. `until` rejects at the deadline. `projectId` is undefined if the waiter claims no
+   * pod for a project.
+   */
   async wait(projectId: string | undefined, purpose: string, until: () => Promise<void>): Promise<void> {
     const waiter = { projectId };
     this.#waiting.add(waiter);

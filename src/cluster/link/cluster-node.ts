@@ -15,7 +15,7 @@ export interface NodeSession {
   readonly connection: RpcConnection;
   readonly incarnation: string;
   readonly versions: VersionRange;
-  /** For a safekeeper, the only group that it may join. */
+  /** If the node is a safekeeper, the only safekeeper group that it may join. */
   readonly group?: number | undefined;
   isCaughtUp?: boolean;
   /** When the node last got credentials. */
@@ -52,14 +52,14 @@ export class ClusterNode {
     return this.#session.heartbeat.isReady ? 'up' : 'starting';
   }
 
-  /** True if a heartbeat has arrived since the last tick. */
+  /** True if a heartbeat has arrived from the node since the last tick of the heartbeat timer. */
   get wasHeard(): boolean {
     return this.#wasHeard;
   }
 
   /**
-   * Ticks since the node's last heartbeat. Unlike the miss count, this also grows while the control plane hears from no
-   * node.
+   * Timer ticks since the node's last heartbeat. Unlike the count of missed heartbeats, this also grows while the
+   * control plane hears from no node.
    */
   get silentTicks(): number {
     return this.#silentTicks;

@@ -69,8 +69,8 @@ interface LinkEvents {
 
 export class ControlLink extends EventEmitter<LinkEvents> {
   /**
-   * Resolves with the reply to the first join. Rejects if the control plane rejects the node, although the link keeps
-   * retrying.
+   * Resolves with the control plane's reply when this node first joins the cluster. Rejects if the control plane
+   * rejects the node, although the node keeps retrying.
    */
   readonly welcome: Promise<Welcome>;
   readonly #options: ControlLinkOptions;
@@ -138,8 +138,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    // Allow the last failure to be reported again. A safekeeper that started without the control plane has not printed
-    // a rejection yet.
+    // Allow the last failure to join the cluster to be logged again. A safekeeper that started without the control
+    // plane has not printed its rejection yet.
     this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
@@ -188,7 +188,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       try {
         const startMs = performance.now();
         await this.#stayJoined(await this.#connect());
-        if (performance.now() - startMs > RETRY_MS) continue; // Reconnect at once, because a new leader may be waiting.
+        // Reconnect at once, because a new leading control plane may be waiting.
+        if (performance.now() - startMs > RETRY_MS) continue;
       } catch (error) {
         if (!signal.aborted) this.#fail(toStrataError(error));
       }
@@ -232,7 +233,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      // Check for silence again, because the other address may lead to the same control plane.
+      // Check again that heartbeats are still unanswered, because the address that answered the probe may lead to the
+      // same control plane.
       if (successor !== undefined && isSilent()) connection.close();
     }
   }
@@ -271,7 +273,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async #beat(connection: RpcConnection): Promise<void> {
     const offer = this.#offer;
     const report = await offer?.report?.();
-    // Drop the outdated report. The call that changed `#offer` has sent its own heartbeat.
+    // Drop this heartbeat, whose status report is outdated. The call that changed `#offer` has sent its own heartbeat.
     if (offer !== this.#offer) return;
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
@@ -324,7 +326,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (text === this.#lastFailure) return;
     this.#lastFailure = text;
     log.warn(text);
-    // A role that is waiting for its first join reports a rejection itself, as a fatal error.
+    // A role that is still waiting to join the cluster for the first time reports the control plane's rejection itself,
+    // as a fatal error.
     if (!isRejected || this.#offer !== undefined) progress(`${text}; retrying`);
   }
 }

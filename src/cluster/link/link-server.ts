@@ -55,7 +55,7 @@ interface LinkEvents {
 const RENEWAL_MS = 24 * 3600 * 1000;
 
 export class LinkServer extends EventEmitter<LinkEvents> {
-  /** Agents and pageservers receive these groups with the reply to each heartbeat. */
+  /** Agents and pageservers receive these safekeeper groups with the reply to each heartbeat. */
   readonly safekeeperGroups: GroupOrders[] = [];
   routesOf: (agent: ClusterNode) => readonly StorageRoute[] = () => [];
   readonly #options: LinkServerOptions;

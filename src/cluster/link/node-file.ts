@@ -35,7 +35,7 @@ export interface MemberFile {
 type NodeFile = ControlFile | MemberFile;
 
 const VERSION = 1;
-/** Any of these shows that `strata start` has used a directory. */
+/** The presence of any of these entries shows that `strata start` has used a data directory. */
 const PLATFORM_FILES = ['secrets.json', 'state.db', 'ports.json'];
 
 /**

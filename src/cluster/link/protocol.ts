@@ -33,14 +33,14 @@ export interface EnrollRequest extends ServiceAddress {
   /** The node's release version. */
   readonly version: string;
   readonly linkVersions: VersionRange;
-  /** For a safekeeper, the only group that it may join. */
+  /** If the node is a safekeeper, the only safekeeper group that it may join. */
   readonly group?: number | undefined;
   /** The node's current time, for detecting clock skew. */
   readonly nowMs: number;
 }
 
 export interface Enrollment {
-  /** The role and the number, as in `agent-2`. */
+  /** The node's name: its role and a number, as in `agent-2`. */
   readonly name: string;
   /** The number in the node's name. For a safekeeper, this is its ID in the consensus protocol. */
   readonly number: number;
@@ -80,7 +80,7 @@ export interface GroupOrders {
 export interface Heartbeat {
   /** True if the node is serving its role and accepts calls from the control plane. */
   readonly isReady: boolean;
-  /** Role-specific status. */
+  /** Role-specific status that the node sends with a heartbeat. */
   readonly report?: unknown;
   /** During a membership change: the configuration versions that the node's proposers have settled. */
   readonly settled?: readonly (readonly [timelineId: string, version: number])[];

@@ -38,7 +38,7 @@ export interface AttachmentsOptions {
   readonly nodes: () => readonly PageserverNode[];
   /** The tenants that have a compute. */
   readonly awake: () => ReadonlySet<string>;
-  /** Sends a route to the agents that run the project's computes. Never rejects. */
+  /** Tells the agents that run the project's computes which pageserver now serves the project. Never rejects. */
   readonly announce: (route: StorageRoute) => Promise<void>;
   readonly log: Logger;
 }
@@ -64,7 +64,8 @@ interface Failure {
   readonly count: number;
   readonly retryAtTick: number;
   /**
-   * True if the project still had a pageserver when the move failed. Such a failure must not delay a later failover.
+   * True if the project still had a pageserver when its move to another pageserver failed. Such a failure must not
+   * delay a later failover.
    */
   readonly wasServed: boolean;
 }
@@ -76,7 +77,7 @@ const RETRY_TICKS_MAX = 30;
 export class Attachments {
   readonly #options: AttachmentsOptions;
   readonly #connections = new WeakMap<object, Connection>();
-  /** Moves in progress, by tenant ID. */
+  /** Moves of projects between pageservers that are in progress, by tenant ID. */
   readonly #transfers = new Map<string, Transfer>();
   readonly #failures = new Map<string, Failure>();
   #ticks = 0;
@@ -87,13 +88,16 @@ export class Attachments {
     this.#options = options;
   }
 
-  /** Runs periodic work. Call it once a second. */
+  /** Runs the periodic checks of the projects' attachments to pageservers. Call it once a second. */
   tick(): void {
     if (++this.#ticks % SWEEP_TICKS === 0) this.#inBackground(this.#sweep());
     this.reconcile();
   }
 
-  /** Schedules a reconciliation. Call it when a pageserver joins or leaves, or a project is created. */
+  /**
+   * Schedules a comparison of the desired and actual attachments of projects. Call it when a pageserver joins or
+   * leaves, or a project is created.
+   */
   reconcile(): void {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
@@ -154,7 +158,8 @@ export class Attachments {
     const awakeIds = awake();
     const projects = Array.from(table.rows.values(), (row) => this.#placed(row, nodes.get(row.node_id), awakeIds));
     for (const { tenantId, to } of planMoves(pageservers, projects)) {
-      this.#start(tenantId, nodes.get(to)!).catch(() => {}); // A failed move is logged and planned again.
+      // A failed move of a project between pageservers is logged and planned again.
+      this.#start(tenantId, nodes.get(to)!).catch(() => {});
     }
     for (const node of nodes.values()) {
       const connection = node.state === 'up' ? this.#connectionOf(node) : undefined;
@@ -289,7 +294,9 @@ export class Attachments {
     }
   }
 
-  /** Finds attachments left behind by lost calls, and releases the attachments of deleted projects. */
+  /**
+   * Finds projects that failed calls left attached to a pageserver, and releases the attachments of deleted projects.
+   */
   async #sweep(): Promise<void> {
     const { table, routes, nodes } = this.#options;
     for (const node of nodes())

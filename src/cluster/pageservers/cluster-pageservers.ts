@@ -40,7 +40,10 @@ const NEEDS_INGEST = new Set([
   'flush',
 ]);
 const REPLAY_TIMEOUT_MS = 60_000;
-/** Timeout for each step of a move. A pageserver whose disk hangs may still send heartbeats. */
+/**
+ * Timeout for each step of moving a project between pageservers. A pageserver whose disk hangs may still send
+ * heartbeats.
+ */
 const STEP_TIMEOUT_MS = 300_000;
 
 export class ClusterPageservers {
@@ -51,7 +54,10 @@ export class ClusterPageservers {
   readonly routes: PageserverRoutes;
   readonly attachments: Attachments;
   readonly #options: ClusterPageserversOptions;
-  /** By timeline: the highest LSN that a pageserver has confirmed, and the generation of that attachment. */
+  /**
+   * By timeline: the highest LSN that a pageserver has confirmed, and the generation under which that pageserver had
+   * the project attached.
+   */
   readonly #ingested = new Map<string, { readonly lsn: Lsn; readonly generation: number }>();
   readonly #timer: NodeJS.Timeout;
 
@@ -66,7 +72,7 @@ export class ClusterPageservers {
     this.attachments.reconcile();
   }
 
-  /** Places the project if it is new, and waits until it is attached. */
+  /** Chooses a pageserver for the project if it is new, and waits until the project is attached to its pageserver. */
   routeOf(tenantId: string): Promise<StorageRoute> {
     return this.routes.route(this.#placed(tenantId));
   }
@@ -159,7 +165,8 @@ export class ClusterPageservers {
   async listTimelines(tenantIds: Iterable<string>): Promise<ListedTimeline[]> {
     const { rows } = this.#options.table;
     const listed = new Map<string, ListedTimeline>();
-    // Retry only the projects that have moved. During rebalancing, a retry of the whole listing might never succeed.
+    // Retry the timeline listing only for projects that have moved to another pageserver. During rebalancing, a retry
+    // of the whole listing might never succeed.
     for (let left = [...tenantIds].filter((id) => rows.has(id)); left.length > 0;) {
       const routes = await Promise.all(left.map((id) => this.routes.route(id)));
       const byPageserver = Map.groupBy(routes, ({ pageserver }) => formatAddress(pageserver));

@@ -7,7 +7,10 @@ export interface PlacedProject {
   readonly tenantId: string;
   /** The project's pageserver, or the target of a move in progress. */
   readonly node: string | undefined;
-  /** `waiting`: no move may be planned yet. `detached`: no pageserver has the project's current generation. */
+  /**
+   * `waiting`: the project may not be moved to another pageserver yet. `detached`: no pageserver has the project's
+   * current generation.
+   */
   readonly state: 'attached' | 'detached' | 'moving' | 'waiting';
   readonly isAwake: boolean;
   readonly isPinned: boolean;
@@ -34,8 +37,8 @@ const ATTACHING_MAX = 8;
 const REBALANCING_MAX = 2;
 
 /**
- * Returns the moves to start now. Projects without a pageserver come first, starting with those that have a running
- * compute.
+ * Returns the moves of projects to pageservers that should start now. Projects without a pageserver come first,
+ * starting with those that have a running compute.
  */
 export function planMoves(pageservers: readonly KnownPageserver[], projects: readonly PlacedProject[]): Move[] {
   const up = pageservers.filter(({ state }) => state === 'up');
@@ -73,7 +76,8 @@ function rebalance(
   const fewest = loads.of(loads.least(stable));
   if (room <= 0 || stable.every(({ name }) => loads.of(name) <= fewest + 1)) return moves;
   const movable = projects.filter(({ state, isPinned }) => state === 'attached' && !isPinned);
-  // Candidates are taken from the end. Sort failed projects to the front, so that they do not block the others.
+  // Projects to move are taken from the end of the list. Sort those whose move has failed to the front, so that they do
+  // not block the others.
   movable.sort((a, b) => Number(a.failedOn === undefined) - Number(b.failedOn === undefined));
   const byNode = Map.groupBy(movable, ({ node }) => node);
   while (moves.length < room) {
@@ -113,7 +117,7 @@ function awakeFirst(projects: readonly PlacedProject[]): PlacedProject[] {
   return projects.toSorted((a, b) => Number(b.isAwake) - Number(a.isAwake));
 }
 
-/** Returns the wanted items, or all items if none is wanted. */
+/** Returns the items that satisfy the predicate, or all items if none does. */
 function narrow<T>(all: readonly T[], isWanted: (each: T) => boolean): readonly T[] {
   return all.some(isWanted) ? all.filter(isWanted) : all;
 }

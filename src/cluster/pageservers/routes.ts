@@ -22,7 +22,7 @@ export type RoutedCall = (method: string, params: object, options?: CallOptions)
 
 export class PageserverRoutes {
   readonly #token: Token;
-  /** Routes by tenant ID. */
+  /** The route to each project's pageserver, by tenant ID. */
   readonly #entries = new Map<string, Entry>();
   readonly #clients = new Map<string, RpcClient>();
   #isClosed = false;
@@ -35,14 +35,17 @@ export class PageserverRoutes {
     return this.#entries.get(tenantId)?.route;
   }
 
-  /** Stores a route if its generation is newer than the current one. Otherwise returns false. */
+  /**
+   * Stores the route to a project's pageserver if its generation is newer than the current route's. Otherwise returns
+   * false.
+   */
   set(route: StorageRoute): boolean {
     if (route.generation <= (this.get(route.tenantId)?.generation ?? 0)) return false;
     this.#replace(route.tenantId, route);
     return true;
   }
 
-  /** Removes a tenant's route. Later calls wait for a new one. */
+  /** Removes the route to a tenant's pageserver. Later calls for the tenant wait for a new route. */
   clear(tenantId: string): void {
     this.#entries.get(tenantId)?.replaced.abort();
     this.#entries.delete(tenantId);
@@ -57,7 +60,10 @@ export class PageserverRoutes {
     return this.run(tenantId, options, (call) => call(method, params, options));
   }
 
-  /** Runs `work`, and retries it if the route changes, so that all of its calls go to the same attachment. */
+  /**
+   * Runs `work`, and retries it if the project's pageserver or generation changes, so that all of its calls go to the
+   * same attachment.
+   */
   async run<T>(
     tenantId: string,
     options: Pick<CallOptions, 'signal' | 'timeoutMs'>,

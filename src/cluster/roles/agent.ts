@@ -99,7 +99,7 @@ async function startLocalAgent(
   const isInPod = options.podIdentityDir !== undefined;
   const { adminPassword, domain } = orders.agent!;
   const domains = [domain];
-  // Update the domain at each join, because a new leader may have a different one.
+  // Update the domain name each time the agent joins the control plane, because a new leader may have a different one.
   link.on('join', (welcome) => (domains[0] = welcome.orders.agent!.domain));
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);

@@ -31,7 +31,7 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
     const next = 'check --data-dir, or run "strata cluster init"';
     throw new StrataError('bad-request', `${resolve(dataDir)} holds no initialized cluster: ${next}`);
   }
-  // If these files were missing, this control plane would generate keys that differ from those of the other control
+  // If these key files were missing, this control plane would generate keys that differ from those of the other control
   // planes.
   const missing = [PASSWORD_KEY_FILE_NAME, 'tls/cert.pem'].find((name) => !existsSync(join(dataDir, name)));
   if (missing !== undefined) {
@@ -69,11 +69,11 @@ export function openClusterMetadata(
 ): { readonly metadata: Metadata; readonly lost: Promise<never> } {
   locateMetadata(dataDirectory, place, { platformSecret });
   const lost = Promise.withResolvers<never>();
-  lost.promise.catch(() => {}); // The caller may not be awaiting `lost` yet.
+  lost.promise.catch(() => {}); // Avoid an unhandled rejection: the caller may not be awaiting the `lost` promise yet.
   const metadata = openMetadata({
     dataDirectory,
     place,
-    // Metadata in Postgres needs no restrictions here: a cluster's control plane sends no WAL, so no commit waits for
+    // A cluster can store its metadata in any Postgres server: its control plane sends no WAL, so no commit waits for
     // the metadata database.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,

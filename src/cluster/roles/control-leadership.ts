@@ -14,7 +14,10 @@ import type { RoleContext } from './role.ts';
 
 const SILENCE_MS = (MISSED_HEARTBEATS_MAX - 2) * HEARTBEAT_MS;
 
-/** Waits until there is no leader, then calls `open`. Waits and retries if another standby wins the race. */
+/**
+ * Waits until no control plane leads, then calls `open` to become the leader. Waits and retries if another standby wins
+ * the race.
+ */
 export async function standBy<T>(
   location: PostgresLocation,
   open: () => T,
@@ -74,7 +77,8 @@ export function decideLeadership(facts: {
   readonly hasStandby: boolean;
 }): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
   const { silentTicks, hadMajority, hasStandby } = facts;
-  // Count a safekeeper as unreachable one tick before the agents behind the same partition would be declared down.
+  // Count a safekeeper as unreachable one heartbeat interval before agents behind the same network partition would be
+  // declared down.
   const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
   const hasMajority = reachedCount > silentTicks.length / 2;
   return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };

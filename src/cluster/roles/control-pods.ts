@@ -29,7 +29,7 @@ export class ControlPods {
   readonly #monitor: PodMonitor;
   #pool: ComputePods | undefined;
 
-  /** Points the Services at this control plane, so that nodes and users find it. */
+  /** Points the Kubernetes Services at this control plane, so that nodes and users find it. */
   constructor(options: ControlPodsOptions) {
     const { api, name, podName, link, dataDirectory, log } = options;
     this.#options = options;

@@ -64,7 +64,10 @@ export interface ConnectedStorage {
   readonly startRepairing: () => void;
 }
 
-/** Timeout for sending a route to an agent. A slower agent gets the route with the reply to its next heartbeat. */
+/**
+ * Timeout for telling an agent about a project's new pageserver. A slower agent gets the route with the reply to its
+ * next heartbeat.
+ */
 const ANNOUNCE_TIMEOUT_MS = 2_000;
 
 /** Connects to storage. All member safekeepers must have enrolled, but none has to be up. */
@@ -193,8 +196,8 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
     computeCertificate: allow(['agent'], async ({ names }: { names: readonly string[] }, context) => {
       const node = link.nodeOf(context);
       const given = table.givenTo(node);
-      // A compute of a load-balanced endpoint also needs that endpoint's name, so accept any endpoint of the same
-      // project.
+      // A compute behind a load-balanced endpoint also needs a certificate for that endpoint's host name, so accept any
+      // endpoint of the same project.
       const isGiven = (id: string): boolean =>
         given.some(({ endpointId }) => endpointId === id) ||
         given.some(({ projectId }) => projectId === metadata.byId('endpoints', id)?.project_id);

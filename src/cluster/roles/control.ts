@@ -88,7 +88,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   failed.catch(() => {}); // Avoid an unhandled rejection until `failed` is awaited.
   // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
-  await notifyReady(); // Report readiness now: the other roles must start, and this role waits for them.
+  // Report the control plane as ready now, because its startup waits for the other roles, which must be started first.
+  await notifyReady();
 
   const serving = (async () => {
     await waitFor(link, () => missingStorage(link), context);
@@ -119,7 +120,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   pods?.serve(table);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const control = new ControlRole({ metadata, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
-  // Close the link first, because the control plane's shutdown waits for its calls to the agents.
+  // Close the connections to the nodes first, because the control plane's shutdown waits for its calls to the agents.
   cleanup.add(() => link.close());
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
@@ -150,10 +151,11 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   });
   provided?.watch(() => gateways.renew());
   serveGateways(link, gateways);
-  // Close the link before the gateways and the API. Their shutdown waits for calls over the link, and would delay a
-  // standby.
+  // Close the connections to the nodes before the gateways and the API. Their shutdown waits for calls to nodes, which
+  // would delay a standby's takeover.
   cleanup.add(() => link.close());
-  cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
+  // A cancelled import needs the connections to the nodes to remove its project.
+  cleanup.add(() => tools.databaseImports.close());
   control.start();
   connected.startRepairing();
   log.info({ version }, 'ready');

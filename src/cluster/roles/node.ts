@@ -14,13 +14,16 @@ import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirecto
 
 export interface Node extends RoleDirectory {
   readonly link: ControlLink;
-  /** Waits for the first join. Rejects if the control plane rejects the node, or if the node is asked to stop. */
+  /**
+   * Waits until the node has joined the control plane for the first time. Rejects if the control plane rejects the
+   * node, or if the node is asked to stop.
+   */
   joined(): Promise<Welcome>;
   /** Registers the role's services, and tells the control plane that the role is ready. */
   offer(offer: NodeServices & { readonly metrics?: () => Promise<readonly Metric[]> | readonly Metric[] }): void;
 }
 
-/** The service `node`, which every role offers. */
+/** The RPC service `node`, which every cluster role offers to the control plane. */
 export interface NodeService {
   metrics(): Promise<readonly Metric[]>;
   logNames: LogSource['names'];

@@ -66,7 +66,8 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
 }
 
 function templateService({ directory: { runDir }, user }: Node, { progress, signal }: RoleContext): TemplateService {
-  // Serialize the runs: a restarted control plane repeats its request, and two runs would share a directory.
+  // Serialize template creation: a restarted control plane repeats its request, and two concurrent runs would share a
+  // directory.
   let previous: Promise<unknown> = Promise.resolve();
   return {
     create: (pgVersion, adminPassword, importTimeline) => {

@@ -36,7 +36,7 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
     onLost: (path) => {
       log.fatal({ path }, 'files have disappeared from the data directory');
       console.error(`strata: ${path} has disappeared: check the disk`);
-      process.exit(1); // Exit at once: a clean shutdown would keep acknowledging WAL in the meantime.
+      process.exit(1); // Exit the safekeeper at once: a clean shutdown would keep acknowledging WAL in the meantime.
     },
     log,
   });

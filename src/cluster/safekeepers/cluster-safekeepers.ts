@@ -11,7 +11,7 @@ import { SafekeeperGroup, type SafekeeperGroupOptions } from './safekeeper-group
 
 export interface ClusterSafekeepersOptions extends Omit<SafekeeperGroupOptions, 'number' | 'isSpare' | 'settings'> {
   readonly metadata: Metadata;
-  /** Called for each stored group, and for each new one. */
+  /** Called for each safekeeper group in the metadata database, and for each new group. */
   readonly onGroup: (group: SafekeeperGroup) => void;
 }
 
@@ -19,7 +19,7 @@ export class ClusterSafekeepers {
   readonly #options: ClusterSafekeepersOptions;
   readonly #groups: SafekeeperGroup[] = [];
 
-  /** All members of the stored groups must have enrolled. */
+  /** Every member of the safekeeper groups in the metadata database must already have enrolled in the cluster. */
   constructor(options: ClusterSafekeepersOptions) {
     this.#options = options;
     while (this.#nextSettings().safekeepers !== undefined) this.#openNext();
@@ -35,7 +35,9 @@ export class ClusterSafekeepers {
     return this.#groups[number - 1]!;
   }
 
-  /** Returns the groups that can take a new project: those with a majority up, or all groups if none has one. */
+  /**
+   * Returns the safekeeper groups that can take a new project: those with a majority up, or all groups if none has one.
+   */
   openGroups(): number[] {
     const working = this.#groups.filter(({ hasMajority }) => hasMajority);
     return (working.length > 0 ? working : this.#groups).map(({ number }) => number);
@@ -50,8 +52,8 @@ export class ClusterSafekeepers {
   }
 
   /**
-   * Lists all groups together. The version is the sum of the groups' versions. If several groups are changing, only the
-   * first change is shown.
+   * Lists the safekeepers of all groups together. The version is the sum of the groups' configuration versions. If
+   * several groups are changing membership, only the first change is shown.
    */
   async list(): Promise<SafekeeperListing> {
     const lists = await Promise.all(this.#groups.map((group) => group.list()));
@@ -62,7 +64,10 @@ export class ClusterSafekeepers {
     };
   }
 
-  /** Adds a group, replaces one member, or removes spares. Returns the members of all groups after the change. */
+  /**
+   * Adds a safekeeper group, replaces one member, or removes spare safekeepers. Returns the members of all groups after
+   * the change.
+   */
   async change(change: SafekeeperChange): Promise<readonly number[]> {
     if (change.kind === 'add') this.#addGroup(change.count);
     else if (change.kind === 'remove') this.#removeSpares(change.ids);
@@ -71,7 +76,7 @@ export class ClusterSafekeepers {
     return this.#configurations().flatMap(({ members, newMembers }) => newMembers ?? members);
   }
 
-  /** Cancels the change that `list` shows. */
+  /** Cancels the safekeeper membership change that `list` shows. */
   cancel(): Promise<void> {
     const changing = this.#groups.find(({ current }) => current.configuration.newMembers !== undefined);
     return (changing ?? this.group(1)).cancel();
@@ -92,7 +97,7 @@ export class ClusterSafekeepers {
     }
   }
 
-  /** Forms a new group from the spares that were started with the next group's number. */
+  /** Forms a new safekeeper group from the spare safekeepers that were started with the next group's number. */
   #formRequestedGroups(): void {
     while (this.#formGroup((node) => this.isSpare(node) && node.session?.group === this.#groups.length + 1));
   }

@@ -15,8 +15,8 @@ export interface KnownSafekeeper extends ServiceAddress {
 export type Repair = { readonly kind: 'replace'; readonly members: readonly number[] } | { readonly kind: 'cancel' };
 
 /**
- * Decides whether to start or cancel a replacement. `known` must include all nodes of the configuration, and the
- * spares.
+ * Decides whether to start or cancel the replacement of a safekeeper. `known` must include all members of the
+ * configuration, and the spare safekeepers.
  */
 export function decideRepair(configuration: Configuration, known: readonly KnownSafekeeper[]): Repair | undefined {
   const { members, newMembers } = configuration;
@@ -27,7 +27,7 @@ export function decideRepair(configuration: Configuration, known: readonly Known
     const newcomers = known.filter(({ id }) => newMembers.includes(id) && !members.includes(id));
     return newcomers.some(isLost) ? { kind: 'cancel' } : undefined;
   }
-  // Without a majority, no WAL can be copied, and only the return of a member helps.
+  // Without a majority of safekeepers, no WAL can be copied to a replacement, and only the return of a member helps.
   const [absent, ...others] = known.filter(({ id, isUp }) => members.includes(id) && !isUp);
   if (absent === undefined || others.length > 0 || !isLost(absent)) return undefined;
   const next = withoutMember(configuration, known, absent.id);
@@ -35,8 +35,8 @@ export function decideRepair(configuration: Configuration, known: readonly Known
 }
 
 /**
- * The members after a spare has replaced `leavingId`. Undefined if there is no spare that is up and leaves the group on
- * as many hosts as before.
+ * Returns the group's members after a spare safekeeper has replaced `leavingId`. Undefined if no spare is up that would
+ * leave the group on as many hosts as before.
  */
 export function withoutMember(
   configuration: Configuration,
@@ -52,7 +52,10 @@ export function withoutMember(
   return spare && [...staying, spare.id];
 }
 
-/** The members of a new group: spares that are up, each on another host. Undefined if there are too few. */
+/**
+ * Chooses the members of a new safekeeper group: spare safekeepers that are up, each on a different host. Undefined if
+ * there are too few.
+ */
 export function formGroup(spares: readonly Omit<KnownSafekeeper, 'isOverdue'>[], size: number): number[] | undefined {
   const byHost = Map.groupBy(
     spares.filter(({ isUp }) => isUp),

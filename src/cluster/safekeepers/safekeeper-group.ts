@@ -13,12 +13,12 @@ import { HEARTBEAT_MS, toSafekeeperSet } from '../link/protocol.ts';
 import { decideRepair, type KnownSafekeeper, withoutMember } from './replacement.ts';
 
 export interface SafekeeperGroupOptions extends MembershipOptions {
-  /** The group's number, starting at 1. */
+  /** The safekeeper group's number, starting at 1. */
   readonly number: number;
   /** Returns true if the safekeeper is in no group, and may join this group. */
   readonly isSpare: (node: ClusterNode) => boolean;
   readonly link: LinkServer;
-  /** How long a member may be down before a spare replaces it. */
+  /** How long a safekeeper may be down before a spare safekeeper replaces it. */
   readonly replaceAfterSeconds: number;
 }
 
@@ -33,7 +33,10 @@ export class SafekeeperGroup extends Membership {
   readonly #downMs = new WeakMap<ClusterNode, number>();
   readonly #closing = new AbortController();
 
-  /** All members must have enrolled. Continues a change that an earlier control plane began. */
+  /**
+   * All safekeepers of the group must have enrolled. Continues any membership change that an earlier control plane
+   * began.
+   */
   constructor(options: SafekeeperGroupOptions) {
     super(options);
     this.number = options.number;
@@ -43,7 +46,7 @@ export class SafekeeperGroup extends Membership {
     void this.#keepRepairing();
   }
 
-  /** Whether a majority of the members is up. */
+  /** Whether a majority of the group's safekeepers is up. */
   get hasMajority(): boolean {
     return this.#absentMembers().length < this.current.configuration.members.length / 2;
   }
@@ -110,8 +113,8 @@ export class SafekeeperGroup extends Membership {
 
   async #repair(): Promise<void> {
     const { configuration } = this.current;
-    // Count downtime only while a majority is up. After a larger outage, members return seconds apart, and the last one
-    // must not be replaced.
+    // Count a safekeeper's downtime only while a majority of its group is up. After a larger outage, members return
+    // seconds apart, and the last one must not be replaced.
     const { hasMajority } = this;
     for (const node of this.#options.link.nodes('safekeeper')) {
       const isCounted = hasMajority && node.state !== 'up';

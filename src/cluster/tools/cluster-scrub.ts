@@ -86,8 +86,8 @@ function scrubProject(options: ClusterScrubOptions, request: ScrubRequest, tenan
     try {
       return await scrubOn(options, request, { tenantId, generation, node, call });
     } finally {
-      // The scrub's result is valid only if the attachment is still current. This extra call fails otherwise, so the
-      // scrub is retried on the next attachment.
+      // The scrub's result is valid only if this pageserver still has the project's current generation. This extra call
+      // fails otherwise, so the scrub is retried where the project is attached next.
       await call('objectStoreStatus', {}).catch((error: unknown) => {
         throw toStrataError(error).code === 'unavailable' ? notAttached() : error;
       });

@@ -13,7 +13,7 @@ export interface ProjectScrub extends Omit<ScrubRequest, 'onProgress'>, Attachme
   readonly known: ReadonlySet<string>;
   /** Returns the safekeeper addresses of a timeline, and a token that can read only that timeline. */
   readonly walAccess: (timelineId: string) => Promise<{ addresses: SafekeeperAddress[]; token: string }>;
-  /** Relays calls through the control plane, which alone may request flushes and repairs. */
+  /** Relays a scrubbing pageserver's calls through the control plane, which alone may request flushes and repairs. */
   readonly call: RelayedCall;
   readonly confirmDeletion: () => Promise<void>;
   readonly onProgress: (text: string) => Promise<void>;

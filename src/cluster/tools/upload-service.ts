@@ -22,7 +22,7 @@ const REASONS: Readonly<Record<string, string>> = {
 };
 
 export function uploadService(root: string): UploadService {
-  rmSync(root, { recursive: true, force: true }); // Remove leftovers of a killed process.
+  rmSync(root, { recursive: true, force: true }); // Remove upload directories left behind by a killed process.
   return {
     hold: async (id, use) => {
       const directory = below(root, id);

@@ -13,7 +13,7 @@ import type { UploadService } from './upload-service.ts';
 
 interface OpenUpload {
   readonly node: ClusterNode;
-  /** Path of the upload on the pageserver's host. */
+  /** Path of the uploaded data directory on the pageserver's host. */
   readonly directory: string;
   readonly expiry: NodeJS.Timeout;
   readonly remove: () => Promise<void>;
