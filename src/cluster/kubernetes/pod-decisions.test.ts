@@ -52,7 +52,7 @@ test('a shard prefers the host with the fewest shards of its branch, over load a
   assert.equal(choose([pod('near'), pod('far', { host: 'b', isUnsound: true })], { shardHosts: ['a'] }), 'near');
 });
 
-test('the hidden computes of a diff share a pod while it has enough memory', () => {
+test('the internal computes that serve a diff share a pod while it has enough memory', () => {
   assert.equal(choose([own('idle'), own('diff', { hiddenCount: 1 })], { isHidden: true }), 'diff');
   assert.equal(choose([pod('spare'), own('diff', { hiddenCount: 1, hasRoom: false })], { isHidden: true }), 'spare');
 });
@@ -62,7 +62,7 @@ const deleted = (pods: ComputePod[], facts = {}) =>
     ({ name }) => name,
   );
 
-test('an unused pod is deleted after the linger time, or at once if wakes need a spare', () => {
+test('an unused pod is deleted after a delay, or at once if wakes wait for a spare pod', () => {
   const pods = [
     own('recent', { unusedMs: 119_000 }),
     own('old', { unusedMs: 120_000 }),
@@ -76,7 +76,7 @@ test('an unused pod is deleted after the linger time, or at once if wakes need a
   assert.deepEqual(deleted(pods, { lingerMs: 0 }), ['recent', 'old', 'lost']);
 });
 
-test('an upgrade stops one busy pod at a time, and only while a new spare is up', () => {
+test('an upgrade stops one busy compute pod at a time, and only while a new spare pod is up', () => {
   const old = { isOutdated: true, endpointCount: 1 };
   const pods = [own('merging', { ...old, hiddenCount: 2 }), own('first', old), own('second', old)];
   assert.deepEqual(deleted([...pods, pod('spare', { isOutdated: true })]), []);
@@ -84,7 +84,7 @@ test('an upgrade stops one busy pod at a time, and only while a new spare is up'
   assert.deepEqual(deleted([...pods, pod('spare')], { sinceRestartMs: 5_000 }), []);
 });
 
-test('pod resources follow the current size, but the memory limit follows the maximum size', () => {
+test("pod resources follow the compute's current size, but the memory limit its maximum size", () => {
   assert.deepEqual(resourcesFor(0.25, 2), {
     requests: { cpu: '250m', memory: '1Gi' },
     limits: { cpu: '250m', memory: '8320Mi' },

@@ -7,7 +7,7 @@ import { Issuer } from '../../base/trust/issuer.ts';
 import { IdentityForPods } from './pod-tokens.ts';
 
 /** Covers invalid tokens that Kubernetes would not issue. `npm run test:kubernetes` uses real tokens. */
-test('joining requires an unexpired token of an existing pod with a chart service account', async () => {
+test('joining the cluster needs an unexpired token of an existing pod with a Strata account', async () => {
   const [keys, otherKeys] = await Promise.all([generateKeyPair('ES256'), generateKeyPair('ES256')]);
   const objects: Record<string, object> = {
     '/openid/v1/jwks': { keys: [await exportJWK(keys.publicKey)] },

@@ -26,7 +26,7 @@ function obstacles(older: readonly string[], newer: readonly string[]): string[]
   return [...lost, ...demanded].map(({ column }) => column);
 }
 
-test('a new migration comes with a new cluster version', () => {
+test('each new metadata schema migration comes with a new cluster version', () => {
   assert.equal(SCHEMAS[LINK_VERSIONS.newest], MIGRATIONS.length);
 });
 

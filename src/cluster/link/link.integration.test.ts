@@ -21,7 +21,7 @@ const service = {
   },
 };
 
-test('service calls over the link support non-JSON values, callbacks and abort signals', async () => {
+test('RPC calls from control plane to node support non-JSON values, callbacks and aborts', async () => {
   await using cluster = await startLinkServer();
   const up = once(cluster.server, 'up');
   (await cluster.dial('agent')).offer({ services: { service } });

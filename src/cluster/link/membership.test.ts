@@ -14,7 +14,7 @@ const enroll = (each: Applicant, isConnected = false, unusedSafekeeperId = 4) =>
 for (const host of [1, 2, 3]) rows.push(enroll(applicant('safekeeper', host)));
 rows.push(enroll(applicant('agent', 1)), enroll({ ...applicant('pageserver', 4), port: 1 }));
 
-test("a node's name follows its disk, and each role is numbered separately", () => {
+test("a node's name is tied to its disk, and the nodes of each role are numbered separately", () => {
   const names = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3', 'agent-1', 'pageserver-1'];
   assert.deepEqual(
     rows.map(({ id }) => id),
@@ -34,7 +34,7 @@ test('a safekeeper with an empty disk gets a new id, and a disk is tied to one a
   assert.throws(() => enroll(applicant('safekeeper', 3, 'safekeeper 2')), /cannot move to 10.0.0.3/);
 });
 
-test('an empty pageserver replaces the node at its address, unless that node is connected', () => {
+test('a pageserver with an empty disk replaces the node at its address, unless it is connected', () => {
   const empty = { ...applicant('pageserver', 4, 'empty'), port: 1 };
   assert.deepEqual(enroll(empty), { ...rows[4], secret_hash: 'empty' });
   assert.throws(() => enroll(empty, true), /pageserver-1 is still connected/);
@@ -42,14 +42,14 @@ test('an empty pageserver replaces the node at its address, unless that node is 
   assert.throws(() => enroll(applicant('proxy', 1)), /is the address of agent-1/);
 });
 
-test('a safekeeper of a later group waits until the first group is complete', () => {
+test('a safekeeper for an additional group cannot enroll until the first group is complete', () => {
   const later = { ...applicant('safekeeper', 9), group: 2 };
   const facts = { isConnected: () => false, unusedSafekeeperId: 4, nowMs: 0 };
   assert.throws(() => decideEnrollment(rows.slice(0, 2), later, facts), { code: 'unavailable' });
   assert.equal(enroll(later).id, 'safekeeper-4');
 });
 
-test('a pod keeps its node and project after its disk is emptied or its address changes', () => {
+test('a pod keeps its node name and project after its disk is emptied or its address changes', () => {
   const facts = { isConnected: () => false, unusedSafekeeperId: 4, nowMs: 0 };
   const first = { ...applicant('agent', 7), pod: { name: 'compute-a', uid: '1' } };
   const claimed = { ...decideEnrollment([], first, facts), project_id: 'shop' };
@@ -63,7 +63,7 @@ test('a pod keeps its node and project after its disk is emptied or its address 
   assert.throws(() => again({ pod: { name: 'compute-a', uid: '2' }, secretHash: 'other' }), { code: 'unavailable' });
 });
 
-test('an incompatible release, clock skew and an unreachable address get specific errors', () => {
+test('a joining node with a bad release, clock or address gets a specific error for each', () => {
   const control = { host: '10.0.0.1', clusterVersion: LINK_VERSIONS.newest, nowMs: 1e9 };
   const request = { ...applicant('agent', 2), linkVersions: LINK_VERSIONS, nowMs: 1e9 + 59_000 };
   checkCompatible(request, control);

@@ -62,12 +62,12 @@ const BUGS: Record<string, [RegExp, (parts: LeaderParts) => void]> = {
   ],
 };
 
-test('attachments stay safe under faults, and converge afterwards', async (context) => {
+test('project placement on pageservers stays safe under faults, and converges afterwards', async (context) => {
   const metadata = temporaryState(context);
   for (let seed = SEED; seed < SEED + RUNS; seed++) await simulate(metadata, { ...SMALL, seed });
 });
 
-test('the simulation finds planted bugs', async (context) => {
+test('the pageserver placement simulation detects deliberately injected bugs', async (context) => {
   const metadata = temporaryState(context);
   for (const [name, [violation, alter]] of Object.entries(BUGS)) {
     const search = async (): Promise<void> => {
@@ -90,7 +90,7 @@ test('failed handovers do not delay the failover that follows them', async (cont
   assert(world.tenantIds.every((id) => world.isServed(id)));
 });
 
-test('a project whose move has failed does not block rebalancing', () => {
+test('a project whose move to another pageserver failed does not block rebalancing', () => {
   const pageservers = ['a', 'b'].map((name) => ({ name, state: 'up', isStable: true }) as const);
   const project = { node: 'a', state: 'attached', isAwake: false, isPinned: false } as const;
   const projects = [

@@ -16,25 +16,25 @@ const down = (id: number) => ({ ...up(id), isUp: false });
 const overdue = (id: number) => ({ ...down(id), isOverdue: true });
 const replaced = (...members: number[]) => ({ kind: 'replace', members });
 
-test('a member is replaced after its delay, or at once when another disk has its address', () => {
+test('a down safekeeper is replaced after a delay, or at once if a new disk has its address', () => {
   assert.equal(decideRepair(STABLE, [up(1), up(2), down(3), up(4)]), undefined);
   assert.deepEqual(decideRepair(STABLE, [up(1), up(2), overdue(3), up(4)]), replaced(1, 2, 4));
   assert.deepEqual(decideRepair(STABLE, [up(1), up(2), down(3), up(4, 3)]), replaced(1, 2, 4));
 });
 
-test('no member is replaced while a majority is missing', () => {
+test('no safekeeper is replaced while a majority of its group is down', () => {
   assert.equal(decideRepair(STABLE, [up(1), overdue(2), overdue(3), up(4, 2), up(5, 3)]), undefined);
   assert.equal(decideRepair(STABLE, [up(1), down(2), overdue(3), up(4)]), undefined);
 });
 
-test('a spare must be up, and must not put two members on one host', () => {
+test('a replacement safekeeper must be up, and must not share a host with another member', () => {
   const group = [up(1), up(2), overdue(3)];
   assert.equal(decideRepair(STABLE, [...group, up(4, 1, 2), down(5)]), undefined);
   assert.deepEqual(decideRepair(STABLE, [...group, up(4, 1, 2), up(5)]), replaced(1, 2, 5));
   assert.deepEqual(decideRepair(STABLE, [up(1, 3, 2), up(2, 3, 3), overdue(3), up(4, 3, 4)]), replaced(1, 2, 4));
 });
 
-test('a membership change is cancelled only if its new member is lost', () => {
+test('a safekeeper membership change is cancelled only if the new member is lost', () => {
   assert.equal(decideRepair(JOINT, [up(1), up(2), overdue(3), down(4), up(5)]), undefined);
   assert.deepEqual(decideRepair(JOINT, [up(1), up(2), overdue(3), overdue(4)]), { kind: 'cancel' });
   assert.deepEqual(decideRepair(JOINT, [up(1), up(2), up(3), down(4), up(5, 4)]), { kind: 'cancel' });

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { uploadService } from './upload-service.ts';
 
-test('an upload entry that conflicts with earlier ones is rejected without leaking host paths', async (context) => {
+test('an uploaded file that conflicts with earlier ones is rejected without leaking host paths', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-uploads-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   const service = uploadService(root);
