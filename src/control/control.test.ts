@@ -731,6 +731,6 @@ test('creating a branch stays fast in a project with 1,000 branches', async () =
     times.push(performance.now() - start);
   }
   times.sort((a, b) => a - b);
-  // The target is 10 ms with real storage. The 100 ms limit allows for a busy machine.
+  // Branch creation should take 10 ms with real storage. The 100 ms limit allows for a busy machine.
   assert(times[10]! < 100, `median ${times[10]!.toFixed(1)} ms`);
 });

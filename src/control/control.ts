@@ -181,7 +181,8 @@ export class Control implements WakeService {
     for (const operation of unfinished) if (!isCreation(operation)) this.#closeInterrupted(operation);
     for (const operation of unfinished) {
       if (!isCreation(operation)) continue;
-      // A creation that fails here is removed and logged, and does not prevent the platform from starting.
+      // An interrupted branch creation that fails again during recovery is removed and logged, and does not prevent the
+      // platform from starting.
       await this.#resumeCreation(operation).catch((error: unknown) =>
         log.error({ err: error, operation: operation.id }, 'could not resume an interrupted create operation'),
       );
@@ -257,7 +258,8 @@ export class Control implements WakeService {
     const { at, lastEndpointId: lastId } = request;
     if (at !== undefined)
       return this.endpoints.lifecycle.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
-    // A pooled client stays on the same compute, so only its first wake may fall back to another endpoint.
+    // A pooled client stays on the same compute, so only its first wake may fall back from a read replica to the
+    // primary.
     return lastId === undefined
       ? this.#fallback.admit(endpoint, signal)
       : this.endpoints.lifecycle.admit(endpoint.id, signal);
@@ -419,11 +421,13 @@ export class Control implements WakeService {
           'the platform stopped during the merge, which was applied either completely or not at all: merge again',
         );
         break;
-      // An interrupted suspend is complete, because no compute runs any more (see `reconcile`). An endpoint deletion is
-      // resumed separately.
+      // An interrupted suspend counts as complete, because no compute survives a restart (see `reconcile`). An endpoint
+      // deletion is resumed separately.
       case 'suspend_compute':
-      case 'apply_config': // The new configuration is already stored, and the compute's next start applies it.
-      case 'delete_timeline': // An interrupted branch deletion is resumed under a new operation.
+      // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
+      // start applies them.
+      case 'apply_config':
+      case 'delete_timeline': // An interrupted branch deletion is resumed under a new operation record.
         operations.finish(operation.id);
         break;
       case 'create_timeline':
@@ -437,7 +441,7 @@ export class Control implements WakeService {
     const restore = this.restores.underWay(branchId!);
     if (restore !== undefined) return this.restores.finish(id, restore);
     if (this.schemaBranches.isUnderWay(branchId!)) {
-      // A schema copy starts computes and can be slow, so recovery does not wait for it.
+      // Creating a schema-only branch starts computes and can be slow, so crash recovery does not wait for it.
       return this.context.operations.inBackground('schema copy', this.schemaBranches.finish(id, branchId!, true));
     }
     await this.branches.finishCreate(id, branchId!, action === 'import_data' ? IMPORT_ABANDONED : undefined);

@@ -30,8 +30,8 @@ export interface DoctorParts {
 const PAGESERVER = 'pageserver';
 const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writable' } as const;
 /**
- * An operation or a state mismatch is reported only after this long. Starting a compute or creating a branch takes
- * less.
+ * `strata doctor` reports an unfinished operation or a mismatched endpoint state only after this long. Starting a
+ * compute or creating a branch takes less.
  */
 const GRACE_PERIOD_MS = 5 * 60_000;
 
@@ -73,7 +73,7 @@ export async function examine(parts: DoctorParts, repair: boolean): Promise<read
   ];
 }
 
-/** What `examine` cannot check at the moment. */
+/** Describes what the doctor's `examine` step cannot check at the moment. */
 export function unexamined(parts: DoctorParts): string[] {
   const { metadata } = parts.context;
   const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;

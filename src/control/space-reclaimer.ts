@@ -8,7 +8,7 @@ import type { ControlContext } from './core/context.ts';
 import { db } from './metadata/query.ts';
 
 const TICK_MS = 1_000;
-/** The interval between cleanup passes when no metadata change triggers one. */
+/** The interval between passes that remove unused compute files, when no metadata change triggers one. */
 const INTERVAL_MS = 60_000;
 const FULL_DISK_INTERVAL_MS = 3_000;
 /**

@@ -10,7 +10,7 @@ interface Situation {
   readonly availableBytes?: number;
 }
 
-/** By default, the memory limit is 400 and each wake needs 100. */
+/** In these tests, the host's default memory limit is 400 and each wake needs 100. */
 function decide({ running, waiting = [], startingIds = [], turns = [], availableBytes = 10_000 }: Situation) {
   const computes = running.map((reservedBytes, index) => ({ endpointId: `ep-${index}`, usedBytes: 1, reservedBytes }));
   const memory = { limitBytes: 400, availableBytes, wakeBytes: 100, computes };

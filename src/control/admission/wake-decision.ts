@@ -44,7 +44,7 @@ export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): W
   let reservedBytes = computes.reduce((sum, compute) => sum + compute.reservedBytes, startingBytes);
   let availableBytes = input.memory.availableBytes - startingBytes;
   const fits = ({ isNeededBy }: Wake): boolean => {
-    if (reservedBytes === 0) return true; // A host can always run one compute.
+    if (reservedBytes === 0) return true; // A host may always run one compute, even if that exceeds its memory limit.
     if (availableBytes < wakeBytes) return false;
     if (isNeededBy === 'operation' || isNeededBy === 'restart') return true;
     return reservedBytes + (isNeededBy === 'replica' ? 0 : wakeBytes) <= limitBytes;

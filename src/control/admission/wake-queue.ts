@@ -17,13 +17,19 @@ export const MEMORY_ADVICE =
   'or add memory (see --compute-memory of "strata start")';
 
 const RETRY_MS = 100;
-/** An endpoint that was used within this time is not idle. Also the interval between two checks of a busy endpoint. */
+/**
+ * An endpoint that was used within this time is not suspended early to free memory. Also the interval between two idle
+ * checks of a busy endpoint.
+ */
 const IDLE_AFTER_MS = 1_000;
 /** If a suspend takes longer than this, queued wakes no longer expect it to free memory. */
 const SLOW_SUSPEND_MS = 3_000;
-/** Maximum number of concurrent early suspends. Each suspend writes a checkpoint. */
+/** Maximum number of endpoints that are suspended concurrently to free memory. Each suspend writes a checkpoint. */
 const SUSPENDS_MAX = 8;
-/** For this long after a restore or a crash, a client's wake of the endpoint counts as a restart. */
+/**
+ * For this long after a restore or a crash, a client's wake of the endpoint counts as a restart, which has priority in
+ * the wake queue.
+ */
 const RESTART_MS = 60_000;
 
 const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
@@ -48,7 +54,7 @@ export interface IdleEndpoints {
 
 export interface WakeQueueStatus {
   readonly waitingCount: number;
-  /** Number of early suspends since the platform started. */
+  /** Number of endpoints suspended before their timeout to free memory, since the platform started. */
   readonly earlySuspendCount: number;
   readonly rejectedCount: number;
   readonly lastRejectedAtMs: number | undefined;
@@ -67,7 +73,7 @@ interface Waiter extends WakeRequest {
   hasWaited: boolean;
 }
 
-/** The endpoints that one operation needs at the same time. */
+/** The endpoints whose computes one operation, such as a diff or merge, needs at the same time. */
 type Operation = Set<string>;
 
 export class WakeQueue {
@@ -75,12 +81,12 @@ export class WakeQueue {
   readonly #idle: IdleEndpoints;
   readonly #waiting = new Set<Waiter>();
   readonly #starting = new Set<Waiter>();
-  /** Start time of each running early suspend, by endpoint ID. */
+  /** Start time of each suspend that is in progress to free memory, by endpoint ID. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
   /** The time at which a compute stopped while in use, by endpoint ID. */
   readonly #interruptedAtMs = new Map<string, number>();
-  /** Running operations, oldest first. */
+  /** The running operations that need several computes at once, oldest first. */
   readonly #operations = new Set<Operation>();
   readonly #currentOperation = new AsyncLocalStorage<Operation>();
   #turns: readonly string[] = [];
@@ -97,7 +103,7 @@ export class WakeQueue {
     this.#idle = idle;
   }
 
-  /** Whether the endpoint has got its memory, and its compute is starting. */
+  /** Whether the wake queue has admitted the endpoint's wake, and its compute is starting. */
   isStarting(endpointId: string): boolean {
     return [...this.#starting].some((waiter) => waiter.endpointId === endpointId);
   }
@@ -145,7 +151,8 @@ export class WakeQueue {
   }
 
   /**
-   * Records that the calling operation, if any, needs this endpoint. Another caller may already have queued the wake.
+   * Records that the calling multi-compute operation, if any, needs this endpoint. Another caller may already have
+   * queued the endpoint's wake.
    */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);

@@ -24,8 +24,8 @@ import { isShard } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
 /**
- * Postgres can report an LSN before it is flushed. These constants limit how many bytes past the head such an LSN may
- * be, and how long to wait for the flush. The WAL writer runs every 200 ms (`wal_writer_delay`).
+ * Postgres can report an LSN before it is flushed. These constants limit how many bytes past the branch's head such an
+ * LSN may be, and how long to wait for the flush. The WAL writer runs every 200 ms (`wal_writer_delay`).
  */
 const UNFLUSHED_MAX = 64 * 1024 * 1024;
 const UNFLUSHED_WAIT_MS = 2000;
@@ -40,10 +40,11 @@ export interface PointInHistory {
   /** The branch whose own timeline contains the point: the requested branch or an ancestor, which may be deleted. */
   readonly branch: BranchRow;
   /**
-   * The branch whose history was searched: the requested branch, or the backup branch that has its data of that time.
+   * The branch whose history was searched: the requested branch or, if it was restored since the requested time, the
+   * backup branch that has its earlier data.
    */
   readonly keeper: BranchRow;
-  /** Always the end of a WAL record. */
+  /** The LSN of the point in history, which is always the end of a WAL record. */
   readonly lsn: Lsn;
   /** True if the point was the head of the branch when it was resolved. */
   readonly isHead: boolean;
@@ -63,8 +64,8 @@ export class BranchPoints {
   }
 
   /**
-   * Resolves an LSN or a time, or returns the head if neither is given. Throws `bad-request` or `history-gone` with the
-   * available range.
+   * Resolves an LSN or a time to a point in the branch's history, or returns the head if neither is given. Throws
+   * `bad-request` or `history-gone` with the available range.
    */
   async find(branch: BranchRow, { lsn, timestamp }: PointOptions): Promise<PointInHistory> {
     if (lsn !== undefined && timestamp !== undefined) {
@@ -155,7 +156,7 @@ export class BranchPoints {
       .lsnForTimestamp(keeper.timeline_id, timestampUs, includesPrepared)
       .catch(async (error: unknown) => {
         if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
-        // Replace the error from storage with one that names the branch.
+        // Replace storage's error about the requested time with one that names the branch.
         const retained = retainedRangeText(await storage.status(keeper.timeline_id));
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
         throw new StrataError('history-gone', `${state} is no longer kept: ${retained}`, { cause: error });
@@ -224,7 +225,7 @@ export class BranchPoints {
     while (ownLsn < startLsnOf(owner)) {
       const ancestor = this.#ancestorOf(owner);
       if (ancestor === undefined) break;
-      // A point inside a major upgrade resolves to the state before the upgrade.
+      // An LSN within the WAL that a major version upgrade wrote resolves to the state before the upgrade.
       ownLsn = Math.min(ownLsn, owner.ancestor_lsn);
       owner = ancestor;
     }

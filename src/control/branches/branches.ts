@@ -235,13 +235,14 @@ export class Branches {
         ids_apart: options.ids_apart === true ? allocateSequenceOffset(metadata, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
         kept_for: keptFor,
-        // Without an expiration of its own, a child inherits its parent's expiration.
+        // A child branch without an expiration time of its own inherits its parent's.
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
         created_at: createdAt,
       });
       metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
-      // A time travel branch accepts the passwords of the requested branch, whichever timeline contains the point.
+      // The internal branch for a point-in-time connection accepts the passwords of the requested branch, whichever
+      // timeline contains the point.
       this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       this.shardCopies.insert(id, point.cut);
@@ -419,7 +420,8 @@ export class Branches {
    */
   hide(branch: BranchRow): string {
     const { metadata, operations, now } = this.#context;
-    // Store an internal branch's label as its name, because the label cannot be derived once `kept_for` is cleared.
+    // Store the label that users see for an internal branch as its name, because the label cannot be derived once
+    // `kept_for` is cleared.
     const name = labelOf(metadata, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     metadata.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
@@ -479,7 +481,7 @@ export class Branches {
     this.#removeWaiting(branch.ancestor_timeline_id);
   }
 
-  /** Resumes deletions that a restart interrupted or that ran out of retries. */
+  /** Resumes branch deletions that a restart interrupted or that ran out of retries. */
   resumeDeletions(): void {
     for (const branch of this.interruptedDeletions()) this.#beginRemoval(branch);
   }
@@ -575,8 +577,8 @@ export class Branches {
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
     this.#refuseUnready(branch);
     const children = this.#context.metadata.all(
-      // Internal branches do not block the deletion. Neither does the default branch, which a user could not delete
-      // first.
+      // Internal child branches do not block a branch's deletion. Neither does a child that is the default branch,
+      // which a user could not delete first.
       db
         .selectFrom('branches')
         .select('name')

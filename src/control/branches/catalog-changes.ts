@@ -16,7 +16,7 @@ import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './s
 
 export interface RoleChange {
   readonly role: RoleRow;
-  /** Present only in the response to the request that creates the role. */
+  /** The new role's password. Present only in the response to the request that creates the role. */
   readonly password?: string;
   readonly operationIds: readonly string[];
 }
@@ -136,7 +136,8 @@ export class CatalogChanges {
   }
 
   /**
-   * Applies a catalog change. Checks the branch again, because a restore may have started since the request arrived.
+   * Applies a change to a role or database. Checks the branch again, because a restore may have started since the
+   * request arrived.
    */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
     const { metadata, computeAdmin } = this.#context;

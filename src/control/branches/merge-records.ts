@@ -12,7 +12,7 @@ import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, Metadata } from '../metadata/metadata.ts';
 import type { Tables } from '../metadata/tables.ts';
 
-/** The source and the target (`branch`) of a past or planned merge. */
+/** The source branch and the target branch (the field `branch`) of a past or planned merge. */
 export interface MergedPair {
   readonly source: BranchRow;
   readonly branch: BranchRow;
@@ -37,10 +37,13 @@ export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boo
   return row.db_name === null && row.after_lsn !== null;
 }
 
-/** For each source and target, this many of the latest merges retain their mapping of corresponding objects. */
+/**
+ * For each pair of source and target branches, this many of the latest merges retain their mapping between the two
+ * branches' schema objects.
+ */
 const COUNTERPARTS_RETAINED = 20;
 
-/** Returns the merge's mapping of corresponding objects, or undefined if none is stored. */
+/** Returns the merge's mapping between the schema objects of source and target, or undefined if none is stored. */
 export function counterpartsOf(metadata: Metadata, sequence: number): Counterparts | undefined {
   const { counterparts } =
     metadata.get(db.selectFrom('merges').select('counterparts').where('sequence', '=', sequence)) ?? {};
@@ -92,7 +95,8 @@ export interface FastForward {
 }
 
 /**
- * Returns the fast-forward that gave the target its timeline, unless a later merge of the source must be undone first.
+ * Returns the fast-forward merge that gave the target branch its current timeline, unless a later merge of the source
+ * must be undone first.
  */
 export function undoableFastForward(metadata: Metadata, pair: MergedPair): FastForward | undefined {
   const { timeline_id: timelineId } = pair.branch;
@@ -156,11 +160,11 @@ export interface MergeRecord {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly from_lsn: Lsn;
-  /** The target's head when the merge began. Absent if an earlier release began the merge. */
+  /** The target branch's head LSN when the merge began. Absent if an earlier Strata release began the merge. */
   readonly into_lsn?: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];
-  /** The mapping of corresponding objects, by database name. */
+  /** The merge's mapping between the schema objects of source and target, by database name. */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
   /** The cherry-picked and renumbered rows to record, in the order of `databases`. */
   readonly remembered?: readonly (readonly RememberedTable[])[];
@@ -170,7 +174,7 @@ export interface MergeRecord {
   readonly xids?: readonly (string | null)[];
   /** The commit records of the transactions in `xids` come after this LSN. */
   readonly commitsLsn?: Lsn;
-  /** True for a cherry-pick, which merges only some tables or rows. */
+  /** True if the merge is a cherry-pick, which merges only some tables or rows. */
   readonly isPartial: boolean;
   /** For an undo: the end LSNs of the commits of the merge that was undone. */
   readonly undoneLsns?: readonly Lsn[];
@@ -245,8 +249,8 @@ function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database
 }
 
 /**
- * Drops the row data of cherry-picks that precede a full merge older than the maximum retention period. No restore or
- * undo can revert such a merge.
+ * Drops the stored row values of cherry-picks that precede a full merge older than the maximum retention period. No
+ * restore or undo can revert such a full merge.
  */
 function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
@@ -268,7 +272,7 @@ function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: st
   );
 }
 
-/** Condition on `merges` or `settled_conflicts`: the row has this source and target. */
+/** SQL condition on `merges` or `settled_conflicts`: the row has the given source and target branches. */
 function isBetween(fromTimelineId: string, intoTimelineId: string): Condition {
   const eb = expressionBuilder<Tables, 'merges' | 'settled_conflicts'>();
   return eb('from_timeline_id', '=', fromTimelineId).and('into_timeline_id', '=', intoTimelineId);
@@ -281,7 +285,8 @@ function isOfSamePair(record: MergeRecord, database: string): Condition {
 }
 
 /**
- * Selects the timelines of a project's branches, or of all branches, and every timeline from which merges lead to them.
+ * Selects the timelines of a project's branches, or of all branches, and every timeline whose changes reached them
+ * through a chain of merges.
  */
 export function reachedTimelines(projectId?: string) {
   return db

@@ -9,7 +9,7 @@ async function worldWithSchema() {
   const { project, branch: main, endpoint } = await control.projects.create({});
   await control.endpoints.lifecycle.wake(endpoint.id);
   computes.schemas.set(main.timeline_id, 'CREATE TABLE t ()');
-  // In the fake, a new timeline starts with the cluster and schema of its ancestor.
+  // In the fake storage, a new timeline starts with the roles, databases and schema of its ancestor.
   const createTimeline = storage.createTimeline.bind(storage);
   storage.createTimeline = async (timeline) => {
     await createTimeline(timeline);

@@ -68,8 +68,8 @@ export class SchemaBranches {
         id,
         project_id: project.id,
         timeline_id: timelineId,
-        // A schema-only branch has no real ancestor, so it names its own timeline. The history before the end of the
-        // schema copy belongs to no branch.
+        // A schema-only branch has no real ancestor, so its row names its own timeline as the ancestor. The history
+        // before the end of the schema copy belongs to no branch.
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
         pg_version: point.branch.pg_version,
@@ -77,7 +77,8 @@ export class SchemaBranches {
         init_source: 'schema-only',
         protected: options.protected ? 1 : 0,
         copies_subscriptions: 0,
-        // Mark the catalog as read, so that the compute's first start creates no roles or databases.
+        // Mark the branch's roles and databases as already read from Postgres, so that the compute's first start
+        // creates none.
         catalog_is_seen: 1,
         annotation: JSON.stringify(options.annotation ?? {}),
         ...expiry,

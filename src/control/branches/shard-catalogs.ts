@@ -22,7 +22,7 @@ export function rejectShardedDatabase(home: BranchRow, { database }: Layout, cha
   throw new StrataError('bad-request', message);
 }
 
-/** The other databases exist only on the home shard. */
+/** Databases other than the sharded one exist only on the home shard. */
 export function concernsAllShards({ database }: Layout, change: CatalogChange): change is SharedChange {
   return (
     change.kind === 'create-role' ||
@@ -31,7 +31,10 @@ export function concernsAllShards({ database }: Layout, change: CatalogChange): 
   );
 }
 
-/** If the change fails, the shard monitor or the shard's next start resolves the remaining prepared transactions. */
+/**
+ * If the role or database change fails, the shard monitor or the shard's next start resolves the remaining prepared
+ * transactions.
+ */
 export async function changeOnAllShards(
   { computeShards, computeAdmin, log }: ControlContext,
   { lifecycle, catalogSync }: Endpoints,

@@ -33,7 +33,10 @@ export class ShardCopies {
     this.#endpoints = endpoints;
   }
 
-  /** Inserts the shards' rows. Call it in the transaction that inserts the branch, after inserting its endpoints. */
+  /**
+   * Inserts the metadata rows of a new branch's shards. Call it in the transaction that inserts the branch, after
+   * inserting its endpoints.
+   */
   insert(homeId: string, cut: ShardCut | undefined): void {
     if (cut === undefined) return;
     const { metadata } = this.#context;

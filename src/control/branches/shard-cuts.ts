@@ -38,7 +38,10 @@ export interface ShardCut {
   readonly isHead: boolean;
 }
 
-/** The point of the home shard. `cut` is absent unless the branch had been sharded by then. */
+/**
+ * The point in the home shard's history. `cut`, which has the other shards' points, is absent unless the branch had
+ * been sharded by then.
+ */
 export interface CopyPoint extends PointInHistory {
   readonly cut?: ShardCut;
 }
@@ -56,7 +59,7 @@ export class ShardCuts {
     this.#locks = locks;
   }
 
-  /** Like `BranchPoints.find()`, for a copy that includes all shards. */
+  /** Like `BranchPoints.find()`, but finds a consistent point in every shard, for copying a sharded branch. */
   async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
     const { metadata } = this.#context;
     if (at.lsn !== undefined) {
@@ -71,7 +74,8 @@ export class ShardCuts {
   }
 
   /**
-   * Returns the cut of a sharded snapshot. Its shards are never written, so the cut consists of their branch points.
+   * Returns a consistent point in each shard of a sharded snapshot. Its shards are never written, so these are their
+   * branch points.
    */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
@@ -151,7 +155,8 @@ export class ShardCuts {
     return this.holding([home], async () => {
       const layout = lastLayout(metadata, home.timeline_id)!;
       const timeUs = Math.max(now() * 1000, layout.sinceUs);
-      // Read the other shards after the home shard: they have prepared every transaction that it has decided.
+      // Read the other shards' LSNs after the home shard's, so that they include the PREPARE of every two-phase commit
+      // that the home shard has decided.
       const point = await this.#points.find(home, {});
       const headOf = async (source: BranchRow): Promise<ShardPoint> => ({
         source,

@@ -10,7 +10,7 @@ import type { BranchRow } from '../metadata/metadata.ts';
 export class ShardLocks {
   readonly #steps = new KeyedMutex();
   readonly #layouts = new KeyedMutex();
-  /** The names of the running and queued operations, by branch ID. */
+  /** The names of the running and queued shard operations, such as a split, by branch ID. */
   readonly #operations = new Map<string, string[]>();
 
   /** Runs a shard operation. `name` is the command, such as `split`. */

@@ -102,8 +102,8 @@ export class ApiKeys {
 
   #renewFile(): void {
     const key = newApiKey();
-    // Write the file first. After a crash, the next start registers a key that is only in the file, whereas a row
-    // without its key is useless.
+    // Write the API key file before the key's metadata row. After a crash, the next start registers a key that is only
+    // in the file, whereas a row without its key is useless.
     writeFileDurably(this.#path, `${key}\n`, 0o600);
     this.#insert(FILE_KEY_NAME, key);
   }

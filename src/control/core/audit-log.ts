@@ -18,16 +18,16 @@ export interface AuditEntry {
   readonly at: number;
   readonly request_id: string;
   readonly key_id: number;
-  /** The key's name is copied here, because the key may be revoked later. */
+  /** The API key's name is copied into the audit entry, because the key may be revoked later. */
   readonly key_name: string;
   readonly address: string;
   readonly method: string;
   readonly path: string;
-  /** Null if the request concerned no project or several projects. */
+  /** The project that the audited request concerned. Null if it concerned no project or several. */
   readonly project_id: string | null;
   /** JSON with the IDs and names of the changed or created objects, under the API's field names. */
   readonly entity: string;
-  /** JSON with the names of the request's fields. */
+  /** JSON with the names of the fields in the audited request's body. */
   readonly fields: string;
   readonly status: number;
   readonly error: string | null;
@@ -37,7 +37,7 @@ export interface AuditRow extends AuditEntry {
   readonly id: number;
 }
 
-/** This many audit entries take about 30 MB. */
+/** Maximum number of audit log entries. This many take about 30 MB. */
 const ENTRIES_MAX = 100_000;
 const FILE: SideFileKind = {
   name: 'the audit log',
@@ -76,7 +76,7 @@ export class AuditLog {
     this.#file.run(db.deleteFrom('entries').where('id', '<=', added!.id - this.#entriesMax));
   }
 
-  /** Returns the entries with an ID below `beforeId`, newest first. */
+  /** Returns the audit log entries with an ID below `beforeId`, newest first. */
   list(
     limit: number,
     { beforeId = Number.MAX_SAFE_INTEGER, projectId }: { beforeId?: number; projectId?: string },

@@ -32,7 +32,7 @@ export interface OperationOutcome<T> {
   readonly onFinished?: (result: T) => void;
   /** Called on failure, in the transaction that marks the operation `failed`. */
   readonly onFailed?: (error: StrataError) => void;
-  /** Retry the work a limited number of times after a retryable error. */
+  /** Whether to retry the operation's work a limited number of times after a retryable error. */
   readonly retry?: boolean;
 }
 
@@ -171,7 +171,10 @@ export class Operations {
     return { items, ...(last === undefined ? {} : { cursor: encodeCursor([last.sequence]) }) };
   }
 
-  /** Updates the status only if it differs, so that an operation that began as `running` costs no extra write. */
+  /**
+   * Updates the operation's status only if it differs, so that an operation that began as `running` costs no extra
+   * write.
+   */
   #setStatus(id: string, status: OperationStatus): void {
     this.#metadata.run(changeStatus(id, status, this.#now()));
   }

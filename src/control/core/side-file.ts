@@ -13,7 +13,7 @@ import { isOutOfSpace } from '../metadata/sqlite-database.ts';
 import { SqliteStatements } from '../metadata/sqlite-statements.ts';
 
 export interface SideFileKind {
-  /** The file's name in messages, such as `the audit log`. */
+  /** How error and log messages refer to this SQLite file, such as `the audit log`. */
   readonly name: string;
   /** The format version, stored in `PRAGMA user_version`. A file with a newer version cannot be used. */
   readonly version: number;

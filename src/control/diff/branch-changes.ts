@@ -94,13 +94,14 @@ async function windowOf(
   const pointOf = async (lsn: string | undefined, timestamp: string | undefined, otherwise: Lsn): Promise<Lsn> => {
     if (lsn === undefined && timestamp === undefined) return otherwise;
     if (timestamp === undefined) {
-      // Any LSN in the retained range is valid, even one that is not a record boundary.
+      // A bound of the list of changes may be any LSN in the retained history, even one that is not a record boundary.
       const point = await branches.points.readLsn(branch, lsn!, head);
       const status = await storage.status(branch.timeline_id);
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // A time resolves to the last commit by then, so the writes of an open transaction are listed with its commit.
+    // A timestamp that bounds the list of changes resolves to the last commit by then, so the writes of an open
+    // transaction are listed with its commit.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

@@ -36,8 +36,8 @@ function isBranch(origin: Origin): origin is BranchRow {
 }
 
 /**
- * Calls `use` with the common ancestor state of the two sides: an internal branch, `either` if one side is that state,
- * or undefined if they have none.
+ * Calls `use` with the common ancestor of the two compared states: an internal branch, `either` if one of the two is
+ * that ancestor, or undefined if they have none.
  */
 async function withOrigin<T>(
   { branches, pastBranches, context: { storage } }: DiffParts,

@@ -17,7 +17,7 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { changedPages } from './changed-pages.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
-/** The parts of the control plane that a comparison uses. */
+/** The parts of the control plane that a comparison of two branches uses. */
 export interface DiffParts {
   readonly context: ControlContext;
   readonly branches: Branches;
@@ -26,7 +26,7 @@ export interface DiffParts {
 }
 
 export interface ComparedPoints {
-  /** The point to compare with. Defaults to the branch point of `changed`. */
+  /** The point in history to compare the branch `changed` with. Defaults to its branch point. */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
 }
@@ -38,7 +38,7 @@ export interface ComparedBranches {
   readonly lsn: Lsn;
   /** Streams the differences to `reader`. Repeated calls give the same result. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
-  /** The endpoints and changed pages of the two sides, for use by a merge. */
+  /** The endpoints and changed pages of the two compared branches, for use by a merge. */
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
 }
 

@@ -8,7 +8,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { FIRST_NORMAL_OID, FORK_MAIN, FORK_VM, type RelationForkKey } from '../../postgres/relation.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
-/** The changed blocks of one relation file, on one side of the comparison. */
+/** The changed blocks of one relation file, in one of the two compared branches. */
 interface ChangedFile {
   readonly point: BranchPoint;
   readonly fork: RelationForkKey;
@@ -23,19 +23,29 @@ interface ChangedFile {
 const BLOCKS_MAX = 4096;
 
 /**
- * Maximum number of changed block ranges per file. Beyond it, ranges are merged, so unchanged blocks are examined too.
+ * Maximum number of changed block ranges per relation file in a diff. Beyond it, ranges are coalesced, so unchanged
+ * blocks are examined too.
  */
 const FILE_RANGES_MAX = 1_000_000;
-/** Maximum number of individually listed rows, across all files. Beyond it, whole pages are read. */
+/**
+ * Maximum number of changed rows that a diff lists individually, across all relation files. Beyond it, whole pages are
+ * read.
+ */
 const PLACES_MAX = 500_000;
-/** Maximum number of whole-page ranges per file. Beyond it, ranges are merged, so unchanged pages are read too. */
+/**
+ * Maximum number of page ranges per relation file that a diff reads in full. Beyond it, ranges are coalesced, so
+ * unchanged pages are read too.
+ */
 const WHOLE_RANGES_MAX = 10_000;
 /** An upper bound on the number of rows in a page. */
 const ITEMS_MAX = 2048;
 
 type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 
-/** Caches the result for a pair of branch rows while both are referenced, because a merge often follows its preview. */
+/**
+ * Caches the changed pages of a pair of branches while both row objects are referenced, because a merge often follows
+ * its preview.
+ */
 const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>();
 
 /**
@@ -69,8 +79,8 @@ async function findChangedPages(storage: Storage, before: BranchRow, after: Bran
 
 async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn): Promise<ChangedFile[]> {
   const { timelineId, lsn } = point;
-  // Transactions that were open at the common LSN may have committed later, and their rows are on pages written before
-  // it.
+  // Transactions that were open at the LSN where the branches diverged may have committed later, and their rows are on
+  // pages written before that LSN.
   const openLsn = await storage.openSince({ timelineId, lsn: commonLsn });
   const withOpen = openLsn < commonLsn;
   const files = new Map<string, ChangedFile>();
@@ -93,8 +103,8 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
       after = page.next;
     }
   };
-  // List the changes before and after the common LSN separately, because blocks that were added before it may have been
-  // truncated after it.
+  // List the changes before and after the LSN where the branches diverged separately, because blocks that were added
+  // before it may have been truncated after it.
   if (withOpen) await add(openLsn, commonLsn);
   await add(commonLsn, lsn);
   return [...files.values()];
@@ -136,7 +146,7 @@ class Changed implements ChangedPages {
     return rows;
   }
 
-  /** Returns the union of both sides' changed rows, because the comparison reads the same positions on both sides. */
+  /** Returns the union of both branches' changed row positions, because the diff reads the same positions in both. */
   async #find(sides: readonly ChangedFile[]): Promise<ChangedRows> {
     let whole: Range[] = [];
     const places = new Set<number>();

@@ -12,11 +12,12 @@ import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 
 /**
- * Returns the SQL that runs before the patch's first row. Foreign key actions on a primary key need no guard: the order
- * of the rows leaves them nothing to do.
+ * Returns the SQL that a data patch script runs before its first row change. Foreign key actions on a primary key need
+ * no guard: the order of the row changes leaves them nothing to do.
  */
 export function withoutEffects(tables: readonly string[]): string {
-  // Use READ COMMITTED, because the final constraint check must see everything committed before it takes its lock.
+  // The patch script uses READ COMMITTED, because its final constraint check must see everything committed before the
+  // check takes its lock.
   return (
     'SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n' +
     block(`${declared(tables)}

@@ -22,7 +22,10 @@ import { constraintsChecked, withoutEffects } from './patch-guards.ts';
  */
 const ROWS_MAX = 1000;
 const OBJECTS_LEFT_OUT = 'large objects differ but are not included in this patch: use a merge to copy them';
-/** These settings must match the ones under which the values were formatted (merge/diff/compare-databases.ts). */
+/**
+ * The patch script's session settings must match the ones under which its values were formatted
+ * (merge/diff/compare-databases.ts).
+ */
 const BEGIN = `BEGIN;
 SET LOCAL client_encoding = 'UTF8';
 SET LOCAL standard_conforming_strings = on;
@@ -33,7 +36,10 @@ SET LOCAL lc_monetary = 'C';
 SET CONSTRAINTS ALL DEFERRED;
 `;
 
-/** A pass over the comparison. Each pass reads all differences, and the first writes only notes. */
+/**
+ * One pass of the patch generator over the row differences. Each pass reads all differences, and the first writes only
+ * notes.
+ */
 type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
 
 /** Generates the patch for one database. `write` receives the script in chunks. */
@@ -72,9 +78,9 @@ class PatchWriter implements ComparisonReader {
   #rows: string[] = [];
   /** Updates are written after the buffered inserts, because they may reference the new rows. */
   #updates: string[] = [];
-  /** The passes over the comparison (`Pass`) that have rows to write. */
+  /** The patch generator's passes over the row differences (`Pass`) that have rows to write. */
   readonly passes = new Set<Pass>();
-  /** The tables that the patch writes. */
+  /** The tables that the SQL patch script modifies. */
   readonly tables = new Set<string>();
   /** The `setval` statements for the changed sequences. */
   readonly sequences: string[] = [];

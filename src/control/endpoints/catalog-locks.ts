@@ -12,7 +12,10 @@ export class CatalogLocks {
   readonly #locks = new KeyedMutex();
   readonly #restored = new Set<string>();
 
-  /** Queues a change. The caller must have called `refuseRestored`, with no `await` since. */
+  /**
+   * Queues a change to the branch's roles or databases. The caller must have called `refuseRestored`, with no `await`
+   * since.
+   */
   run<T>(branchId: string, change: () => Promise<T>): Promise<T> {
     return this.#locks.run(branchId, change);
   }

@@ -7,14 +7,14 @@ import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from './catalog.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 
-/** The read needs a timeout, because users can lock the catalogs of roles and databases. */
+/** Reading a compute's roles and databases needs a timeout, because users can lock those catalogs. */
 const LOOK_TIMEOUT_MS = 3_000;
 
 export class CatalogObserver {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
-  /** Counts the applied catalog changes, to detect a read that raced with one. */
+  /** Counts the applied changes to roles and databases, to detect a read of them that raced with a change. */
   #appliedCount = 0;
 
   constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords) {
@@ -34,7 +34,8 @@ export class CatalogObserver {
     const appliedCount = this.#appliedCount;
     try {
       const found = await within(LOOK_TIMEOUT_MS, computeAdmin.catalog(endpoint.id));
-      // Discard the result if a change was applied meanwhile, because the result may predate that change.
+      // Discard the roles and databases just read if a change to them was applied meanwhile, because the read may
+      // predate that change.
       if (appliedCount === this.#appliedCount) metadata.transaction(() => this.store(branchId, found));
     } catch (error) {
       log.debug({ endpointId: endpoint.id, err: error }, 'could not read the roles and databases of a compute');

@@ -110,8 +110,8 @@ export class CatalogSync {
   }
 
   /**
-   * Starts the primary if a read replica is running. The replica would otherwise lack a new password until the
-   * primary's next start.
+   * Starts the primary to apply a new password if a read replica is running. The replica would otherwise lack the
+   * password until the primary's next start.
    */
   async #showToFollowers(branchId: string): Promise<void> {
     if (this.#records.ofBranch(branchId).some(({ type, state }) => type === 'read_only' && state === 'active')) {

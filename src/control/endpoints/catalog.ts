@@ -306,7 +306,10 @@ export class Catalog {
     });
   }
 
-  /** Returns true if the branch's catalog has been read and no change is pending. */
+  /**
+   * Returns true if the branch's roles and databases have been read from its Postgres cluster, and no change to them is
+   * pending.
+   */
   isInSync(branch: BranchRow): boolean {
     return branch.catalog_is_seen === 1 && this.#asked(branch.id).length === 0;
   }
@@ -334,7 +337,8 @@ export class Catalog {
   store(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
     const { metadata, now } = this.#context;
     for (const { name, scramVerifier: verifier } of applied?.passwords ?? []) {
-      // Match on the verifier, because a newer password may have been requested meanwhile.
+      // Clear the pending password only if its SCRAM verifier matches the applied one, because a newer password may
+      // have been requested meanwhile.
       metadata.run(
         db
           .updateTable('roles')
@@ -348,7 +352,7 @@ export class Catalog {
     if (branch.catalog_is_seen === 0) metadata.update('branches', branch.id, { catalog_is_seen: 1 });
     const databases = this.#ofUsers(branch, found);
     const at = now();
-    // Write only the rows that changed, because this runs every few seconds.
+    // Write only the role and database rows that changed, because this refresh runs every few seconds.
     const roles = new Map(this.roles(branch.id).map((row) => [row.name, row]));
     const known = new Map(this.#databaseRows(branch.id).map((row) => [row.name, row]));
     const forget = (

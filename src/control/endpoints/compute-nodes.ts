@@ -14,14 +14,17 @@ interface NodeRow extends EndpointRow {
 
 interface Known {
   readonly nodes: readonly ComputeNode[];
-  /** The IDs of all endpoints that receive the list. Includes point-in-time endpoints, which the list itself omits. */
+  /**
+   * The IDs of all endpoints that receive the list of the project's computes. Includes point-in-time endpoints, which
+   * the list itself omits.
+   */
   readonly ids: readonly string[];
   readonly readAtMs: number;
 }
 
 /**
- * A list with more nodes than this is cached: a starting compute gets a copy up to `REUSE_MS` old, with only its own
- * entry refreshed.
+ * A project's list of computes is cached if it has more entries than this. A starting compute then gets a copy up to
+ * `REUSE_MS` old, with only its own entry refreshed.
  */
 const LARGE_NODE_COUNT = 100;
 const REUSE_MS = 2_000;
@@ -50,11 +53,11 @@ export class ComputeNodes {
   /** The last observed LSN of each endpoint, by endpoint ID. */
   readonly #lsns = new Map<string, string>();
   /**
-   * The node list of each project, cached until the metadata changes. A project may have 10,000 branches, and its list
-   * is published every few seconds.
+   * Each project's list of computes, cached until the metadata changes. A project may have 10,000 branches, and its
+   * list is published every few seconds.
    */
   readonly #known = new Map<string, Known>();
-  /** Large node lists by project ID. They may be stale. */
+  /** The cached lists of computes of large projects, by project ID. They may be stale. */
   readonly #recent = new Map<string, Known>();
 
   constructor(context: ControlContext) {
@@ -66,7 +69,7 @@ export class ComputeNodes {
     if (lsn !== undefined) this.#lsns.set(endpointId, lsn);
   }
 
-  /** Sends the node list to all running computes of the project. */
+  /** Sends the list of the project's computes to each of its running computes. */
   show(projectId: string): void {
     const { nodes, ids } = this.#current(projectId);
     this.#send(
@@ -76,14 +79,15 @@ export class ComputeNodes {
   }
 
   /**
-   * Sends the node list to a compute that has just started. The other computes learn of the start at the next `show`.
+   * Sends the list of the project's computes to a compute that has just started. The other computes learn of the start
+   * at the next `show`.
    */
   showTo(projectId: string, endpointId: string): void {
     const { metadata, now } = this.#context;
     const recent = this.#recent.get(projectId);
     if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
-      // Invalidate the cached node list explicitly. The compute's start is not committed to the metadata yet, so the
-      // watcher has not seen it.
+      // Invalidate the cached list of computes explicitly. The compute's start is not committed to the metadata yet, so
+      // the metadata watcher has not seen it.
       this.#known.delete(projectId);
       return this.#send([endpointId], this.#current(projectId).nodes);
     }

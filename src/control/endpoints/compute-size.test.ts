@@ -48,7 +48,7 @@ test('sending back the size limits that the API returned changes nothing', async
   const noSize = [56, 56, undefined];
   assert.deepEqual(await sendBack(), noSize);
   const { metadata } = api.world.control.context;
-  // Simulate limits that were set in an earlier release, which did not enforce them.
+  // Simulate compute size limits that were set in an earlier release, which did not enforce them.
   metadata.run(rawSql('UPDATE endpoints SET autoscaling_limit_min_cu = 1, autoscaling_limit_max_cu = 4'));
   assert.deepEqual(await sendBack(), noSize);
   const limits = { autoscaling_limit_min_cu: 56, autoscaling_limit_max_cu: 56 };

@@ -11,7 +11,7 @@ import type { EndpointRow } from '../metadata/metadata.ts';
 
 const MACHINE_CU = 56;
 
-/** Size limits as in an API request. Null removes a limit. */
+/** An endpoint's minimum and maximum compute size, as in an API request. Null removes a limit. */
 export interface SizeOptions {
   readonly autoscaling_limit_min_cu?: number | null | undefined;
   readonly autoscaling_limit_max_cu?: number | null | undefined;

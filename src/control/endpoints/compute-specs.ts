@@ -133,8 +133,8 @@ export class ComputeSpecs {
   }
 
   /**
-   * In an imported project, a branch with an unread catalog may predate the adoption, so its start may have to adopt
-   * the cluster.
+   * In an imported project, a branch whose roles have not been read yet may predate the adoption, so its compute's
+   * start may have to adopt the cluster.
    */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.metadata.get(

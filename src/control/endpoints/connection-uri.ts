@@ -13,10 +13,13 @@ export interface ConnectionParts {
   readonly host: string;
   readonly port: number;
   readonly role: string;
-  /** If undefined, the connection string has no password and the client prompts for it. */
+  /** The role's password. If undefined, the connection string has none and the client prompts for it. */
   readonly password: string | undefined;
   readonly database: string;
-  /** Undefined if `host` is the endpoint's own address and already identifies it. */
+  /**
+   * The endpoint to name in the connection string. Undefined if `host` is the endpoint's own address and already
+   * identifies it.
+   */
   readonly endpointName: string | undefined;
 }
 

@@ -59,7 +59,7 @@ export interface RemoteGateways {
 
 export interface HeldGateway {
   readonly isKeptAwake: boolean;
-  /** Resumes admitting clients. Never rejects. */
+  /** Resumes admitting clients to the endpoint's compute. Never rejects. */
   release(): Promise<void>;
 }
 
@@ -86,7 +86,7 @@ export class EndpointLifecycle {
    * primary must wait for it.
    */
   readonly #removals = new KeyedMutex();
-  /** The pending start that a new wake can join, by endpoint ID. A later suspend request removes the entry. */
+  /** The pending compute start that a new wake can share, by endpoint ID. A later suspend request removes the entry. */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
   readonly #heldGateways = new Map<string, HeldGateway>();
@@ -108,7 +108,7 @@ export class EndpointLifecycle {
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
   }
 
-  /** Begins the shutdown. From now on, compute exits are not recorded in the metadata. */
+  /** Begins the control plane's shutdown. From now on, compute exits are not recorded in the metadata. */
   close(): void {
     this.#isClosed = true;
     this.wakes.close();
@@ -163,7 +163,7 @@ export class EndpointLifecycle {
     await this.sizes?.resize(endpointId, sizeCu, reason, sizeCu && row?.autoscaling_limit_max_cu);
   }
 
-  /** Stores the options, and suspends the compute if they disable the endpoint. */
+  /** Stores the endpoint's new options, and suspends its compute if they disable the endpoint. */
   update(projectId: string, endpointId: string, options: EndpointOptions): EndpointChange {
     const operationId = this.#records.update(projectId, endpointId, options);
     const stopped = options.disabled ? this.suspend(projectId, endpointId).operationIds : [];
@@ -237,7 +237,7 @@ export class EndpointLifecycle {
    */
   changeStopped(branchIds: readonly string[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     const stopped = new Set<string>();
-    /** The endpoints that remain to be stopped. The list is reloaded when it is empty. */
+    /** The endpoints of the branches that remain to be suspended. The list is reloaded when it is empty. */
     let left: string[] = [];
     const next = () => {
       if (left.length === 0) {
@@ -372,7 +372,8 @@ export class EndpointLifecycle {
       const isSettled = this.#catalog.isInSync(branch) && !isShard(branch);
       if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
-        await storage.headLsn(branch.timeline_id); // Ensures that storage has the changes that the start applied.
+        // Ensure that storage has the role and password changes that the primary applied at its start.
+        await storage.headLsn(branch.timeline_id);
         const deadlineMs = performance.now() + FOLLOWABLE_TIMEOUT_MS;
         while (!(await storage.canBeFollowed(branch.timeline_id)) && performance.now() < deadlineMs) {
           await sleep(FOLLOWABLE_POLL_MS);
@@ -420,8 +421,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Waits for the clients that are connecting, and admits no others until `work` is done. Requires the endpoint's
-   * mutex.
+   * Waits for the clients that are connecting to the endpoint, and admits no others until `work` is done. The caller
+   * must hold the endpoint's mutex.
    */
   #withGatewayClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     return this.#entering.withGatewayClosed(endpointId, () => this.#withGatewayHeld(endpointId, true, work));
@@ -464,7 +465,8 @@ export class EndpointLifecycle {
       const hasClients = this.#entering.hasAny(endpointId) || this.isKeptAwake(endpointId);
       return sample !== undefined && isIdleNow(sample) && !hasClients;
     };
-    // The first check runs outside the endpoint's mutex, so that it does not block the clients of a busy endpoint.
+    // The first check for idleness runs outside the endpoint's mutex, so that it does not block the clients of a busy
+    // endpoint.
     return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
   }
 
@@ -492,7 +494,7 @@ export class EndpointLifecycle {
     return pending;
   }
 
-  /** Returns the work, if any, that a start must await before it takes the endpoint's mutex. */
+  /** Returns the work, if any, that a compute start must await before it takes the endpoint's mutex. */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
     return this.#removals.isBusy(branchId) ? this.#removals.run(branchId, () => Promise.resolve()) : undefined;
@@ -582,7 +584,10 @@ export class EndpointLifecycle {
     });
   }
 
-  /** Clears the pending state only if it equals `pending`, because another change may have been requested meanwhile. */
+  /**
+   * Clears the endpoint's pending state only if it equals `pending`, because another state change may have been
+   * requested meanwhile.
+   */
   #clearPending(endpointId: string, pending: 'active' | 'idle'): void {
     this.#context.metadata.run(
       db
@@ -601,7 +606,7 @@ export class EndpointLifecycle {
     try {
       this.noteStopped(endpointId);
     } catch (error) {
-      // The idle monitor later retries marking the endpoint as idle.
+      // If this metadata write fails, the idle monitor later retries marking the endpoint as idle.
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }

@@ -207,7 +207,9 @@ export class EndpointRecords {
     });
   }
 
-  /** Stores the options and returns the ID of the finished operation. A running compute is not affected. */
+  /**
+   * Stores the endpoint's new options and returns the ID of the finished operation. A running compute is not affected.
+   */
   update(projectId: string, endpointId: string, options: EndpointOptions): string {
     const { metadata, operations, now } = this.#context;
     const flag = (value: boolean | undefined) => (value === undefined ? undefined : value ? 1 : 0);

@@ -1,4 +1,4 @@
-/** Assembles the parts that manage endpoints. */
+/** Assembles the control plane's components that manage endpoints. */
 import type { ControlContext } from '../core/context.ts';
 import { CatalogObserver } from './catalog-observer.ts';
 import { CatalogSync } from './catalog-sync.ts';

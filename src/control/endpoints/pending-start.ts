@@ -11,12 +11,14 @@ export class PendingStart {
     this.#done = done;
   }
 
-  /** False once all waiting clients have left, unless `keep()` was called. */
+  /**
+   * Whether the compute start is still wanted. False once all waiting clients have left, unless `keep()` was called.
+   */
   get isWanted(): boolean {
     return this.#waiterCount > 0;
   }
 
-  /** Prevents the start from being cancelled when no client waits for it. */
+  /** Prevents the compute start from being cancelled when no client waits for it. */
   keep(): void {
     this.#waiterCount++;
   }
@@ -31,7 +33,7 @@ export class PendingStart {
   }
 }
 
-/** Rejects when the signal aborts. The underlying work continues. */
+/** Waits for the compute start, but rejects when the signal aborts. The start itself continues. */
 function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
   if (signal.aborted) return Promise.reject(signal.reason as Error);
   return new Promise((resolve, reject) => {

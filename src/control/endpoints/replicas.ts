@@ -73,7 +73,7 @@ export function balancedReplicas(metadata: Metadata, all: readonly EndpointRow[]
   return all.filter((each, at) => at < least || acceptsNewClients(each));
 }
 
-/** Returns the endpoints to which a pooled client may return. */
+/** Returns the endpoints, among a read-only endpoint and its replicas, that a pooled client may keep using. */
 export function stickyReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(metadata, all[0]!);
   return all.filter((each, at) => at < least || each.state === 'active');

@@ -20,7 +20,7 @@ export class ShardStarts {
   readonly #context: ControlContext;
   readonly #shards: ShardEndpoints;
   readonly #withCompute: WithCompute;
-  /** The start counters that `count()` returns, by endpoint ID. */
+  /** The number of compute starts of each endpoint of a sharded branch, by endpoint ID, as `count()` returns it. */
   readonly #counts = new Map<string, number>();
 
   constructor(context: ControlContext, shards: ShardEndpoints, withCompute: WithCompute) {
@@ -29,7 +29,10 @@ export class ShardStarts {
     this.#withCompute = withCompute;
   }
 
-  /** A counter that increases whenever a start of the endpoint reads the layout, even if that start fails. */
+  /**
+   * A counter that increases whenever a start of the endpoint's compute reads the shard layout, even if that start
+   * fails.
+   */
   count(endpointId: string): number {
     return this.#counts.get(endpointId) ?? 0;
   }
@@ -82,15 +85,15 @@ export class ShardStarts {
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
     const { metadata, computeShards, log } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
-    // A layout change skips computes that are still starting, so this compute may have missed one.
+    // A change of the shard layout skips computes that are still starting, so this compute may have missed one.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
-    // A shard that a split is still creating needs no further steps, because it starts from a state without prepared
-    // transactions.
+    // A shard that a split is still creating needs no further startup steps, because it starts from a state without
+    // prepared transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
     if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
-    // The shard works without this step, and the next start repeats it.
+    // Tolerate a failure here: the shard works without this startup step, and its next start repeats it.
     await computeShards
       .finishStart(endpointId)
       .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
@@ -112,8 +115,8 @@ export class ShardStarts {
   }
 
   /**
-   * Throws if the home shard was restored meanwhile. Its endpoint then has different data, so its decisions concern
-   * different transactions.
+   * Throws if the home shard was restored meanwhile. Its endpoint then has different data, so its two-phase commit
+   * decisions concern different transactions.
    */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { metadata } = this.#context;

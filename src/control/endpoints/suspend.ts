@@ -16,7 +16,10 @@ export type SuspendDecision =
 
 export interface SuspendInput {
   readonly nowMs: number;
-  /** The `lastActiveMs` of the previous decision, or the compute's start time. */
+  /**
+   * When the endpoint was last active: the `lastActiveMs` of the previous suspend decision, or the compute's start
+   * time.
+   */
   readonly lastActiveMs: number;
   readonly timeoutSeconds: number;
   /** The compute's current activity. Undefined if the compute could not be sampled. */

@@ -51,14 +51,14 @@ interface LinkedProxy {
 }
 
 export class Gateways implements RemoteGateways {
-  /** The RPC methods that proxies call over their link. */
+  /** The RPC methods that proxies call on the control plane. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   readonly #context: ControlContext;
   readonly #options: GatewaysOptions;
   readonly #routes: RouteChanges;
   readonly #agents = new Map<string, LinkedAgent>();
   readonly #proxies = new Map<string, LinkedProxy>();
-  /** Updates that were sent to proxies or agents and have not been acknowledged yet. */
+  /** Route and admission rule updates that were sent to proxies or agents and have not been acknowledged yet. */
   readonly #pending = new Set<Promise<unknown>>();
   readonly #unwatch: () => void;
   readonly #renewal = setInterval(() => this.renew(), RENEWAL_MS).unref();
@@ -80,8 +80,8 @@ export class Gateways implements RemoteGateways {
   }
 
   /**
-   * Registers an agent's link. Call it for each new link, once `agentOf` knows the computes that the agent may keep
-   * running.
+   * Registers an agent's connection to the control plane. Call it for each new connection, once `agentOf` knows the
+   * computes that the agent may keep running.
    */
   addAgent(name: string, address: GatewayAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
@@ -107,7 +107,7 @@ export class Gateways implements RemoteGateways {
     this.#track(add());
   }
 
-  /** Registers a proxy's link. Call it for each new link. */
+  /** Registers a proxy's connection to the control plane. Call it for each new connection. */
   addProxy(name: string, address: ProxyAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
       const tls = await this.#tlsOf(address);
@@ -134,7 +134,9 @@ export class Gateways implements RemoteGateways {
     this.#track(this.#renew());
   }
 
-  /** Resolves when every proxy and agent has received all changes so far, or is unreachable. */
+  /**
+   * Resolves when every proxy and agent has received all route and admission rule changes so far, or is unreachable.
+   */
   async settled(): Promise<void> {
     this.#publish();
     await Promise.all(this.#pending);
@@ -178,7 +180,8 @@ export class Gateways implements RemoteGateways {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      // If the compute is suspended before the proxy calls `enter`, the proxy requests another wake.
+      // If the compute is suspended before the proxy connects through the gateway (`enter`), the proxy requests another
+      // wake.
       admission.settled();
     }
   }
@@ -247,7 +250,8 @@ export class Gateways implements RemoteGateways {
   }
 
   #sendRoutes({ peer }: LinkedProxy, update: RouteUpdate): void {
-    // Send nothing during a shutdown: the links close one by one, and the proxies must keep their current routes.
+    // Send no route updates while the control plane shuts down: its connections to the nodes close one by one, and the
+    // proxies must keep their current routes.
     if (!this.#isClosed) this.#track(this.#call(peer, 'updateRoutes', update));
   }
 

@@ -5,7 +5,7 @@ import { defaultEndpoint } from '../endpoints/client-endpoint.ts';
 import type { Metadata, MetadataChange } from '../metadata/metadata.ts';
 import { readRoutes, type RoutedEndpoint } from './branch-routes.ts';
 
-/** Above this number of changed rows, one query for all active branches is cheaper. */
+/** Above this number of changed metadata rows, rereading the routes of all active branches in one query is cheaper. */
 const CHANGES_MAX = 100;
 
 export interface RouteChange {
@@ -42,7 +42,10 @@ export class RouteChanges {
     this.#changes = undefined;
   }
 
-  /** Brings `current` up to date. If this throws, the next call retries the same changes. */
+  /**
+   * Applies the pending metadata changes to the routes in `current`. If this throws, the next call retries the same
+   * changes.
+   */
   take(): RouteChange[] {
     const branchIds = this.#changes && new Set(this.#changes.map((change) => this.#branchOf(change)));
     const found = readRoutes(this.#metadata, branchIds && [...branchIds], this.#agentOf);

@@ -13,7 +13,7 @@ import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 
 const CACHE_TTL_MS = 60_000;
-/** Maximum number of cached internal branches. Each has a running Postgres. */
+/** Maximum number of internal branches that are cached for later diffs and merges. Each has a running Postgres. */
 const CACHE_SIZE_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
@@ -107,7 +107,8 @@ export class PastBranches {
         each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
         each.isBeforeMerge === (isBeforeMerge === true) &&
-        // A branch used for writes is never reused for reads, because a rollback does not undo sequence increments.
+        // A cached internal branch that was used for writes is never reused for reads, because a rollback does not undo
+        // sequence increments.
         each.isWritten === (isWritten === true) &&
         this.#isThere(each.branch),
     );

@@ -92,8 +92,9 @@ export class PastEndpoints {
   }
 
   /**
-   * Returns the cache key. A point always denotes the same moment, because relative times are rejected. The key also
-   * includes the timeline and the logins, because a restore changes what an LSN refers to and passwords can change.
+   * Returns the key under which clients share a point-in-time endpoint. A point always denotes the same moment, because
+   * relative times are rejected. The key also includes the timeline and the login roles, because a restore changes what
+   * an LSN refers to and passwords can change.
    */
   #keyOf(projectId: string, branchId: string, point: HistoryPoint): string {
     const { branches, catalog } = this.#parts;
@@ -117,7 +118,8 @@ export class PastEndpoints {
       ],
       PAST_BRANCH,
     );
-    catalog.markPasswordsPending(branch.id); // Clients authenticate with the current passwords.
+    // Clients of a point-in-time endpoint authenticate with the branch's current passwords.
+    catalog.markPasswordsPending(branch.id);
     return endpoints[0]!.id;
   }
 

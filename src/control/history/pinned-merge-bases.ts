@@ -80,7 +80,7 @@ function wantedBases(nowMs: number): Query<Base> {
     );
 }
 
-/** One check per minute is enough, because retention periods are measured in hours. */
+/** Checking for merge bases to pin once a minute is enough, because retention periods are measured in hours. */
 const INTERVAL_MS = 60_000;
 const RETRY_MS = 30 * 60_000;
 

@@ -38,8 +38,8 @@ export interface RestoredBranch {
 export interface ReplacementSteps {
   readonly backupName: string | undefined;
   /**
-   * A check that runs while the branch is stopped and storage has all of its commits. If the check rejects, the branch
-   * is left unchanged.
+   * A check that runs before a restore takes effect, while the branch is stopped and storage has all of its commits. If
+   * the check rejects, the branch is left unchanged.
    */
   readonly check: () => Promise<void>;
   /** Called in the metadata transaction that swaps the timelines of the branch and its backup. */
@@ -193,7 +193,8 @@ export class Restores {
         // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
         // replaces those files.
         () => this.#branches.shardCopies.endWrites(row(branchId)),
-        // Swap the timelines here rather than in `onFinished`, so that no client can wake the branch in between.
+        // Swap the timelines of the restored branch and its backup here rather than in `onFinished`, so that no client
+        // can wake the branch in between.
         () =>
           metadata.transaction(() => {
             this.#branches.shardCopies.setReady(backup);
@@ -245,11 +246,11 @@ export class Restores {
       ids_ahead: row.ids_ahead,
       state_changed_at: at,
       updated_at: at,
-      // Disable the subscriptions of both branches. Neither is at the position that a publisher expects, so changes
-      // would be lost or duplicated.
+      // Disable the subscriptions of both the restored branch and its backup. Neither is at the position that a
+      // publisher expects, so changes would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    // Timeline IDs must be unique at every step of the swap.
+    // Timeline IDs must stay unique among branch rows at every step of swapping two branches' timelines.
     metadata.update('branches', backup.id, { timeline_id: '' });
     metadata.update('branches', branch.id, {
       ...historyOf(backup),
@@ -272,7 +273,7 @@ export class Restores {
     metadata.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
   }
 
-  /** Returns the latest time up to which the branch's old and new histories are identical. */
+  /** Returns the latest time up to which the branch's histories before and after a restore are identical. */
   async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
     const { storage, metadata } = this.#context;
     const createdUs = metadata.byId('projects', branch.project_id)!.created_at * 1000;
@@ -301,7 +302,7 @@ export function backupName({ metadata, now }: ControlContext, { project_id: proj
 }
 
 /**
- * Returns the restored branch's point in its parent. A restore from the branch's own history leaves the point
+ * Returns the restored branch's branch point in its parent. A restore from the branch's own history leaves that point
  * unchanged.
  */
 function parentPoint(

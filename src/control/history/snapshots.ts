@@ -152,8 +152,8 @@ export class Snapshots {
     const snapshot = this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
     const targetId = options.target_branch_id ?? this.#currentBranchOf(snapshot);
-    // A restore that is not finalized needs no existing target, so the snapshot of a deleted branch can still be
-    // inspected.
+    // A snapshot restore that only creates a new branch needs no existing target branch, so the snapshot of a deleted
+    // branch can still be inspected.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
     if (isFinal) {
       const target = this.#branches.get(project.id, targetId);
@@ -198,7 +198,8 @@ export class Snapshots {
   }
 
   /**
-   * Makes a restored branch replace its target. `name` is the target's new name. Resolves to the IDs of the operations.
+   * Makes a branch that was restored from a snapshot replace its target branch. `name` is the target's new name.
+   * Resolves to the IDs of the operations.
    */
   async finalize(project: ProjectRow, branchId: string, name: string | undefined): Promise<readonly string[]> {
     const { metadata, operations } = this.#context;
@@ -296,8 +297,8 @@ export class Snapshots {
   }
 
   /**
-   * Returns the ID of the branch that the snapshot belongs to. Follows finalized restores, because earlier releases
-   * left snapshots with the replaced branch.
+   * Returns the ID of the branch that the snapshot belongs to. If a snapshot restore has replaced that branch, returns
+   * the replacement, because earlier releases left snapshots with the replaced branch.
    */
   #currentBranchOf(snapshot: BranchRow): string {
     const heirs = db
@@ -344,7 +345,8 @@ export class Snapshots {
       is_default: 0,
       protected: 0,
       backup_schedule: '[]',
-      // Disable the replaced branch's subscriptions, or waking it would consume changes from the publishers' slots.
+      // Disable the subscriptions of the branch that the snapshot restore replaces, or waking it would consume changes
+      // from the publishers' slots.
       copies_subscriptions: 1,
       disabled_subscriptions: this.#endpoints.records.subscriptionsOf(replaced.id),
       ...changed,
@@ -372,7 +374,8 @@ export class Snapshots {
     });
     this.#moveReferences(replaced, restored);
     assertMayExpire(metadata, this.#row(restored.id));
-    // Hide the restored branch's endpoints during the swap, because a branch may never have two read-write endpoints.
+    // Hide the restored branch's endpoints while the two branches swap endpoints, because a branch may never have two
+    // read-write endpoints.
     const previews = this.#endpoints.records.allOfBranch(restored.id);
     for (const { id } of previews) metadata.update('endpoints', id, { deleted_at: at });
     for (const { id } of this.#endpoints.records.allOfBranch(replaced.id)) {

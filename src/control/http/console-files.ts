@@ -29,7 +29,7 @@ const KEY_NAME = 'console in a browser';
 export class ConsoleLinks {
   readonly #keys: ApiKeys;
   readonly #now: () => number;
-  /** The expiration time of each code. */
+  /** The expiration time of each one-time sign-in code. */
   readonly #codes = new Map<string, number>();
 
   constructor(keys: ApiKeys, now: () => number) {
@@ -45,7 +45,10 @@ export class ConsoleLinks {
     return `/#sign-in=${code}`;
   }
 
-  /** Exchanges a code for a new API key. Throws `unauthorized` if the code is used, expired or unknown. */
+  /**
+   * Exchanges a one-time console sign-in code for a new API key. Throws `unauthorized` if the code is used, expired or
+   * unknown.
+   */
   use(code: string): { readonly id: number; readonly key: string } {
     const untilMs = this.#codes.get(code) ?? 0;
     this.#codes.delete(code);

@@ -3,11 +3,11 @@ import type { FastifyRequest } from 'fastify';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { isReadOnly } from '../routes/access.ts';
 
-/** PATCH is allowed because it can shorten the retention period or unprotect a branch. */
+/** PATCH is allowed on a full disk, because it can shorten the retention period or unprotect a branch. */
 const ALLOWED_METHODS = new Set(['DELETE', 'PATCH']);
 /**
- * The last path segments of the other allowed routes. A backup writes to another disk, and a start checks the disk
- * itself.
+ * The last path segments of further routes that are allowed on a full disk. A backup writes to another disk, and an
+ * endpoint start checks the disk itself.
  */
 const ALLOWED_ACTIONS = /\/(api_keys|backups|collect|doctor|links|set_as_default|start|suspend)$/;
 

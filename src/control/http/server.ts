@@ -77,7 +77,7 @@ export interface ApiServerOptions {
   readonly tools?: StorageTools;
   /** The console's one-time sign-in links. If absent, the web console is not served. */
   readonly consoleLinks?: ConsoleLinks;
-  /** In a cluster, resolves when the proxies and agents have received all changes so far. */
+  /** In a cluster, resolves when the proxies and agents have received all route and admission rule changes so far. */
   readonly published?: () => Promise<void> | undefined;
   /** Returns whether the platform is ready. Called for each request. */
   readonly isReady: () => boolean;
@@ -121,7 +121,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     const path = request.url.split('?')[0];
     return sendError(
       control,
-      // Neon's clients recognize this wording, and continue without the service.
+      // Neon's clients recognize this error wording for a service that is not available, and continue without that
+      // service.
       new StrataError('not-found', `${request.method} ${path} is not available: Strata does not provide this service`),
       request,
       reply,
@@ -146,8 +147,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       });
       api.addHook('preHandler', async (request) => assertRepresentable(request));
       api.addHook('onSend', (request, _reply, _payload, done) => {
-        // Delay the response until the change is published, so that the client's next connection sees it, for example a
-        // new `allowed_ips`.
+        // Delay the response until proxies and agents have the change, so that the client's next connection sees it,
+        // for example a new `allowed_ips`.
         const published = request.method === 'GET' ? undefined : options.published?.();
         if (published === undefined) done();
         else void published.finally(done);

@@ -35,7 +35,7 @@ import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 import { rejectSharded } from '../metadata/shard-layouts.ts';
 
-/** The kinds of conflict that prove that the target has changes of its own. */
+/** The kinds of merge conflict that prove that the target branch has changes of its own. */
 const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([
   'insert_exists',
   'update_update',
@@ -265,8 +265,8 @@ async function merge(
 }
 
 /**
- * Returns true if a preview left its copy unchanged. Schema changes may persist, because Postgres requires some of them
- * to be committed before others.
+ * Returns true if a merge preview left its copy of the target branch unchanged. Schema changes may persist, because
+ * Postgres requires some of them to be committed before others.
  */
 function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   return outcomes.every(
@@ -274,13 +274,13 @@ function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   );
 }
 
-/** The databases that share the same merge base and source point, with their comparison. */
+/** A group of databases in a merge that share the same merge base and source point, with their row comparison. */
 interface ComparedGroup {
   readonly group: readonly MergePoints[];
   readonly compared: ComparedBranches;
 }
 
-/** Opens the comparisons of all groups, and calls `use` while all of them are open. */
+/** Opens the row comparison of each group of databases in a merge, and calls `use` while all of them are open. */
 function withGroups<T>(
   parts: MergeParts,
   projectId: string,

@@ -1,9 +1,15 @@
-/** Combines the rules of a request with its default rules, which the CLI reads from the rules file. */
+/**
+ * Combines the conflict resolution rules of a merge request with its default rules, which the CLI reads from the rules
+ * file.
+ */
 import type { RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { unquoted } from '../../postgres/sql-text.ts';
 
-/** A rule overrides a default rule for the same name, even if only the default rule names the schema. */
+/**
+ * A merge request's rule overrides a default rule for the same table or column, even if only the default rule names the
+ * schema.
+ */
 export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'optionalRules'> {
   const given = Object.entries(options.rules ?? {});
   const defaults = Object.entries(options.default_rules ?? {}).filter(

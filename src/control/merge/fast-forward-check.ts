@@ -12,22 +12,22 @@ import { findChange } from './stale-preview.ts';
 /** Describes a fast-forward or its undo, which both replace a branch's contents. */
 export interface Replacement {
   readonly branch: BranchRow;
-  /** The point whose data replaces the branch's contents. */
+  /** The point in history whose data replaces the branch's contents in a fast-forward or its undo. */
   readonly contents: BranchPoint;
   /**
-   * Changes to roles, databases and settings after this point count as the branch's own, because merges do not copy
-   * them.
+   * Changes to roles, databases and settings after this point count as the branch's own changes, which block a
+   * fast-forward, because merges do not copy them.
    */
   readonly origin: BranchPoint;
   /**
-   * Returns the state that a database of the branch must still equal: the base of a merge from the branch into
-   * `contents`.
+   * Returns the state that a database of the branch must still equal for a fast-forward to lose nothing: the base of a
+   * merge from the branch into `contents`.
    */
   baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
 }
 
 export interface Inspection {
-  /** The head of the branch at the time of the check. */
+  /** The branch's head when it was checked for a fast-forward. */
   readonly head: BranchPoint;
   readonly own: ClusterInventory;
   readonly incoming: ClusterInventory;
@@ -36,8 +36,8 @@ export interface Inspection {
 export interface Obstacle {
   readonly reason: string;
   /**
-   * Advice for the user. Absent if the obstacle is the branch's own changes, because the advice then depends on the
-   * command.
+   * Advice for the user on a rejected fast-forward. Absent if the obstacle is the branch's own changes, because the
+   * advice then depends on the command.
    */
   readonly nextStep?: string;
 }
@@ -46,8 +46,8 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   const { storage, computeAdmin } = parts.context;
   const { branch, contents, origin } = replacement;
   const { timeline_id: timelineId } = branch;
-  // Only the branch's own compute knows its replication slots and open transactions. Read the head first, so that the
-  // final check detects any later commit.
+  // Only the branch's own compute knows its replication slots and open transactions. Read the head LSN first, so that
+  // the last check before the fast-forward detects any later commit.
   const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
     { timelineId, lsn: await storage.headLsn(timelineId) },
     await computeAdmin.inventory(id),
@@ -94,8 +94,8 @@ function findObstacle(
 export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
   const { timelineId, lsn: fromLsn } = point;
   if (fromLsn === toLsn) return false;
-  // Different commit times prove that a transaction ended. Equal times prove nothing, because commit times can be out
-  // of order.
+  // If the last commit times at the two LSNs differ, a transaction ended between them. Equal times prove nothing,
+  // because commit times can be out of order.
   const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
   if (first !== last) return true;
   for (let after: BlockPosition | undefined; ;) {

@@ -22,8 +22,8 @@ import type { MergeParts } from './merge-parts.ts';
 export interface Switch {
   readonly backupName: string | undefined;
   /**
-   * True if the passwords in the new contents may be retained. That is so for an undo, which brings back the branch's
-   * own contents.
+   * True if the role passwords in the data that replaces the branch's may be retained. That is so for the undo of a
+   * fast-forward, which brings back the branch's own data.
    */
   readonly trustsPasswords: boolean;
   /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
@@ -32,7 +32,10 @@ export interface Switch {
 
 export interface PreparedTimeline {
   readonly end: BranchPoint;
-  /** For each database, the mapping between the branch's objects and those of the new contents. */
+  /**
+   * For each database, the mapping between the branch's schema objects and those of the data that the fast-forward
+   * gives it.
+   */
   readonly counterparts: readonly (readonly [string, Counterparts | null])[];
 }
 
@@ -42,7 +45,10 @@ export class WrittenMeanwhile extends StrataError {
   }
 }
 
-/** Replaces the branch's contents, and resolves to the backup branch. */
+/**
+ * Replaces the branch's data for a fast-forward or its undo, and resolves to the backup branch that has the previous
+ * data.
+ */
 export async function switchContents(
   parts: MergeParts,
   replacement: Replacement,
@@ -61,7 +67,8 @@ export async function switchContents(
     await storage.endWrites(staged.timeline_id);
     endpoints.lifecycle.remove(writer);
     const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
-    // Check once before stopping the computes, so that clients are not disconnected if the final check would fail.
+    // Check for new writes once before stopping the computes, so that clients are not disconnected for a fast-forward
+    // whose final check would fail.
     await refuseWritten(parts, branch, inspection.head);
     return await restores.replace(branch, staged, {
       backupName: options.backupName,
@@ -105,8 +112,8 @@ async function prepare(
       metadata.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
-    // Merge the branch into its new contents. The branch has no changes of its own, so this copies only the sequence
-    // values that it has used.
+    // Merge the branch into the data that will replace it in the fast-forward. The branch has no changes of its own, so
+    // this copies only the sequence values that it has used.
     const counterparts: [string, Counterparts | null][] = [];
     for (const { name: database } of catalog.databases(branch.id)) {
       if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {
@@ -139,8 +146,8 @@ async function prepare(
 }
 
 /**
- * Returns the passwords and logins for the branch's new contents. The branch's own roles keep their passwords and
- * LOGIN. Other roles lose their passwords, except for a renamed role.
+ * Returns the passwords and login roles that the branch has after a fast-forward. The branch's own roles keep their
+ * passwords and LOGIN. Other roles lose their passwords, except for a renamed role.
  */
 function ownPasswords(
   own: readonly RoleRow[],
@@ -168,8 +175,8 @@ function ownPasswords(
 }
 
 /**
- * Throws if a writing transaction has ended in the branch since it was inspected. Otherwise resolves to the branch's
- * head LSN.
+ * Throws if a writing transaction has ended in the branch since it was checked for the fast-forward. Otherwise resolves
+ * to the branch's head LSN.
  */
 async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspected: BranchPoint): Promise<Lsn> {
   const lsn = await context.storage.headLsn(branch.timeline_id);

@@ -22,7 +22,7 @@ import { rejectStalePreview } from './stale-preview.ts';
  */
 const ATTEMPTS = 3;
 
-/** The kinds of removed objects that get a warning. Other kinds hold no data. */
+/** The kinds of schema objects whose removal by a fast-forward gets a warning. Other kinds hold no data. */
 const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialized_view', 'sequence']);
 
 interface Plan extends Replacement {
@@ -164,7 +164,9 @@ async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options:
   }
 }
 
-/** Rows are not counted, so that the duration does not depend on the size of the source's changes. */
+/**
+ * A fast-forward does not count changed rows, so that its duration does not depend on the size of the source's changes.
+ */
 async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Inspection): Promise<MergedDatabase[]> {
   const { branch, contents } = plan;
   const { head, own, incoming } = inspection;
@@ -212,7 +214,7 @@ async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Insp
   return databases;
 }
 
-/** Returns notes on what the branch does not get from the source. */
+/** Returns notes on what a fast-forward does not bring from the source into the target branch. */
 function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: MergedPair): string[] {
   const own = catalog.roles(branch.id);
   const roles = catalog.roles(source.id).flatMap(({ name, can_log_in: canLogIn, scram_verifier: verifier }) => {

@@ -123,7 +123,9 @@ function isSamePair(a: Merge, b: Merge): boolean {
   );
 }
 
-/** Returns the object mappings of the merges on a route. Undefined if the route is empty or any mapping is missing. */
+/**
+ * Returns the schema object mappings of a chain of merges. Undefined if the chain is empty or any mapping is missing.
+ */
 function counterpartsBy(metadata: Metadata, route: readonly Merge[]): Counterparts[] | undefined {
   const all = route.map(({ sequence }) => counterpartsOf(metadata, sequence));
   return all.length > 0 && all.every((each) => each !== undefined) ? all : undefined;

@@ -12,7 +12,7 @@ export interface Merge {
   readonly sequence: number;
   /** The state of the source that was merged. */
   readonly from: BranchPoint;
-  /** The first point at which the target contains the merge. */
+  /** The first point in the target branch's history that contains the merged changes. */
   readonly into: BranchPoint;
   /** The point in the target at which the merge was undone. Undefined if it was not undone. */
   readonly undone: BranchPoint | undefined;
@@ -22,7 +22,7 @@ export interface Merge {
   readonly isRemembered: boolean;
 }
 
-/** For each timeline, the LSN up to which a state contains that timeline's writes. */
+/** What a branch state contains: for each timeline, the LSN up to which the state includes that timeline's writes. */
 export type Contents = ReadonlyMap<string, number>;
 
 /**
@@ -57,7 +57,7 @@ export function isIn(contents: Contents, { timelineId, lsn }: BranchPoint): bool
   return lsn <= (contents.get(timelineId) ?? 0);
 }
 
-/** Returns true if a state with these contents includes the merge, but not the merge's undo. */
+/** Returns true if a branch state with these per-timeline LSNs includes the merge, but not the merge's undo. */
 export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
   return isIn(contents, into) && (undone === undefined || !isIn(contents, undone));
 }
@@ -113,8 +113,8 @@ export class MergeGraph {
   }
 
   /**
-   * Returns a predicate that tells whether the point `first` has reached a given state, through ancestors or through
-   * any merge, even a cherry-pick or a merge that was undone.
+   * Returns a predicate that tells whether changes from the point `first` have reached a given branch state, through
+   * ancestors or through any merge, even a cherry-pick or a merge that was undone.
    */
   #spreadOf(first: BranchPoint): (state: BranchPoint) => boolean {
     const since = new Map([[first.timelineId, first.lsn]]);
@@ -133,7 +133,9 @@ export class MergeGraph {
     return this.#withUndone.has(merge);
   }
 
-  /** Returns true if a state that contains the merge thereby contains all of the merge's source. */
+  /**
+   * Returns true if a branch state that includes this merge thereby includes everything in the merge's source state.
+   */
   readonly isWhole = (merge: Merge): boolean => !merge.isPick && !this.hasUndone(merge);
 
   /** Returns false if the point is at or before its timeline's branch point, where the timeline equals its ancestor. */
@@ -143,8 +145,8 @@ export class MergeGraph {
   }
 
   /**
-   * Returns what the state `start` contains through its ancestors and through the merges that `counts` accepts. A merge
-   * is skipped if `start` also contains its undo.
+   * Returns, per timeline, the LSN up to which the branch state `start` has its writes, through ancestors and through
+   * the merges that `counts` accepts. A merge is skipped if `start` also contains its undo.
    */
   contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
     return this.#reach(start, this.#unlessUndone(start, counts));
@@ -161,7 +163,10 @@ export class MergeGraph {
     return new Map(Array.from(this.#walk(start, counts), ([{ timelineId, lsn }]) => [timelineId, lsn]));
   }
 
-  /** Returns what `start` contains through its ancestors alone, ignoring merges. */
+  /**
+   * Returns, per timeline, the LSN up to which the branch state `start` has its writes through ancestors alone,
+   * ignoring merges.
+   */
   pastOf(start: BranchPoint): Contents {
     return this.#reach(start, () => false);
   }
@@ -177,7 +182,10 @@ export class MergeGraph {
     return undefined;
   }
 
-  /** Walks the graph breadth-first from `start`. A timeline is yielded again whenever a later LSN of it is reached. */
+  /**
+   * Walks the graph of branch points and merges breadth-first from `start`. A timeline is yielded again whenever a
+   * later LSN of it is reached.
+   */
   *#walk(start: BranchPoint, counts: (merge: Merge) => boolean): Generator<readonly [BranchPoint, readonly Merge[]]> {
     const reached = new Map<string, number>();
     const queue: (readonly [BranchPoint, readonly Merge[]])[] = [[start, []]];

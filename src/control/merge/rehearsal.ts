@@ -8,12 +8,12 @@
 import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 
-/** The file of pg_enum, unless VACUUM FULL has replaced it. */
+/** The relation file number of pg_enum, unless VACUUM FULL has rewritten the catalog. */
 const LABELS_FILE = 3501;
 
 /**
- * Commits the merges, after a preview on a copy if they may change the schema. `preview` and `commit` each return one
- * outcome per merge.
+ * Commits the merges, after a preview on a copy of the target branch if they may change the schema. `preview` and
+ * `commit` each return one outcome per merge.
  */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],
@@ -28,8 +28,8 @@ export async function mergeAfterRehearsal<Merge extends RowMerge>(
 }
 
 /**
- * Guesses whether the merge changes the schema. A wrong guess only costs time, because a merge that was not rehearsed
- * is verified in the target.
+ * Guesses whether the merge changes the schema, and so should first run on a copy of the target. A wrong guess only
+ * costs time, because the merge is otherwise verified in the target itself.
  */
 function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
   if (pick !== undefined) return false;

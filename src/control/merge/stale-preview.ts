@@ -1,6 +1,6 @@
 /**
- * Checks that a branch has not changed since a preview. Comparing LSNs is not enough, because a suspend, a vacuum or a
- * checkpoint also advances the LSN.
+ * Checks that a branch has not changed since a merge preview. Comparing LSNs is not enough, because a suspend, a vacuum
+ * or a checkpoint also advances the LSN.
  */
 import type { UncomparedRows } from '../../api/agent.ts';
 import { type ComparisonReader, fileKey, type RowComparison } from '../../api/row-comparison.ts';
@@ -68,7 +68,8 @@ export async function findChange(
   let change: string | undefined;
   let table = '';
   const found = new AbortController();
-  // Sequences are ignored, because a suspend releases the values that Postgres had preallocated.
+  // Sequence changes do not make a merge preview stale, because a suspend releases the values that Postgres had
+  // preallocated.
   const reader: ComparisonReader = {
     ...{ signal: found.signal, database: () => {}, sequence: () => {} },
     table: ({ schema, name }) => void (table = `${schema}.${name}`),

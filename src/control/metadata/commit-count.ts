@@ -27,13 +27,16 @@ export class CommitCount {
     }
   }
 
-  /** Writes the count and ignores errors, so that a full disk cannot fail a transaction that has already committed. */
+  /**
+   * Writes the metadata database's commit count to its local file. Ignores errors, so that a full disk cannot fail a
+   * transaction that has already committed.
+   */
   write(count: number): void {
     try {
       this.#file ??= openSync(this.#path, constants.O_WRONLY | constants.O_CREAT, 0o600);
       writeSync(this.#file, `${String(count).padStart(DIGIT_COUNT, '0')}\n`, 0);
     } catch {
-      // A failed write leaves the stored commit count too low, which is safe.
+      // A failed write leaves the locally stored count of metadata commits too low, which is safe.
     }
   }
 }

@@ -35,7 +35,7 @@ export interface StandbyOptions extends PostgresLocation {
 interface Sample {
   readonly host: string;
   readonly commits: string;
-  /** The process ID of the session that holds the lock. */
+  /** The process ID of the Postgres session that holds the metadata database's advisory lock. */
   readonly pid: number | null;
   /**
    * The time since which the leader's session has been idle. Null while that session is running a statement, or if the
@@ -64,7 +64,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   let client: Client | undefined;
   let last: Sample | undefined;
   let isOurs = false;
-  // The leader's silence is measured in completed polls, so that a stalled standby does not depose a healthy leader.
+  // The leading control plane's silence is measured in completed polls, not in time, so that a stalled standby does not
+  // depose a healthy leader.
   let silentMs = 0;
   let graceMs = 0;
   const disconnect = (): void => {
@@ -76,7 +77,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
     const [sample] = (await within(QUERY_TIMEOUT_MS, client.query<Sample>(SAMPLE, [platform]))).rows;
     isOurs = sample !== undefined;
     if (sample === undefined) return true;
-    // Store the commit count, so that this node can later reject a database that has lost commits.
+    // Store the metadata database's commit count locally, so that this standby can later reject a database that has
+    // lost commits.
     if (Number(sample.commits) > remembered.read()) remembered.write(Number(sample.commits));
     if (sample.pid === null) return (graceMs -= POLL_MS) < 0;
     if (sample.host !== last?.host) onWaiting(sample.host);

@@ -28,12 +28,12 @@ export interface BranchTimeline {
 }
 
 /**
- * How many endpoint addresses a copy skips. This exceeds the number that the original allocates between a backup and
- * its use.
+ * How many endpoint addresses the metadata in a backup skips. This exceeds the number that the original platform
+ * allocates between a backup and its use.
  */
 const SKIPPED_ADDRESSES = 65_536;
 
-/** Writes the metadata copy durably to `path`, and returns the timelines that it refers to. */
+/** Writes a backup's copy of the metadata durably to `path`, and returns the timelines that the copy refers to. */
 export function copyMetadata(metadata: Metadata, path: string): BranchTimeline[] {
   metadata.copyTo(path);
   const copy = new DatabaseSync(path);
@@ -128,8 +128,8 @@ function detachFromOriginal(copy: SqliteStatements): void {
 }
 
 /**
- * Removes the cluster's nodes and settings. Templates are dropped too: a backup has only the ones that its projects
- * descend from.
+ * Removes the cluster's nodes and settings from a backup's metadata. Templates are dropped too: a backup has only the
+ * ones that its projects descend from.
  */
 function forgetCluster(copy: SqliteStatements): void {
   for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));
@@ -139,8 +139,8 @@ function forgetCluster(copy: SqliteStatements): void {
 }
 
 /**
- * Resets the safekeeper configuration. The copy has none of the old disks, so their IDs and any pending membership
- * change are meaningless.
+ * Resets the safekeeper configuration in a backup's metadata. The backup has none of the safekeepers' disks, so their
+ * IDs and any pending membership change are meaningless.
  */
 function renewSafekeepers(copy: SqliteStatements): void {
   const [row] = copy.all(db.selectFrom('settings').select('value').where('name', '=', 'safekeepers'));

@@ -19,7 +19,7 @@ export type Parameters = readonly SQLInputValue[];
 export const STATEMENTS_MAX = 500;
 
 export interface MetadataDatabase {
-  /** The database's name in messages. */
+  /** How error and log messages refer to the metadata database. */
   readonly name: string;
   /** The number of applied migrations. 0 means that there is no schema yet. */
   readonly version: number;

@@ -83,7 +83,7 @@ export class Metadata {
   readonly #database: MetadataDatabase;
   #inTransaction = false;
   readonly #watchers = new Set<(changes: readonly MetadataChange[]) => void>();
-  /** The changes made by the open transaction. */
+  /** The metadata changes that the open transaction has made, to report to watchers after the commit. */
   #changes: MetadataChange[] = [];
 
   /**

@@ -141,14 +141,15 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX imports_project ON imports (project_id);
   `,
-  // Indexes so that frequent queries do not scan a project's endpoints, of which there may be 10,000.
+  // Adds indexes so that frequent queries do not scan a project's endpoints, of which there may be 10,000.
   `
   CREATE INDEX endpoints_active ON endpoints (state) WHERE state = 'active' AND deleted_at IS NULL;
   CREATE INDEX endpoints_last_active ON endpoints (project_id, last_active);
   DROP INDEX endpoints_project;
   CREATE INDEX imports_branch ON imports (branch_id);
   `,
-  // Tracking of subscriptions. A branch whose compute never ran still has the enabled subscriptions of its parent.
+  // This migration adds tracking of logical replication subscriptions. A branch whose compute never ran still has the
+  // enabled subscriptions of its parent.
   `
   ALTER TABLE branches ADD COLUMN copies_subscriptions INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN disabled_subscriptions TEXT NOT NULL DEFAULT '[]';
@@ -158,8 +159,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE endpoints ADD COLUMN suspended_by_user INTEGER NOT NULL DEFAULT 0;
   CREATE INDEX endpoints_subscribed ON endpoints (id) WHERE subscriptions <> '[]';
   `,
-  // Roles and databases now mirror the cluster. Earlier rows record only what Strata created, which SQL may have
-  // changed since.
+  // From this migration on, the stored roles and databases mirror the Postgres cluster. Earlier rows record only what
+  // Strata created, which SQL may have changed since.
   `
   CREATE TABLE passwords (
     project_id TEXT NOT NULL REFERENCES projects (id) ON DELETE CASCADE,
@@ -233,7 +234,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN recoverable_until INTEGER;
   CREATE INDEX branches_recoverable ON branches (recoverable_until) WHERE recoverable_until IS NOT NULL;
   `,
-  // Internal branches, and schema-only branches (schema-branches.ts).
+  // This migration adds internal branches and schema-only branches (schema-branches.ts).
   `
   ALTER TABLE branches ADD COLUMN init_source TEXT NOT NULL DEFAULT 'parent-data';
   ALTER TABLE branches ADD COLUMN kept_for TEXT;
@@ -258,12 +259,12 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX merges_from ON merges (from_timeline_id);
   CREATE INDEX merges_into ON merges (into_timeline_id);
   `,
-  // Projects whose import has not finished (`Control.recover`).
+  // This migration marks projects whose import has not finished, which `Control.recover` removes.
   `
   ALTER TABLE projects ADD COLUMN is_incomplete INTEGER NOT NULL DEFAULT 0;
   `,
-  // Owners get more privileges, which a start grants if the catalog is marked as unread
-  // (compute/admin/owner-privileges.ts).
+  // Project owners get more privileges. This migration marks each branch's roles as unread, so that its next compute
+  // start grants them (compute/admin/owner-privileges.ts).
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
@@ -282,13 +283,13 @@ export const MIGRATIONS: readonly string[] = [
     PRIMARY KEY (from_timeline_id, into_timeline_id, conflict_id)
   ) STRICT;
   `,
-  // Databases get a view of the project's computes, which a start creates if the catalog is marked as unread
-  // (compute/pgdata/compute-nodes.ts).
+  // Databases get a view of the project's computes. This migration marks each branch's catalog as unread, so that its
+  // next compute start creates the view (compute/pgdata/compute-nodes.ts).
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // The record to store if a merge's transaction committed. The platform may crash before it learns the outcome
-  // (merge-records.ts).
+  // This migration adds pending merge records, to store if the merge's transaction committed. The platform may crash
+  // before it learns the outcome (merge-records.ts).
   `
   CREATE TABLE started_merges (
     into_timeline_id TEXT NOT NULL,
@@ -301,7 +302,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN ids_ahead INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN ids_apart INTEGER NOT NULL DEFAULT 0;
   `,
-  // Sequence offsets are never reused, and the offset of each past state is known (disjoint-sequences.ts).
+  // This migration tracks the offsets of branches' sequences, so that none is reused and the offset of each past state
+  // is known (disjoint-sequences.ts).
   `
   ALTER TABLE projects ADD COLUMN ids_taken INTEGER NOT NULL DEFAULT 0;
   UPDATE projects SET ids_taken = COALESCE((SELECT max(max(ids_ahead, ids_apart)) ` +
@@ -367,7 +369,7 @@ export const MIGRATIONS: readonly string[] = [
     `AND later.merged_at <= merges.undone_at
     ), after_lsn) WHERE undone_at IS NOT NULL;
   `,
-  // An operation stores its branch's label, because it outlives the branch (branch-labels.ts).
+  // An operation's row stores the display name of its branch, because the row outlives the branch (branch-labels.ts).
   `
   ALTER TABLE operations ADD COLUMN branch_label TEXT;
   `,

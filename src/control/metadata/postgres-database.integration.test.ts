@@ -112,7 +112,8 @@ test('an old metadata schema is copied and then migrated to match a new one', as
   first.close();
   const { database, metadata } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
-  // Copy once before the migration, so that the second copy reuses statements that were prepared for the old schema.
+  // Copy the metadata once before the migration, so that the second copy reuses statements that were prepared for the
+  // old schema.
   database.copyTo(join(directory, 'copy'), MIGRATIONS);
   database.migrate([...MIGRATIONS, more]);
   assert.equal(database.version, MIGRATIONS.length + 1);

@@ -13,7 +13,10 @@ import type { Parameters, MetadataDatabase } from './metadata-database.ts';
 import { emptyDatabase, schemaOf, toPostgres } from './postgres-schema.ts';
 import type { Answer, Holder, Request, ThreadData } from './postgres-session-thread.ts';
 
-/** The limit for blocking on the worker thread. The worker's own timeouts are much shorter. */
+/**
+ * How long the main thread blocks waiting for the worker thread that queries the metadata database. The worker's own
+ * timeouts are much shorter.
+ */
 const WAIT_MAX_MS = 180_000;
 const ROWS_AT_A_TIME = 1_000;
 /** Selects the last value of each identity column, so that no ID is reused after the metadata is moved. */
@@ -26,9 +29,9 @@ export interface PostgresOptions {
   readonly parameters: ConnectionParameters;
   /** Called when this platform can no longer use the metadata database. No read or write succeeds afterwards. */
   readonly onLost: (reason: string) => void;
-  /** Inspects the database before this platform takes it over. Throws if the database must not be touched. */
+  /** Inspects the metadata database before this platform takes it over. Throws if the database must not be touched. */
   readonly check?: (found: Holder, name: string) => void;
-  /** The path of the file with the last known commit count (commit-count.ts). */
+  /** The path of the local file with the metadata database's last known commit count (commit-count.ts). */
   readonly commitCountPath?: string;
 }
 
@@ -203,8 +206,8 @@ export class PostgresDatabase implements MetadataDatabase {
   #ask(request: Request): Answer {
     if (this.#isClosed) throw new StrataError('unavailable', `the connection to metadata ${this.name} is closed`);
     this.#port.postMessage(request);
-    // Check the flag in a loop. The worker sets the flag and then notifies, so the notification for one response can
-    // arrive during the next wait.
+    // Check the response-ready flag in a loop. The worker thread sets the flag and then notifies, so the notification
+    // for one response can arrive during the wait for the next.
     while (Atomics.load(this.#answered, 0) === 0) {
       if (Atomics.wait(this.#answered, 0, 0, WAIT_MAX_MS) !== 'timed-out') continue;
       // Stop using the connection after a timeout, because a late response would be mistaken for the response to the

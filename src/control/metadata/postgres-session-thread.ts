@@ -24,15 +24,18 @@ import { IN_USE, STATE_LOCK, STATEMENTS_MAX } from './metadata-database.ts';
 
 export interface ThreadData {
   readonly port: MessagePort;
-  /** A shared flag that is 1 while a response is ready. */
+  /** A flag in memory shared with the main thread, which is 1 while the worker thread's response is ready. */
   readonly answered: Int32Array;
   /** The connection parameters, with all defaults already applied. */
   readonly parameters: ConnectionParameters;
-  /** The path of the file with the last known commit count. If undefined, the count is not stored locally. */
+  /**
+   * The path of the local file with the metadata database's last known commit count. If undefined, the count is not
+   * stored locally.
+   */
   readonly commitCountPath: string | undefined;
 }
 
-/** The row of `state_holder`. */
+/** The only row of the table `state_holder`, which identifies the platform that uses the metadata database. */
 export interface Holder {
   /** The number of applied migrations. 0 means that the database has no metadata yet. */
   readonly schema_version: number;
@@ -49,7 +52,7 @@ export type Request =
       readonly kind: 'statement';
       readonly sql: string;
       readonly parameters: readonly unknown[];
-      /** A `script` has several statements and no parameters. */
+      /** A `script` request runs several SQL statements and has no parameters. */
       readonly way: 'read' | 'write' | 'script';
     }
   /** `open` changes nothing and returns the `state_holder` row. `take` then claims the database for this platform. */
@@ -127,9 +130,12 @@ class MetadataSession {
   readonly #parameters: ConnectionParameters;
   readonly #onEnd: () => void;
   #client: Client | undefined;
-  /** The backend process ID of the latest session. */
+  /** The backend process ID of the latest session with the metadata database. */
   #processId = 0;
-  /** The statements of the open transaction with their results, for replay. Undefined if no transaction is open. */
+  /**
+   * The statements of the open transaction with their results, for replay if the session is lost. Undefined if no
+   * transaction is open.
+   */
   #done: { readonly statement: Statement; readonly answer: Answer }[] | undefined;
   /** True once BEGIN has been sent on the current session. */
   #hasBegun = false;
@@ -208,7 +214,10 @@ class MetadataSession {
     }
   }
 
-  /** Claims the database. This runs in the first session, so the row that `open` returned is still current. */
+  /**
+   * Claims the metadata database for this platform. This runs in the first session, so the `state_holder` row that
+   * `open` returned is still current.
+   */
   async #take(): Promise<Answer> {
     await this.#inSession(async (client) => {
       await client.query(HOLDER);
@@ -434,8 +443,8 @@ async function readHolder(client: Client): Promise<string> {
 }
 
 /**
- * Serializes a result for comparison. The rows are sorted, because a query without ORDER BY may return them in any
- * order.
+ * Serializes a query result, to compare it with the result of a replay. The rows are sorted, because a query without
+ * ORDER BY may return them in any order.
  */
 function textOf({ rows, count }: Answer): string {
   return `${count} ${rows

@@ -91,8 +91,8 @@ export class Settings implements Generations {
   }
 
   /**
-   * Stores `next` durably and returns true if the current configuration has `expectedVersion`, which is 0 if there is
-   * none. This compare-and-swap gives each version exactly one configuration.
+   * Stores the safekeeper configuration `next` durably and returns true if the current one has `expectedVersion`, which
+   * is 0 if there is none. This compare-and-swap gives each version exactly one configuration.
    */
   replaceSafekeepers(expectedVersion: number, next: Configuration): boolean {
     return this.#metadata.transaction(() => {

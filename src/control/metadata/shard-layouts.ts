@@ -22,7 +22,10 @@ export interface Layout {
   readonly timelineId: string;
   readonly version: number;
   readonly sinceUs: number;
-  /** Set in the first layout of a copied branch: the timeline that has the earlier layouts. */
+  /**
+   * Set in the first shard layout of a branch that was copied from a sharded branch: the timeline that has the earlier
+   * layouts.
+   */
   readonly sourceTimelineId: string | null;
   readonly database: ShardSpec['database'];
   /** The shards in bucket order. Empty if the branch is no longer sharded. */
@@ -93,7 +96,7 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
   });
 }
 
-/** Builds the successor of `layout`. It takes effect after every commit in the millisecond `nowMs`. */
+/** Builds the shard layout that follows `layout`. It takes effect after every commit in the millisecond `nowMs`. */
 export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
   const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
@@ -130,7 +133,7 @@ export function branchOfShard(metadata: Metadata, home: BranchRow, { branchId }:
   return branchId === null ? home : metadata.byId('branches', branchId)!;
 }
 
-/** The branches of the current layout, without the home branch. */
+/** Returns the hidden shard branches of the current layout, without the home shard's branch. */
 export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] {
   return (currentLayout(metadata, home)?.shards.slice(1) ?? []).flatMap(
     ({ branchId }) => metadata.byId('branches', branchId) ?? [],

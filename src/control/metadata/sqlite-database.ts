@@ -96,8 +96,8 @@ export class SqliteDatabase implements MetadataDatabase {
   }
 
   /**
-   * Runs a statement and records it for replay. Queries are recorded too, because a statement that returns rows may
-   * also write.
+   * Runs a statement and records it, to replay the transaction if a full disk rolls it back. Queries are recorded too,
+   * because a statement that returns rows may also write.
    */
   #execute<T>(statement: () => T): T {
     const result = this.#withSpace(statement);

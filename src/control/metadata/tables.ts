@@ -48,7 +48,10 @@ interface ProjectsTable {
   readonly recoverable_until: number | null;
   /** 1 until the client that is importing the project marks it as complete. */
   readonly is_incomplete: number;
-  /** The last sequence offset that was allocated for a branch's `ids_ahead` or `ids_apart`. */
+  /**
+   * The last offset that was allocated to keep a branch's sequences disjoint from other branches' (`ids_ahead` or
+   * `ids_apart`).
+   */
   readonly ids_taken: number;
 }
 
@@ -90,9 +93,15 @@ interface BranchesTable {
    * subscriptions.
    */
   readonly disabled_subscriptions: string;
-  /** The number of steps by which the branch's sequences are currently ahead (disjoint-sequences.ts). */
+  /**
+   * The number of fixed-size steps by which the branch's sequences are currently ahead of the project's first branch
+   * (disjoint-sequences.ts).
+   */
   readonly ids_ahead: number;
-  /** The unique offset to which a compute start advances the branch's sequences. 0 leaves them as they were copied. */
+  /**
+   * The unique offset to which a compute start advances the branch's sequences, so that its IDs differ from other
+   * branches'. 0 leaves them as they were copied.
+   */
   readonly ids_apart: number;
   /** JSON object of string annotations, stored for clients. */
   readonly annotation: string;
@@ -151,7 +160,10 @@ interface MergesTable {
   readonly undone_lsn: number | null;
   /** 1 for a cherry-pick, which merges only some tables or rows. */
   readonly is_partial: number;
-  /** The merge's mapping of corresponding objects: `Counterparts` as JSON. Null if the mapping is unknown. */
+  /**
+   * The merge's mapping between the schema objects of source and target: `Counterparts` as JSON. Null if the mapping is
+   * unknown.
+   */
   readonly counterparts: string | null;
   /**
    * The rows that the merge cherry-picked or renumbered: `RememberedTable[]` as JSON. Null if the merge predates this
@@ -162,7 +174,7 @@ interface MergesTable {
 
 interface IdsMovesTable {
   readonly timeline_id: string;
-  /** The LSN up to which the timeline had the sequence offset `ids_ahead`. */
+  /** The LSN up to which the timeline's sequences were ahead of the first branch's by the offset `ids_ahead`. */
   readonly lsn: number;
   readonly ids_ahead: number;
 }
@@ -207,7 +219,10 @@ interface EndpointsTable {
   readonly settings: string;
   readonly autoscaling_limit_min_cu: number;
   readonly autoscaling_limit_max_cu: number;
-  /** The current size, between the two limits. Null if the compute may use the whole machine. */
+  /**
+   * The compute's current size in compute units, between its minimum and maximum. Null if the compute may use the whole
+   * machine.
+   */
   readonly size_cu: number | null;
   /** The reason for the last autoscaling change. */
   readonly size_reason: string | null;
@@ -249,7 +264,7 @@ interface DatabasesTable {
   readonly id: Generated<number>;
   readonly branch_id: string;
   readonly name: string;
-  /** Empty if Strata's own role owns the database. */
+  /** The role that owns the database. Empty if Strata's own role owns it. */
   readonly owner_name: string;
   /** The database's position in the branch's list. The first is the default database. */
   readonly position: number;
@@ -267,7 +282,7 @@ interface PasswordsTable {
   /** The role for which the password was generated. */
   readonly role_name: string;
   readonly sealed: Uint8Array;
-  /** The context with which the password was encrypted (secrets.ts). */
+  /** The authenticated data, identifying the password's owner, with which the password was encrypted (secrets.ts). */
   readonly sealed_for: string;
   /** The time at which the password was generated. Passwords from earlier releases have a small ordinal instead. */
   readonly created_at: number;
@@ -278,7 +293,7 @@ interface OperationsTable {
   readonly id: string;
   readonly project_id: string;
   readonly branch_id: string | null;
-  /** The branch's label when the operation began. Null in operations of earlier releases. */
+  /** The display name of the operation's branch when the operation began. Null in operations of earlier releases. */
   readonly branch_label: string | null;
   readonly endpoint_id: string | null;
   readonly action: OperationAction;
@@ -298,7 +313,7 @@ interface ImportsTable {
   readonly timeline_id: string;
   readonly data_directory: string;
   readonly owner_name: string;
-  /** 1 if the project is to be retained even if its cluster fails to start. */
+  /** 1 if the imported project is to be retained even if its Postgres cluster fails to start. */
   readonly keep: number;
   readonly state: 'importing' | 'starting' | 'finished' | 'failed';
   readonly error: string | null;
@@ -331,7 +346,7 @@ type OperationAction =
   | 'start_compute'
   | 'suspend_compute'
   | 'apply_config'
-  /** Merges are recorded under this action, because it is the closest one that Neon's clients know. */
+  /** Merges are recorded under this operation type, because it is the closest one that Neon's clients know. */
   | 'apply_schema_from_branch';
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';

@@ -53,7 +53,8 @@ export async function updateProject(
     () => {
       rejectShards('enable logical replication');
       projects.update(projectId, options);
-      // Mark the catalogs as unread, so that the next starts grant the replication privilege to owners.
+      // Mark each branch's roles and databases as unread, so that its next compute start grants the replication
+      // privilege to owners.
       context.metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
     },
   );

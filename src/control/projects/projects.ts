@@ -246,8 +246,8 @@ export class Projects {
       pg_version: pgVersion,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
-      // Mark the catalog as read, because the roles and databases cannot change before the compute's first start has
-      // created them.
+      // Mark the stored roles and databases as up to date with Postgres, because they cannot change before the
+      // compute's first start has created them.
       catalog_is_seen: 1,
       copies_subscriptions: action === 'import_data' ? 1 : 0,
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
@@ -296,7 +296,8 @@ export function refusePgVersion(
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;
-  // If a supported major version is missing, Strata runs from a container image that was built without it.
+  // If a supported Postgres major version has no binaries, Strata must be running from a container image that was built
+  // without it.
   const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',

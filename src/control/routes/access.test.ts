@@ -6,7 +6,7 @@ import { newBranchId, newEndpointId, newOperationId, newProjectId } from '../cor
 
 type Method = Parameters<Api['call']>[0];
 
-/** The IDs that a request can refer to. */
+/** The IDs of the objects that an API request in these tests can refer to. */
 interface Names {
   readonly project: string;
   readonly branch: string;

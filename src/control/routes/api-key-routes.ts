@@ -11,7 +11,7 @@ import { assertOrganization } from './user-routes.ts';
 
 const ID = /^[1-9]\d{0,14}$/;
 
-/** The organization routes serve the same keys, because there is only one organization. */
+/** The organization's API key routes serve the same keys as the user's, because there is only one organization. */
 export function registerApiKeys(api: FastifyInstance, { apiKeys: keys, projects }: Control): void {
   for (const path of ['/api_keys', '/organizations/:organization/api_keys'] as const) {
     serve(api, `GET ${path}`, ({ params }) => {

@@ -60,8 +60,8 @@ function entryOf(request: FastifyRequest, key: ApiKeyRow, status: number, payloa
     address: request.ip,
     method: request.method,
     path: request.url.split('?', 1)[0]!.slice(0, TEXT_MAX),
-    // A project's key is always logged under its own project: it cannot change another, and other projects must not see
-    // its name.
+    // A request with a project's API key is always audited under that project: the key cannot change another, and other
+    // projects must not see its name.
     project_id: key.project_id ?? entity['project_id'] ?? null,
     entity: JSON.stringify(entity),
     fields: JSON.stringify(fieldsOf(request)),

@@ -33,7 +33,7 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
   const { projects, context } = control;
   showUsage(api, consumption, context.now);
 
-  /** Returns the requested projects that the API key may see, after measuring their current usage. */
+  /** Returns the requested projects that the API key may see, after measuring their current resource usage. */
   const projectsOf = async (query: ConsumptionQuery, only: string | null): Promise<Page<ProjectRow>> => {
     const { project_ids: ids, cursor } = query;
     const limit = limitOf(query, 10, PROJECTS_MAX);

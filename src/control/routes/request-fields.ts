@@ -17,7 +17,7 @@ export interface Fields {
 type Field = 'served' | Fields | UnsupportedField;
 
 interface UnsupportedField {
-  /** Returns true if the value requests what Strata does anyway. */
+  /** Returns true if the value of an unsupported request field asks for what Strata does anyway. */
   readonly isHarmless: (value: unknown, current: unknown) => boolean;
   /** The hint in the error that rejects an unsupported value. */
   readonly advice: string;
@@ -48,9 +48,11 @@ const projectSettings = {
     (value, current) => value === true || (value === false && current !== true),
     'logical replication stays on once enabled, because replication slots may depend on it',
   ),
-  maintenance_window: 'served', // Strata has no maintenance that ends connections, so any window is honoured.
+  // Any maintenance window is accepted, because Strata has no maintenance that ends connections.
+  maintenance_window: 'served',
   block_public_connections: only([false], 'the addresses that Strata listens on determine which clients can connect'),
-  block_vpc_connections: 'served', // Any value is accepted, because Strata has no VPC connections to block.
+  // Any value of the setting that blocks VPC connections is accepted, because Strata has no such connections.
+  block_vpc_connections: 'served',
   audit_log_level: unserved(isNothing, 'Strata has no audit log levels'),
   hipaa: only([false], 'Strata has no HIPAA mode'),
   preload_libraries: { ...preloadLibraries, enabled_libraries: 'served' },
@@ -84,7 +86,7 @@ export const projectCreateFields: Fields = {
     pg_version: 'served',
     store_passwords: 'served',
     provisioner,
-    region_id: 'served', // There is only one region, so any ID is accepted.
+    region_id: 'served', // There is only one region, so any region ID is accepted.
     org_id: 'served', // Any organization ID is accepted, because there is only one organization.
   },
 };

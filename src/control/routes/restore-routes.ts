@@ -13,7 +13,8 @@ export function registerRestores(api: FastifyInstance, { projects, restores, ope
     return {
       branch: {
         ...shapes.branch(restored.branch),
-        // Neon's clients read the ID of a named backup from `parent_id`. Only this response overrides that field.
+        // Neon's clients read the ID of a restore's named backup branch from the restored branch's `parent_id`. Only
+        // this response overrides that field.
         ...(request.body.preserve_under_name === undefined ? {} : { parent_id: restored.backup.id }),
       },
       operations: operations.byIds(restored.operationIds).map(shapes.operation),

@@ -156,7 +156,8 @@ test('an unexpected error gets status 500 in the standard error format', async (
   api.world.storage.failures.push(new Error('the disk is full'));
   const error = await api.refused(500, ['disk is full'], 'POST', '/projects', { project: {} });
   assert.equal(error['code'], 'INTERNAL');
-  // Wait for the failed project's cleanup, which must not consume the next injected failure.
+  // Wait for the cleanup of the project whose creation failed, so that the cleanup does not consume the next injected
+  // failure.
   await api.world.control.operations.idle();
   api.world.storage.failures.push(new StrataError('unavailable', 'pageserver away'));
   assert.equal((await api.refused(503, [], 'POST', '/projects', { project: {} }))['code'], 'UNAVAILABLE');

@@ -100,7 +100,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
 
   serve(api, 'GET /imports/:import', async (request) => {
     const row = imports.get(request.params.import);
-    // Ignore a failure to read the progress, because the import may have ended since its row was read.
+    // Ignore a failure to read the import's progress, because the import may have ended since its row was read.
     const progress = await imports.progress(row).catch(() => undefined);
     const now = imports.get(row.id);
     const [endpoint] = now.state === 'finished' ? control.endpoints.records.ofBranch(row.branch_id) : [];
@@ -138,7 +138,8 @@ function registerProjects(api: FastifyInstance, control: Control): void {
   // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
   serve(api, 'POST /projects/:project/storage/collect', async (request) => {
     const project = projects.get(request.params.project);
-    // Send the retention period first, because after a restart storage may not have received it yet.
+    // Send the retention period to storage before garbage collection, because after a restart storage may not have
+    // received it yet.
     await control.sendRetention(project.id);
     await context.storage.collectGarbage(project.tenant_id);
     return {};
@@ -187,7 +188,8 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const upgraded = await control.upgrades.createBranch(project, options, checked);
     const created = upgraded ?? (await creator.create(project, options, checked));
     const endpoint = created.endpoints[0];
-    // Without an endpoint, no compute starts, and the response has the parent's current roles and databases.
+    // If the new branch has no endpoint, no compute starts, and the response has the parent's current roles and
+    // databases.
     if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
       await control.endpoints.catalogSync.refreshOrWake(created.branch);
     return {

@@ -17,7 +17,7 @@ export function registerShards(api: FastifyInstance, control: Control): void {
   const list = ({ project, branch }: Params, hasSizes = true) =>
     listShards(control, branches.get(project, branch), hasSizes);
   const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
-    // Omit the shard sizes, because reading them can take longer than the change itself.
+    // Omit the shard sizes from the response, because reading them can take longer than the shard operation itself.
     ...(await list(params, false)),
     pause_ms: Math.round(pauseMs),
     duration_ms: Math.round(durationMs),

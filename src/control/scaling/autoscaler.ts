@@ -33,13 +33,17 @@ export class Autoscaler {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #replicas: ReplicaScaler;
-  /** The load samples since the last resize, by endpoint ID. */
+  /** Each compute's load samples since its last resize, by endpoint ID. */
   readonly #seen = new Map<string, Seen>();
-  /** The sizes that throttled each endpoint in the last hour, by endpoint ID. They survive a suspend. */
+  /**
+   * The compute sizes at which each endpoint was CPU-throttled in the last hour, by endpoint ID. They survive a
+   * suspend.
+   */
   readonly #tooSmall = new Map<string, readonly TooSmall[]>();
   #timer: NodeJS.Timeout | undefined;
   /**
-   * The running scaling checks, keyed by what each one scales. Checks with different keys do not wait for each other.
+   * The autoscaling checks in progress, keyed by what each one scales. Checks with different keys do not wait for each
+   * other.
    */
   readonly #looks = new Map<string, Promise<void>>();
 
@@ -61,7 +65,7 @@ export class Autoscaler {
     await Promise.all(this.#looks.values());
   }
 
-  /** Runs one round of checks, and resolves when all the checks that it started have ended. */
+  /** Runs one round of autoscaling checks, and resolves when all the checks that it started have ended. */
   async poll(): Promise<void> {
     const rows = this.#endpoints.records
       .active()

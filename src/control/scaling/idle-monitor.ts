@@ -14,7 +14,10 @@ import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDeci
 const POLL_INTERVAL_MS = 2000;
 /** `last_active` is updated at most once per this interval. It is only informational, and each write costs an fsync. */
 const LAST_ACTIVE_STEP_MS = 60_000;
-/** The initial delay between automatic restarts. It doubles with each restart until the compute is stable. */
+/**
+ * The initial delay between automatic restarts of a compute with enabled subscriptions. It doubles with each restart
+ * until the compute is stable.
+ */
 const RESTART_DELAY_MS = 2000;
 const RESTART_DELAY_MS_MAX = 300_000;
 /** A compute that has run for this long counts as stable, which resets its restart backoff. */

@@ -12,7 +12,8 @@ import { pgSettingsOf } from '../endpoints/pg-settings.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
 /**
- * How long a client waits for the read replica before it falls back. This is many times the duration of a normal wake.
+ * How long a client waits for a read replica to start before it is sent to the primary. This is many times the duration
+ * of a normal wake.
  */
 const FALLBACK_AFTER_MS = 2000;
 
@@ -25,8 +26,8 @@ export class PrimaryFallback {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   /**
-   * The read-only endpoints for which a client's wait has failed since they last ran. Further clients fall back without
-   * waiting.
+   * The read-only endpoints that have failed to start in time for a client since they last ran. Further clients go to
+   * the primary without waiting.
    */
   readonly #late = new Set<string>();
 

@@ -12,7 +12,7 @@ export interface ReadersLoad {
   readonly sessionCount: number;
   /**
    * Cumulative time for which the computes were CPU-throttled, averaged over the computes. Undefined if they have no
-   * size or can still grow.
+   * size limit or autoscaling can still enlarge them.
    */
   readonly waitSeconds: number | undefined;
 }
@@ -20,15 +20,15 @@ export interface ReadersLoad {
 export interface ReplicaDecision {
   readonly count: number;
   readonly cause: 'connections' | 'processor' | 'idle';
-  /** A human-readable explanation of the decision. */
+  /** A human-readable explanation of why the number of replicas changes. */
   readonly reason: string;
 }
 
 const ADD_AFTER_MS = 10_000;
 const REMOVE_AFTER_MS = 120_000;
 /**
- * Thresholds as fractions of a compute's `max_connections`. The pool leaves the remaining connections to direct
- * clients.
+ * Session count thresholds for adding and removing a replica, as fractions of a compute's `max_connections`. The pool
+ * leaves the remaining connections to direct clients.
  */
 const BUSY_SHARE = 0.4;
 const SPARE_SHARE = 0.2;

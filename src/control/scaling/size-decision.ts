@@ -11,7 +11,7 @@ import { lastOf } from './recent-loads.ts';
 export interface SizeDecision {
   readonly sizeCu: number;
   readonly cause: 'processor' | 'memory' | 'idle';
-  /** A human-readable explanation of the decision. */
+  /** A human-readable explanation of why the compute is resized. */
   readonly reason: string;
 }
 

@@ -2,16 +2,16 @@
 import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
 
 /**
- * Deletes the finished decisions. Call it through `shardLocks.step()`. It does nothing unless all shards are running,
- * as they are after a commit.
+ * Deletes the home shard's records of two-phase commits that all shards have finished. Call it through
+ * `shardLocks.step()`. It does nothing unless all shards are running, as they are after a commit.
  */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
   const { computes, computeShards } = parts.context;
   const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
   const [homeId, ...otherIds] = writerIds as [string, ...string[]];
   if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
-  // Read the decisions first. Every shard prepared a transaction before it was decided, so a shard that does not list
-  // it as unfinished afterwards has committed it.
+  // Read the home shard's two-phase commit decisions first. Every shard prepared a transaction before it was decided,
+  // so a shard that does not list it as unfinished afterwards has committed it.
   const decided = await computeShards.run(homeId, layout.version, 'listDecisions');
   if (decided.length === 0) return;
   const others = await Promise.all(otherIds.map((id) => computeShards.run(id, layout.version, 'listUnfinished')));

@@ -47,7 +47,8 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Install the sharding declaration a second time, because clients could change the schema until the computes stopped.
+  // Install the declaration of sharded tables in the database a second time, because clients could change the schema
+  // until the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {

@@ -1,6 +1,6 @@
 /**
- * The final phase of a split or an undo: retries closing the moving buckets, and then sends the new layout to the
- * computes.
+ * The final phase of a shard split or its undo: retries blocking writes to the buckets that move, and then sends the
+ * new layout to the computes.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
@@ -9,24 +9,27 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
 
 export const DEFAULT_TIMEOUT_MS = 10_000;
-/** The drain timeout of each attempt. Clients are blocked for this long if the attempt fails. */
+/**
+ * How long each attempt to switch the shard layout waits for open transactions to finish. Clients are blocked for this
+ * long if the attempt fails.
+ */
 export const DRAIN_TIMEOUT_MS = 100;
 const RETRY_MS = 100;
 const RETRY_MS_MAX = 1000;
 
 export interface Switched {
-  /** How long writes to the moving buckets had to wait. */
+  /** How long writes to the buckets that moved between shards had to wait. */
   readonly pauseMs: number;
 }
 
-/** The result of an attempt that timed out, with the transactions that blocked it. */
+/** The result of an attempt to switch the shard layout that timed out, with the transactions that blocked it. */
 export interface Blocked {
   readonly blockers: readonly string[];
 }
 
 /**
- * Retries until the layout is switched, and reopens the source's buckets after each blocked attempt. `action` is for
- * messages, such as `split shard s1`.
+ * Retries until the shard layout is switched, and allows writes to the source shard's buckets again after each blocked
+ * attempt. `action` is for messages, such as `split shard s1`.
  */
 export async function untilSwitched(
   parts: ShardParts,

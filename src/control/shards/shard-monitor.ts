@@ -17,7 +17,8 @@ const POLL_INTERVAL_MS = 2000;
 /** A prepared transaction older than this counts as abandoned. A live router finishes its transactions sooner. */
 const ABANDONED_AFTER_MS = 3000;
 /**
- * The delay before the cleanup after a split. Splits often come in series, and a cleanup between them would be wasted.
+ * The delay after a shard split before rows that a shard no longer owns are deleted. Splits often come in series, and a
+ * cleanup between them would be wasted.
  */
 const CLEANUP_DELAY_MS = 60_000;
 
@@ -40,11 +41,11 @@ const anyLayout = prepared(() => db.selectFrom('shard_layouts').select('version'
 export class ShardMonitor {
   readonly #parts: ShardParts;
   #timer: NodeJS.Timeout | undefined;
-  /** The running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
+  /** The shard monitor's running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
   readonly #running = new Set<string>();
   /**
-   * For each endpoint ID, the value of its start counter when the monitor last stopped its change recording
-   * (`endMove`).
+   * For each shard endpoint ID, its number of compute starts when the monitor last told it to stop recording row
+   * changes for a move between shards (`endMove`).
    */
   readonly #endedMoves = new Map<string, number>();
 
@@ -63,8 +64,8 @@ export class ShardMonitor {
   }
 
   /**
-   * Makes the monitor stop the change recording on every shard again. Call it after the undo of a split, which may have
-   * left its source shard recording changes.
+   * Makes the monitor tell every shard again to stop recording row changes. Call it after the undo of a split, which
+   * may have left its source shard recording them.
    */
   noteMove(): void {
     this.#endedMoves.clear();
@@ -82,7 +83,8 @@ export class ShardMonitor {
       const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
       const finishPrepared = () => endpoints.lifecycle.shardStarts.finishPrepared(home, writerId!, ABANDONED_AFTER_MS);
       return [
-        // Resolve prepared transactions even during a shard operation, because its drain waits for them.
+        // Resolve prepared transactions even during a shard split or its undo, because that operation waits for them to
+        // finish.
         ...(isWriting && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
         ...(branches.shardLocks.hasOperation(home.id)
           ? []
@@ -93,8 +95,8 @@ export class ShardMonitor {
   }
 
   /**
-   * Deletes batches of foreign rows on a running primary. Other work on the branch can run between them. Resolves to
-   * false if the compute has stopped, or is no longer in the layout.
+   * Deletes, in batches, the rows that a shard's running primary does not own. Other work on the branch can run between
+   * batches. Resolves to false if the compute has stopped, or is no longer in the layout.
    */
   async clean(home: BranchRow, shard: BranchRow, writerId: string): Promise<boolean> {
     const { context, endpoints } = this.#parts;
@@ -138,8 +140,8 @@ export class ShardMonitor {
   }
 
   /**
-   * Stops the shard's change recording, once per start. A crash or a copy during an undo can leave the recording
-   * enabled.
+   * Tells the shard to stop recording row changes for a move between shards, once per compute start. A crash or a
+   * branch copy during the undo of a split can leave the recording enabled.
    */
   async #endMove(writerId: string, version: number): Promise<void> {
     const start = this.#parts.endpoints.lifecycle.shardStarts.count(writerId);

@@ -24,7 +24,10 @@ export interface ShardedBranch {
 export interface AwakeShard {
   readonly branch: BranchRow;
   readonly endpointId: string;
-  /** Throws if the shard's compute has restarted, because a restart reopens the closed buckets. */
+  /**
+   * Throws if the shard's compute has restarted, because a restart allows writes again to the buckets that were blocked
+   * for a move.
+   */
   rejectRestarted(): void;
 }
 
@@ -81,7 +84,10 @@ export function runningEndpoints({ context, endpoints }: ShardParts, branch: Bra
   return endpoints.records.allOfBranch(branch.id).filter(({ id }) => context.computes.running(id) !== undefined);
 }
 
-/** Gives the endpoint's compute the current layout, which opens its buckets. */
+/**
+ * Gives the endpoint's compute the current shard layout, which allows writes again to any of its buckets that were
+ * blocked.
+ */
 export async function assign({ context, endpoints }: ShardParts, endpointId: string): Promise<void> {
   const branch = context.metadata.byId('branches', endpoints.records.row(endpointId)?.branch_id ?? null);
   const spec = branch && endpoints.shards.specOf(branch);

@@ -34,10 +34,14 @@ import {
 /** The highest shard number. Each shard number has its own block of sequence values. */
 const SHARD_NUMBER_MAX = 1024;
 /**
- * The timeout for the new shard's start. A start could wait much longer for memory, and writes are blocked meanwhile.
+ * The timeout for starting the new shard's compute in a split. A start could wait much longer for memory, and writes
+ * are blocked meanwhile.
  */
 const START_TIMEOUT_MS = 10_000;
-/** A start that is merely slow may take longer, but the writes fail after 60 seconds (proxy/router/shards.ts). */
+/**
+ * A new shard's start that is merely slow may take longer, but the writes that the split blocks fail after 60 seconds
+ * (proxy/router/shards.ts).
+ */
 const PAUSE_MAX_MS = 50_000;
 
 interface Split extends ShardedBranch {
@@ -65,7 +69,8 @@ export async function splitShard(
     const attempt = async (): Promise<Switched | Blocked> => {
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
-      // Discard the new shard once it has a timeline: its branch point is stale as soon as the buckets reopen.
+      // After a failed split attempt, discard the new shard if it has a timeline: its branch point is stale as soon as
+      // writes to the buckets resume.
       if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {
         added = undefined;
         discard(parts, row);
@@ -112,7 +117,9 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
   });
 }
 
-/** Makes one attempt to move the buckets to the new shard. Writes to those buckets are blocked while this runs. */
+/**
+ * Makes one attempt to move buckets to the new shard of a split. Writes to those buckets are blocked while this runs.
+ */
 async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): Promise<Switched | Blocked> {
   const { metadata, storage, computeShards, now } = parts.context;
   const { home, layout, source, middle: first } = split;
@@ -161,7 +168,8 @@ function shardsAfter({ layout, index, middle }: Split, added: BranchRow): Shard[
 }
 
 /**
- * Removes the new shard unless a layout includes it: a commit that reported an error may still have stored the layout.
+ * Removes the new shard of a split unless a layout includes it: a metadata commit that reported an error may still have
+ * stored the layout.
  */
 function discard({ context: { metadata }, branches }: ShardParts, { id }: BranchRow): void {
   const row = metadata.byId('branches', id);

@@ -15,7 +15,7 @@ export function sweepShards(parts: ShardParts): void {
     if (home === undefined || isRemoved(home) || !isInLayout(metadata, shard)) {
       branches.remove(shard, ', an unused shard,');
     } else if (shard.deleted_at !== null && home.deleted_at === null) {
-      // Remove the endpoints that remain if the platform stopped at the end of an undo.
+      // Remove the shard endpoints that remain if the platform stopped at the end of undoing a split.
       for (const endpoint of endpoints.records.allOfBranch(shard.id)) endpoints.lifecycle.remove(endpoint);
     }
   }

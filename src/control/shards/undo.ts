@@ -69,11 +69,12 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // From here on, sending the layout to the source (`assign`) is harmless: it releases the copy's snapshot, but does
-  // not stop the change recording.
+  // From here on, sending the layout to the source shard (`assign`) is harmless: it releases the transaction snapshot
+  // used to copy the rows, but the shard keeps recording row changes.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
-    // Let the pageserver ingest the copied rows now, so that the write pause does not have to wait for that.
+    // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
+    // have to wait for that.
     await storage.headLsn(target.branch.timeline_id);
     await catchUp(parts, move, token);
     return parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, move, token));
@@ -83,8 +84,8 @@ async function moveRows(
 }
 
 /**
- * Stops the source's computes once their reads have ended. A drain does not wait for single reads that already have
- * their snapshot.
+ * Stops the source shard's computes once their reads have ended. The earlier wait for open transactions skips
+ * single-statement reads that already have their snapshot.
  */
 async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): Promise<void> {
   const { lifecycle, records, shards } = parts.endpoints;
@@ -97,7 +98,10 @@ async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): P
   for (const endpoint of records.ofBranch(source.branch.id)) lifecycle.remove(endpoint);
 }
 
-/** Copies the recorded changes to the target. Writes even an empty batch, because that verifies the move's token. */
+/**
+ * Copies the row changes that the source shard recorded to the target shard. Writes even an empty batch, because that
+ * verifies the token that identifies this move.
+ */
 async function catchUp(parts: ShardParts, move: Move, token: string): Promise<void> {
   const { computeShards } = parts.context;
   const { layout, source, target } = move;
@@ -109,7 +113,10 @@ async function catchUp(parts: ShardParts, move: Move, token: string): Promise<vo
   }
 }
 
-/** Makes one attempt to move the buckets to the target. Writes to the source are blocked while this runs. */
+/**
+ * Makes one attempt to move the buckets to the target shard, to undo a split. Writes to the source shard are blocked
+ * while this runs.
+ */
 async function moveBuckets(parts: ShardParts, move: Move, token: string): Promise<Switched | Blocked> {
   const { context, endpoints } = parts;
   const { metadata, storage, computeShards, now } = context;
@@ -124,12 +131,12 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const readers = await drain(false);
   if (readers.length > 0) return { blockers: readers };
   await catchUp(parts, move, token);
-  // Start the new layout after the target's last commit, which a restore with that layout needs. The target's clock may
-  // be ahead of this one.
+  // Date the new layout after the target shard's last commit, because a point-in-time restore with that layout needs
+  // that commit. The target's clock may be ahead of the control plane's.
   const { timeline_id: timelineId } = target.branch;
   const sinceUs = (await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId))) ?? 0;
-  // Suspend the target's replicas, because a replica must have the rows before it owns their buckets. Any later start
-  // has them.
+  // Suspend the target shard's read replicas, because a replica must have the moved rows before it owns their buckets.
+  // A replica that starts later has them.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
   await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
   metadata.transaction(() => {
@@ -152,7 +159,9 @@ function rejectInterrupted(parts: ShardParts, { home, source, target }: Move): v
   target.rejectRestarted();
 }
 
-/** Cleans up after a failed undo. Never rejects, because the shard monitor retries the cleanup. */
+/**
+ * Cleans up after the undo of a shard split has failed. Never rejects, because the shard monitor retries the cleanup.
+ */
 async function abandon(parts: ShardParts, { layout, source, target }: Move): Promise<void> {
   const { computeShards, log } = parts.context;
   await Promise.all([tryAssign(parts, source.endpointId), tryAssign(parts, target.endpointId)]);

@@ -51,8 +51,8 @@ export function chooseMethod(
   if (currentLayout(metadata, branch) !== undefined) {
     throw rejection(asked, 'it is sharded; undo its splits, and run "strata shards remove"');
   }
-  // A formerly sharded branch needs a dump: the new timeline must not inherit history in which other shards had some of
-  // the rows.
+  // A major upgrade of a formerly sharded branch needs dump and restore: the new timeline must not inherit history in
+  // which other shards had some of the rows.
   const hadShards = hasShardHistory(metadata, branch.timeline_id);
   const hasPgUpgrade = !hadShards && storage.upgrades?.supports(from, to) === true;
   if (method === 'pg_upgrade' && !hasPgUpgrade) {
@@ -111,8 +111,8 @@ export async function rejectObstacles(
 }
 
 /**
- * Finds the settings that the new version rejects. A value that the old version also rejects here is valid only inside
- * a session, so it is left to the rehearsal.
+ * Finds the settings that the new Postgres version rejects. A value that the old version also rejects here is valid
+ * only inside a session, so it is left to the trial upgrade.
  */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,
@@ -142,7 +142,8 @@ function adviceForMissing(extension: string, pgVersion: number, builds: readonly
 }
 
 /**
- * Returns the upgrade's warnings. `inventory` is absent for an upgrade into a new branch, whose parent loses nothing.
+ * Returns the major upgrade's warnings. `inventory`, the description of the source cluster, is absent for an upgrade
+ * into a new branch, whose parent loses nothing.
  */
 export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): string[] {
   const { method } = upgrade;

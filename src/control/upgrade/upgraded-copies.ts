@@ -39,7 +39,7 @@ export class UpgradedCopies implements Disposable {
     this.#upgrade = upgrade;
   }
 
-  /** The role warnings from the latest inventory. */
+  /** The warnings about role privileges from the latest inspection of the cluster to upgrade. */
   get roleWarnings(): readonly string[] {
     return this.#roleWarnings;
   }
@@ -50,8 +50,8 @@ export class UpgradedCopies implements Disposable {
   }
 
   /**
-   * Throws if the inventory shows an obstacle to the upgrade. Later copies use the extension owners of the latest
-   * accepted inventory.
+   * Throws if the inventory of the source cluster shows an obstacle to the major upgrade. Upgraded copies built
+   * afterwards use the extension owners of the latest accepted inventory.
    */
   async accept(inventory: UpgradeInventory): Promise<void> {
     await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
@@ -59,7 +59,7 @@ export class UpgradedCopies implements Disposable {
     this.#roleWarnings = roleWarningsOf(this.#upgrade, inventory);
   }
 
-  /** Tries the upgrade without the rows, to find errors while the branch is still running. */
+  /** Tries the major upgrade on the schema alone, without rows, to find errors while the branch is still running. */
   async rehearse(point: BranchPoint): Promise<void> {
     const { to: pgVersion, method } = this.#upgrade;
     this.#logStep('rehearse');
@@ -135,7 +135,7 @@ export class UpgradedCopies implements Disposable {
     }
   }
 
-  /** Runs a compute of the old version at the point. */
+  /** Runs a compute of the old Postgres version at the point in history that is being upgraded. */
   async #withSource(point: BranchPoint, use: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
     const { context, branches } = this.#parts;
     const source = await branches.createAt(point, { kept_for: PAST_BRANCH });

@@ -161,7 +161,10 @@ export class Upgrades {
     return warningsOf(upgrade, inventory);
   }
 
-  /** Stops the branch, builds the upgraded copy and swaps the timelines. The copy becomes the backup. */
+  /**
+   * Stops the branch, builds a copy of it under the new Postgres version, and swaps their timelines. The copy then has
+   * the old data, and becomes the backup branch.
+   */
   async #switch(
     upgrade: Upgrade,
     copies: UpgradedCopies,

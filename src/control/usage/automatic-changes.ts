@@ -10,11 +10,11 @@ export type AutomaticCause = 'expiry' | 'end of recovery' | 'schedule' | 'unfini
 
 export interface AutomaticChange {
   readonly method: 'POST' | 'DELETE';
-  /** The request path, relative to the project's path. */
+  /** The API path that an automatic change is audited under, relative to the project's path. */
   readonly path: string;
   readonly entity: Readonly<Record<string, string>> & { readonly project_id: string };
   readonly isForGood?: true;
-  /** The error, if the change failed. */
+  /** The error, if the automatic change that is being audited failed. */
   readonly error?: StrataError;
 }
 

@@ -26,7 +26,9 @@ const BATCH_SIZE = 100;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 
-/** How long rows of each granularity are retained. This is slightly longer than Neon's API allows querying. */
+/**
+ * How long hourly, daily and monthly usage rows are retained. This is slightly longer than Neon's API allows querying.
+ */
 const RETENTION_MS = { hour: 8 * DAY_MS, day: 62 * DAY_MS, month: 400 * DAY_MS } as const;
 export type ConsumptionUnit = keyof typeof RETENTION_MS;
 const UNITS = Object.keys(RETENTION_MS) as ConsumptionUnit[];
@@ -161,16 +163,16 @@ export class Consumption {
   readonly #context: ControlContext;
   readonly #file: SideFile;
   readonly #openedAtMs: number;
-  /** The time at which the consumption file was created. */
+  /** The time at which the file that stores usage data was created. */
   readonly #begunAtMs: number;
   /** The time of the last storage measurement, by branch ID. */
   readonly #seenAtMs = new Map<string, number>();
   /**
-   * The open interval of each active endpoint. Undefined for one that was already active at startup, whose compute died
-   * with the platform.
+   * The current metering interval of each active endpoint. Undefined for one that was already active at startup, whose
+   * compute died with the platform.
    */
   readonly #running = new Map<string, AwakeTime | undefined>();
-  /** Closed intervals that have not been flushed yet. */
+  /** Finished intervals of compute activity that have not been written to the usage file yet. */
   readonly #ended: AwakeTime[] = [];
   readonly #stopWatching: () => void;
   readonly #timers: NodeJS.Timeout[] = [];
@@ -244,7 +246,8 @@ export class Consumption {
     const { metadata } = this.#context;
     const stored = db.selectFrom('branches').selectAll().where(IS_STORED);
     const branches = metadata.all(projectId === undefined ? stored : stored.where('project_id', '=', projectId));
-    // Measure in batches: each shares one transaction, but is short enough not to block other work.
+    // Measure the branches' usage in batches: each batch shares one transaction, but is short enough not to block other
+    // work.
     for (let first = 0; first < branches.length; first += BATCH_SIZE) {
       const batch = branches.slice(first, first + BATCH_SIZE);
       const found = await Promise.all(batch.map(async (branch) => ({ branch, status: await this.#statusOf(branch) })));
@@ -281,7 +284,10 @@ export class Consumption {
     return used;
   }
 
-  /** Returns the rows from the period that contains `from` up to the last that starts before `to`, in time order. */
+  /**
+   * Returns the usage rows from the period that contains `from` up to the last period that starts before `to`, in time
+   * order.
+   */
   history(projectId: string, unit: ConsumptionUnit, from: number, to: number): ConsumptionRow[] {
     return this.#file.all(
       fileDb

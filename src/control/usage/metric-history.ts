@@ -18,7 +18,7 @@ const MINUTE_MS = 60 * SECOND_MS;
 const HOUR_MS = 60 * MINUTE_MS;
 const DAY_MS = 24 * HOUR_MS;
 
-/** The length of each history period, and the time that each of its rows covers. */
+/** The length of each period of the metric history, and the time that each of its rows covers. */
 export const PERIODS = {
   hour: { lengthMs: HOUR_MS, stepMs: 10 * SECOND_MS },
   day: { lengthMs: DAY_MS, stepMs: 5 * MINUTE_MS },
@@ -28,8 +28,8 @@ export type Period = keyof typeof PERIODS;
 const STEPS = Object.values(PERIODS);
 
 /**
- * The recorded values and the metrics that they come from. An endpoint's values come from its Postgres, and a process
- * reports its own.
+ * The values that the metric history records, and the metrics that they come from. An endpoint's values come from its
+ * Postgres, and a process reports its own.
  */
 const FIGURES = {
   cpu_seconds: { grows: true, metrics: ['strata_compute_cpu_seconds_total', 'process_cpu_seconds_total'] },
@@ -65,7 +65,10 @@ type Figures = { readonly [Name in Figure]: number | null };
 export interface HistoryRow extends Figures {
   readonly subject: string;
   readonly start: number;
-  /** The duration that the row's counter increases cover. 0 for the first sample after a start. */
+  /**
+   * The duration over which the counter increases in this metric history row were measured. 0 for the first sample
+   * after a start.
+   */
   readonly ms: number;
 }
 
@@ -130,18 +133,18 @@ export class MetricHistory {
     return (this.#latest ?? (await this.sample())).metrics;
   }
 
-  /** Takes one sample. Concurrent callers share it. */
+  /** Takes one sample of all metrics. Concurrent callers share it. */
   sample(): Promise<Reading> {
     this.#sampling ??= this.#sample().finally(() => (this.#sampling = undefined));
     return this.#sampling;
   }
 
-  /** Returns an endpoint's rows from `fromMs` on, in time order. */
+  /** Returns an endpoint's metric history rows from `fromMs` on, in time order. */
   ofEndpoint(id: string, period: Period, fromMs?: number): HistoryRow[] {
     return this.#read(eb('subject', '=', id), period, fromMs);
   }
 
-  /** Returns the rows of Strata's own processes from `fromMs` on, in time order. */
+  /** Returns the metric history rows of Strata's own processes from `fromMs` on, in time order. */
   ofProcesses(period: Period, fromMs?: number): HistoryRow[] {
     return this.#read(sql<SqlBool>`${eb.ref('subject')} not glob ${ENDPOINT_IDS}`, period, fromMs);
   }
@@ -161,7 +164,8 @@ export class MetricHistory {
     this.#latest = reading;
     this.#file.transaction(() => {
       for (const [subject, figures] of reading.figures) {
-        // Skip subjects without a running process. The pool can still report clients of a suspended endpoint.
+        // Record no metrics for an endpoint or service without a running process. The pool can still report clients of
+        // a suspended endpoint.
         if (figures.memory_bytes !== undefined) this.#add(subject, reading.atMs, figures, before);
       }
       if (reading.atMs - this.#joinedAtMs >= PERIODS.day.stepMs) this.#joinOld(reading.atMs);
