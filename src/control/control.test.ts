@@ -87,7 +87,7 @@ test('metadata files contain no plaintext password and have mode 0600', async ()
   }
 });
 
-test("a branch from the head inherits its parent's roles and passwords without a catalog sync", async () => {
+test("a branch from the head inherits its parent's roles and passwords without reading them", async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -114,7 +114,7 @@ test("a branch created before its parent's first start creates the first databas
   assert.equal(world.computes.specs.get(endpoint.id)!.catalog?.first?.databaseName, 'stratadb');
 });
 
-test('a branch at an LSN starts at a record boundary and reads its catalog at its first start', async () => {
+test('a branch at an LSN starts at a record boundary and reads its roles at its first start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -184,7 +184,7 @@ test('a branch can start at an LSN that Postgres has reported but not yet flushe
   assert.equal((await creation).branch.ancestor_lsn, head + 64);
 });
 
-test('listing changes fetches the head LSN once, and again only for an LSN past the head', async () => {
+test("listing a branch's changes refetches the head LSN only for an LSN past the known head", async () => {
   await using world = new World();
   const { project, branch } = await world.control.projects.create({});
   const { storage, control } = world;
@@ -206,7 +206,7 @@ test('listing changes fetches the head LSN once, and again only for an LSN past 
   assert.equal(askedFor.length, 3);
 });
 
-test("a point outside the parent's history is rejected with the available range", async () => {
+test("branching at a point outside the parent's history fails and reports the available range", async () => {
   await using world = new World();
   const created = await world.control.projects.create({ branch: { name: 'trunk' } });
   const head = world.storage.commit(created.branch.timeline_id, world.nowMs * 1000);
@@ -567,7 +567,7 @@ test('roles and databases created with SQL are tracked on the branch and on new 
   assert.equal(computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a point-in-time branch starts to read its catalog, and has the passwords of that time', async () => {
+test('a point-in-time branch is started to read its roles, and has the passwords of that time', async () => {
   await using world = new World();
   const { control, computes, storage } = world;
   const created = await control.projects.create({});
@@ -592,7 +592,7 @@ test('a point-in-time branch starts to read its catalog, and has the passwords o
   assert.notEqual(control.knownPassword(created.branch.id, 'stratadb_owner'), password);
 });
 
-test("a release with a new privileges revision reapplies each branch's catalog once", async () => {
+test('a release that changes the owner privileges reapplies them once on each branch', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();

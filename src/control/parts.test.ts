@@ -42,7 +42,7 @@ test('a SCRAM verifier has the stored key and server key that RFC 5802 specifies
   assert.equal(createHmac('sha256', salted).update('Server Key').digest('base64'), match[4]);
 });
 
-test('a sealed secret can be decrypted only with its key and context', () => {
+test('an encrypted secret can be decrypted only with the same key and authenticated data', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'key');
   const box = SecretBox.fromFile(path);
@@ -186,7 +186,7 @@ test('timestamps are formatted with microsecond precision', () => {
   assert.equal(formatTimestampUs(1_500_000), '1970-01-01T00:00:01.500Z');
 });
 
-test('a cursor survives a round trip, and an invalid cursor is rejected', () => {
+test('a pagination cursor survives a round trip, and an invalid cursor is rejected', () => {
   assert.deepEqual(decodeCursor(encodeCursor([12, 'é/+'])), [12, 'é/+']);
   for (const wrong of ['', 'x', encodeCursor([]).slice(1), Buffer.from('{"a":1}').toString('base64url')]) {
     assert.throws(() => decodeCursor(wrong), { code: 'bad-request' }, wrong);

@@ -20,7 +20,7 @@ function decide({ running, waiting = [], startingIds = [], turns = [], available
 
 const wakes = (...projectIds: string[]): WaitingWake[] => projectIds.map((projectId) => ({ projectId }));
 
-test('wakes are admitted up to the limit, and a starting compute is counted once', () => {
+test('wakes are admitted up to the memory limit, and a starting compute is counted once', () => {
   const waiting = wakes('a', 'a', 'a');
   assert.deepEqual(decide({ running: [150], waiting }), { admitted: [0, 1], missingBytes: 50 });
   assert.deepEqual(decide({ running: [150], waiting, startingIds: ['ep-0', 'ep-new'] }), {
@@ -36,7 +36,7 @@ test('memory that other programs use delays wakes, but one compute can always ru
   assert.equal(decide({ running: [900] }).missingBytes, 0);
 });
 
-test('computes that outgrow the limit require memory to be freed even if no wake waits', () => {
+test('memory must be freed when computes outgrow the memory limit, even if no wake is waiting', () => {
   assert.equal(decide({ running: [350, 100] }).missingBytes, 50);
   assert.equal(decide({ running: [100, 100], availableBytes: -30 }).missingBytes, 30);
 });
@@ -47,14 +47,14 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
-test('a wake that running computes wait for may exceed the limit, but not the available memory', () => {
+test('a wake that running computes depend on may exceed the memory limit, but not free memory', () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
   assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);
   assert.deepEqual(decide({ running: [400], waiting, availableBytes: 99 }).admitted, []);
 });
 
-test('the least recently used computes are suspended, and no more than needed', () => {
+test('to free memory, the least recently used computes are suspended, and no more than needed', () => {
   const candidates = [30, 10, 20].map((usedAtMs) => ({ endpointId: `ep-${usedAtMs}`, reservedBytes: 100, usedAtMs }));
   const chosen = (missingBytes: number) => chooseSuspends(candidates, missingBytes).map(({ usedAtMs }) => usedAtMs);
   assert.deepEqual([chosen(0), chosen(100), chosen(101), chosen(999)], [[], [10], [10, 20], [10, 20, 30]]);

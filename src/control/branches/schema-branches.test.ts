@@ -26,7 +26,7 @@ async function worldWithSchema() {
   return { world, project, main, create, timelineIds };
 }
 
-test("a schema-only branch is a root with its source's roles, databases and passwords", async () => {
+test("a schema-only branch has no parent, and has its source's roles, databases and passwords", async () => {
   const { world, project, create, timelineIds } = await worldWithSchema();
   await using _ = world;
   const { branch, endpoints } = await create();
@@ -47,7 +47,7 @@ test("a schema-only branch is a root with its source's roles, databases and pass
   );
 });
 
-test('a schema copy that a crash interrupts is redone at the next start', async () => {
+test('creating a schema-only branch is redone at the next start if a crash interrupts it', async () => {
   for (const step of ['createTimeline', 'copySchema'] as const) {
     const { world, project, create, timelineIds } = await worldWithSchema();
     await using _ = world;

@@ -33,7 +33,7 @@ async function patchOf(was: string, is: string): Promise<string> {
   return patch;
 }
 
-test('a patch changes a table and its partitions, but not tables that inherit from it', async () => {
+test("a diff's SQL patch changes a table and its partitions, but not tables that inherit from it", async () => {
   await run('template1', 'CREATE DATABASE was');
   await run(
     'was',
@@ -56,7 +56,7 @@ test('a patch changes a table and its partitions, but not tables that inherit fr
   assert.deepEqual(await run('was', rows), await run('is', rows), patch);
 });
 
-test('a patch fires no triggers or cascades, and rolls back if it violates a constraint', async () => {
+test("a diff's SQL patch fires no triggers or cascades, and rolls back on a constraint error", async () => {
   await run('template1', 'CREATE DATABASE old');
   await run(
     'old',

@@ -24,7 +24,7 @@ function sizeOf(endpoint: unknown): unknown[] {
   return [of['autoscaling_limit_min_cu'], of['autoscaling_limit_max_cu'], of['size_cu']];
 }
 
-test('an endpoint has no size until limits are set, and none after they are cleared', async () => {
+test('an endpoint has a compute size only while its autoscaling limits are set', async () => {
   await using api = new Api();
   const { endpoint, endpointPath } = await shop(api);
   assert.deepEqual(sizeOf(endpoint), [56, 56, undefined]);

@@ -44,7 +44,7 @@ test('a wake that does not fit suspends the least recently used idle endpoint', 
   assert.equal(lifecycle.wakes.status.earlySuspendCount, 1);
 });
 
-test('busy and never-suspend endpoints are not evicted, and the wake fails with memory figures', async () => {
+test('a wake without memory fails with usage figures, and spares busy or always-on endpoints', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 6, 5);
   for (const index of [0, 1, 2, 3]) await visit(index);
@@ -94,7 +94,7 @@ test('a queued wake is cancelled when its last client leaves or its endpoint is 
   assert.equal(world.metadata.byId('endpoints', ids[1]!)!.pending_state, null);
 });
 
-test('operations that each need more computes than fit finish one after the other', async () => {
+test('operations that each need more computes than fit in memory finish one after the other', async () => {
   await using world = new World();
   const { branches, pass, running } = await setUp(world, 6, 2);
   let finishedCount = 0;

@@ -97,7 +97,7 @@ test('a surplus replica gets no new clients, and suspends when its last client l
   assert.deepEqual(await readers.connect(1, replica), new Set([readers.endpoint.id]));
 });
 
-test('replicas are created up to the minimum, follow the settings, and are removed if lowered', async () => {
+test("an endpoint's replicas follow its minimum count and settings, and extra ones are removed", async () => {
   await using readers = await Readers.with('2');
   const { endpoints } = readers.world.control;
   assert.equal((await readers.connect(4)).size, 2);
@@ -134,7 +134,7 @@ test('a disabled endpoint rejects clients on all its replicas, which are then su
   assert.equal((await readers.connect(4)).size, 2);
 });
 
-test('if enabled, clients fall back to the primary until the replica starts again', async () => {
+test('with fallback enabled, clients use the primary until the failed read replica starts again', async () => {
   await using readers = await Readers.with('1');
   const { computes, control } = readers.world;
   const { project_id: projectId, branch_id: branchId, id } = readers.endpoint;

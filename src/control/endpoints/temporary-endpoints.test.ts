@@ -25,7 +25,7 @@ async function bareBranch(world: World) {
   return { project, main, branch, hold, rows };
 }
 
-test('concurrent users share one temporary endpoint, which is removed after the last', async () => {
+test('concurrent callers share one temporary endpoint, which is removed when the last finishes', async () => {
   await using world = new World();
   const { hold, rows } = await bareBranch(world);
   const [first, second] = await Promise.all([hold(), hold()]);

@@ -42,7 +42,7 @@ test('a snapshot retains a point of a branch, without appearing as a branch, unt
   assert(!world.storage.timelines.has(snapshot.timeline_id));
 });
 
-test("a restored snapshot is a new branch that takes over the target's endpoint on finalize", async () => {
+test("a snapshot restores into a new branch, which gets the target's endpoint when finalized", async () => {
   const { world, project, main, endpoint, lsn, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const { control, storage, computes } = world;
@@ -75,7 +75,7 @@ test("a restored snapshot is a new branch that takes over the target's endpoint 
   assert.deepEqual(branches(), ['main']);
 });
 
-test("finalize_restore replaces the snapshot's own branch or another target in one step", async () => {
+test('a snapshot restore with finalize_restore replaces the target branch in one request', async () => {
   const { world, project, main, endpoint, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const restored = await world.control.snapshots.restore(project, id, { finalize_restore: true });
@@ -95,7 +95,7 @@ test("finalize_restore replaces the snapshot's own branch or another target in o
   assert.notEqual(main.id, dev.id);
 });
 
-test('finalizing moves child branches, snapshots and other pending restores to the restored branch', async () => {
+test('finalizing a snapshot restore moves children, snapshots and pending restores to it', async () => {
   const { world, project, main, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const create = async (name: string, parentId: string) =>
@@ -122,7 +122,7 @@ test('finalizing moves child branches, snapshots and other pending restores to t
   assert.match(branches().join(), /^deleted,dev,feature,main,main_old_[^,]+$/);
 });
 
-test('finalizing preserves the default flag, sequence ranges and expiration rules', async () => {
+test('finalizing a snapshot restore preserves the default flag, sequence ranges and expiry', async () => {
   const { world, project } = await worldWithSnapshot();
   await using _ = world;
   const { branches, snapshots, endpoints } = world.control;
@@ -146,7 +146,7 @@ test('finalizing preserves the default flag, sequence ranges and expiration rule
   assert.equal(branches.get(project.id, dev.id).copies_subscriptions, 1);
 });
 
-test('a request that began before a restore was finalized does not use the replaced branch', async () => {
+test('a request that overlaps finalizing a snapshot restore does not use the replaced branch', async () => {
   const { world, project, main, id } = await worldWithSnapshot();
   await using _ = world;
   const { branches, snapshots, restores } = world.control;

@@ -44,7 +44,7 @@ test('no extreme value in a path, query or body causes an internal error', async
   await api.ok(200, 'GET', `/projects/${ids.project}/branches`);
 });
 
-test('a value beyond a limit is rejected with the reason', async () => {
+test('an API request with a value beyond a limit is rejected with the reason', async () => {
   await using api = new Api();
   const path = `/projects/${(await createProject(api)).project}`;
   const fields = Object.fromEntries(Array.from({ length: 1001 }, (_, index) => [`field${index}`, 1]));

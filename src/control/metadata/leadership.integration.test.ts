@@ -38,7 +38,7 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test('a standby waits while the leader sends heartbeats, and a deposed leader cannot write', async ({ signal }) => {
+test('a standby control plane waits while the leader is alive, and a deposed one cannot write', async ({ signal }) => {
   using leader = lead();
   const vacancy = standBy(signal).then(() => 'vacant');
   for (let seenCount = 0; seenCount < 20;) {
@@ -52,7 +52,7 @@ test('a standby waits while the leader sends heartbeats, and a deposed leader ca
   assert.equal(successor.settings.get('object-store-id'), undefined);
 });
 
-test('a standby never deposes the leader of another installation', async ({ signal }) => {
+test('a standby control plane never deposes the leader of another Strata installation', async ({ signal }) => {
   using leader = lead();
   await standBy(signal, 'another');
   leader.settings.set('object-store-id', 'kept');

@@ -100,7 +100,7 @@ test('the metadata schema has the same tables, columns and constraints in Postgr
   sqlite.close();
 });
 
-test('an old metadata schema is copied and then migrated to match a new one', async () => {
+test("an old metadata schema is backed up to a file, then migrated to match a new database's", async () => {
   const [earlier, fresh] = [schemas.pop()!, schemas.pop()!];
   open(fresh).metadata.close();
   const more =
@@ -166,7 +166,7 @@ test('a second platform cannot open the metadata database, and the error names t
   open(schema).metadata.close();
 });
 
-test('a session lost at any moment is replaced, and each transaction commits exactly once', async () => {
+test('a lost metadata database session is replaced, and each transaction commits exactly once', async () => {
   const moment = new Int32Array(new SharedArrayBuffer(4));
   const relay = new Worker(new URL('../../../test/cutting-relay.ts', import.meta.url), {
     workerData: { folder: directory, target: server.socketDir, moment } satisfies Relay,
@@ -219,7 +219,7 @@ test('a platform that lost the metadata database to another is notified and stop
   assert.deepEqual(rows, [{ name: 'a' }]);
 });
 
-test('a late notification for an earlier response does not misalign later responses', (context) => {
+test('a late wake-up from the metadata worker thread does not mismatch requests and responses', (context) => {
   const { database, metadata } = open(schemas.pop()!);
   context.after(() => metadata.close());
   context.mock.method(Atomics, 'wait').mock.mockImplementationOnce(() => 'ok' as const);

@@ -46,7 +46,7 @@ test('each pageserver generation exceeds all earlier ones, even after a restart'
   await assert.rejects(settings.next(-1), { code: 'bad-request' });
 });
 
-test('a setting can be replaced and survives a restart', () => {
+test('a platform setting in the metadata database can be replaced and survives a restart', () => {
   assert.equal(settings.get('object-store-url'), undefined);
   settings.set('object-store-url', 'a');
   settings.set('object-store-url', 'b');

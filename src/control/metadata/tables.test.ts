@@ -228,7 +228,7 @@ interface Column {
   readonly pk: number;
 }
 
-test('the table types match the migrated schema', () => {
+test('the TypeScript types of the metadata tables match the migrated schema', () => {
   using database = emptyDatabase(MIGRATIONS);
   const columns = database
     .prepare(

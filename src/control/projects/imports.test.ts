@@ -6,7 +6,7 @@ import { TEMPLATE_LSN, World } from '../../../test/harness/fake-world.ts';
 
 const DIRECTORY = { data_directory: '/var/lib/postgresql/17/main' };
 
-test("an import creates a project whose branch has no ancestor, with the adoption's notes", async () => {
+test('a data directory import creates a project with a root branch and reports its notes', async () => {
   await using world = new World();
   const { row, project, endpoint } = await world.control.imports.begin({ ...DIRECTORY, name: 'shop', role_name: 'me' });
   assert.equal(row.state, 'importing');
@@ -66,7 +66,7 @@ test('an imported cluster whose start lacks memory waits instead of being remove
   assert(world.computes.running(endpoint.id) !== undefined);
 });
 
-test('a restart abandons an import that is reading, and resumes one that is starting', async () => {
+test('a restart abandons an import that is reading files, and resumes one starting its compute', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);
   world.storage.importTimeline = () => new Promise(() => {}); // The import never finishes, as if the process had died.

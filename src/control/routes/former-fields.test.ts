@@ -12,7 +12,7 @@ async function mergeTarget(api: Api): Promise<{ path: string; source: string }> 
   return { path: `${branches}/${idOf(created, 'branch')}/merge`, source };
 }
 
-test('disjoint_sequences and ids_apart have the same effect, and must agree', async () => {
+test('the API field disjoint_sequences and its old name ids_apart are equivalent and must agree', async () => {
   await using api = new Api();
   const project = idOf(await api.ok(201, 'POST', '/projects', { project: {} }), 'project');
   const path = `/projects/${project}/branches`;
@@ -33,7 +33,7 @@ test('disjoint_sequences and ids_apart have the same effect, and must agree', as
   await api.refused(400, ['cannot use disjoint_sequences with a schema-only branch'], 'POST', path, schemaOnly);
 });
 
-test('resolve and settle have the same effect, and must agree', async () => {
+test('the merge field resolve and its old name settle are equivalent and must agree', async () => {
   await using api = new Api();
   const { path, source } = await mergeTarget(api);
   const preview = (fields: object) => ({ merge: { source_branch_id: source, preview: true, ...fields } });
@@ -46,7 +46,7 @@ test('resolve and settle have the same effect, and must agree', async () => {
   await api.refused(400, ['merge.resolve', 'merge.settle', 'different values'], 'POST', path, different);
 });
 
-test('cherry_pick and pick have the same effect, and must agree', async () => {
+test('the merge field cherry_pick and its old name pick are equivalent and must agree', async () => {
   await using api = new Api();
   const { path, source } = await mergeTarget(api);
   const merge = (fields: object) => ({ merge: { source_branch_id: source, ...fields } });
@@ -66,7 +66,7 @@ test('cherry_pick and pick have the same effect, and must agree', async () => {
   await api.refused(400, ['omit cherry_pick'], 'POST', path, merge({ cherry_pick: rows, undo: true }));
 });
 
-test('the OpenAPI document marks the former names as deprecated', async () => {
+test('the OpenAPI document marks the old names of renamed request fields as deprecated', async () => {
   await using api = new Api();
   const { body } = await api.server.inject({
     url: '/api/v2/openapi.json',

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { Api } from '../../../test/clients/control-api.ts';
 
-test('a log can be followed with a full-access key, and has its passwords redacted', async () => {
+test('the API streams a process log to a full-access key, with passwords redacted', async () => {
   await using api = new Api();
   const { dataDirectory, control } = api.world;
   const file = join(dataDirectory, 'logs', 'proxy.log');

@@ -15,7 +15,7 @@ function after(seconds: number, count: number, load: { sessionCount: number; wai
   return decision && `${decision.count} ${decision.cause}`;
 }
 
-test('a replica is added after ten busy seconds, up to the maximum', () => {
+test('a read replica is added after ten seconds of high load, up to the maximum count', () => {
   assert.equal(after(5, 1, { sessionCount: 60 }), undefined);
   assert.equal(after(10, 1, { sessionCount: 60 }), '2 connections');
   assert.equal(after(10, 2, { sessionCount: 60 }), undefined);

@@ -115,7 +115,7 @@ function decisionsOf(recorded: Recorded): [number, number, string][] {
   return decisions;
 }
 
-test('recorded reads grow a compute, idleness shrinks it, and disk-bound writes do neither', () => {
+test('autoscaling grows a compute for reads, shrinks it when idle, and ignores disk-bound writes', () => {
   assert.deepEqual(decisionsOf(READS), [
     [10.7, 0.5, 'its processes waited for CPU 34% of the time'],
     [160.7, 0.25, 'it needed at most 0.01 CPUs and 25 MB in the last two minutes'],
@@ -123,7 +123,7 @@ test('recorded reads grow a compute, idleness shrinks it, and disk-bound writes 
   assert.deepEqual(decisionsOf(WRITES), []);
 });
 
-test('a constant load converges to one stable size in a few steps', () => {
+test('under a constant load, autoscaling converges to one compute size in a few steps', () => {
   for (let wanted = 0; wanted <= 10; wanted += 0.05) {
     for (const first of [0.25, 1, 8]) {
       const sizes = sizesUnder(first, () => wanted, 300);
@@ -135,7 +135,7 @@ test('a constant load converges to one stable size in a few steps', () => {
   }
 });
 
-test('a load that alternates every minute keeps the size that its peaks need', () => {
+test('under a load that alternates every minute, a compute keeps the size that the peaks need', () => {
   const sizes = sizesUnder(0.25, (step) => (step % 24 < 12 ? 2 : 0), 1000);
   assert.deepEqual(sizes, [0.25, 0.5, 1, 2]);
 });

@@ -20,7 +20,7 @@ function commit(world: World, branch: BranchRow): number {
   return world.storage.commit(branch.timeline_id, world.nowMs * 1000);
 }
 
-test("branching at the head holds two-phase commits and reads the home shard's LSN first", async () => {
+test("branching a sharded head pauses two-phase commits and reads the home shard's LSN first", async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const [source] = shop.shards() as [BranchRow];
@@ -138,7 +138,7 @@ test('a snapshot includes all shards, and can replace a branch with a different 
   await endpoints.lifecycle.wake(world.computes.specs.get(shop.homeId)!.shard!.shards![1]!.writerId!);
 });
 
-test('a sharded copy is removed if a shard fails to be created, and resumed after a crash', async () => {
+test('a new sharded branch is removed if creating a shard fails, and resumed after a crash', async () => {
   const copies = {
     branch: (world: World, { project }: Shop) => world.control.branches.create(project, { name: 'copy' }, [{}]),
     restore: (world: World, { project, branchId }: Shop) =>
@@ -178,7 +178,7 @@ test('a sharded copy is removed if a shard fails to be created, and resumed afte
   }
 });
 
-test('a split rejects restores and deletions, and delays copies and roles only in its pause', async () => {
+test('a shard split rejects restores and deletions, and briefly delays branching and role changes', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   const { restores, branches, catalogChanges, deletedBranches } = world.control;

@@ -5,7 +5,7 @@ import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { examine, unexamined } from '../doctor.ts';
 import { Settings } from '../metadata/settings.ts';
 
-test('the agents get the messages of cluster version 7 only after the upgrade is finalized', async () => {
+test('agents get the RPC messages of cluster version 7 only after `strata cluster finalize`', async () => {
   await using world = new World();
   new Settings(world.metadata).set('cluster-version', '6');
   const shop = await shardedShop(world, 's1');
@@ -20,7 +20,7 @@ test('the agents get the messages of cluster version 7 only after the upgrade is
   assert.deepEqual([...world.shards.callsOfVersion7], ['finishStart', 'referenceCopies']);
 });
 
-test('doctor names the shards whose copies it has not compared', async () => {
+test('doctor names the shards whose reference table copies it has not compared', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   assert.deepEqual(unexamined(world.control), []);

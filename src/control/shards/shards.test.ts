@@ -42,7 +42,7 @@ test('shards init restarts the compute as a shard and switches to pooled connect
   assert.deepEqual([port(), callNames(world)], ['55432', ['uninstall']]);
 });
 
-test('shards init is rejected with an unfinalized cluster, pg_cron or logical replication', async () => {
+test('shards init is rejected with an old cluster version, pg_cron or logical replication', async () => {
   await using world = new World();
   const init = async (
     options: Parameters<typeof world.control.projects.create>[0],
@@ -82,7 +82,7 @@ test('a split sends the new layout to the new shard, the home shard and the sour
   assert.equal(shop.shards()[1]!.ancestor_timeline_id, shop.shards()[0]!.timeline_id);
 });
 
-test('a blocked split reopens the buckets between attempts and names the blockers', async () => {
+test('a split blocked by open transactions allows writes between attempts and names them', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   world.shards.blockers.push(['the transaction of process 7']);
@@ -137,7 +137,7 @@ test('a compute that starts during a layout change gets the new layout before an
   assert.equal(world.computes.specs.get(shop.homeId)!.shard!.shards!.length, 3);
 });
 
-test('a crash at any step of a split or an undo leaves exactly the old or the new layout', async () => {
+test('a crash at any step of a shard split or its undo leaves exactly the old or new layout', async () => {
   for (const kind of ['split', 'undo'] as const) {
     for (let step = 1, isOver = false; !isOver; step++) {
       await using world = new World();
@@ -167,7 +167,7 @@ test('a crash at any step of a split or an undo leaves exactly the old or the ne
   }
 });
 
-test('a shard undo applies the last changes and suspends target replicas before it commits', async () => {
+test("undoing a split copies the last changes and suspends the target's replicas, then commits", async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle } = world.control.endpoints;
@@ -198,7 +198,7 @@ test('a shard undo applies the last changes and suspends target replicas before 
   assert.deepEqual(await sweep(31 * DAY_MS), [false, 1]);
 });
 
-test('a shard undo fails if its target restarts, then reopens the buckets and ends the move', async () => {
+test('undoing a split fails if the target shard restarts, and then unblocks writes and cleans up', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   beforeFirst(world, 'close', async () => {
@@ -213,7 +213,7 @@ test('a shard undo fails if its target restarts, then reopens the buckets and en
   );
 });
 
-test('the shard monitor reopens buckets, resolves prepared transactions and deletes old rows', async () => {
+test('the shard monitor unblocks writes, resolves prepared transactions and deletes moved rows', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const [{ timeline_id: timelineId }] = shop.shards() as [BranchRow];

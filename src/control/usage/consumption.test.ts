@@ -18,7 +18,7 @@ async function projectIn(api: Api) {
   return { id, endpoint, branch: branch!['id'] as string, timeline: branch!['timeline_id'] as string, figures };
 }
 
-test('active time is metered to the second, and a crash loses only unflushed time', async () => {
+test("a compute's active time is metered to the second, and a crash loses only unsaved time", async () => {
   await using api = new Api({ counts: true });
   const { world } = api; // The clock starts at 12:00.
   const { id, branch, endpoint, figures } = await projectIn(api);
