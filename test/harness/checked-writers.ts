@@ -37,7 +37,7 @@ export class History {
   readonly transactionIds = new Set<number>();
   /** Describes an impossible response that a writer got, if any. */
   contradiction: string | undefined;
-  /** For each writer: the acknowledged items, and the last item attempted. */
+  /** For each writer: the list items whose append was acknowledged, and the last item that it tried to append. */
   readonly lists = Array.from({ length: WRITERS }, () => ({ acknowledged: [] as number[], tried: 0 }));
   readonly versions = new Map<number, string>();
   #shown: number[][] = Array.from({ length: WRITERS }, () => []);
@@ -160,7 +160,8 @@ export async function startPgbench(connect: Connect): Promise<{ stop(): Promise<
   const { signal } = stopping;
   const running = (async () => {
     for (let runs = 1; ; runs++) {
-      await runLoad(connect, { clients: 4, signal }).catch(() => {}); // A run fails when its Postgres is killed.
+      // A pgbench run fails when its Postgres is killed.
+      await runLoad(connect, { clients: 4, signal }).catch(() => {});
       if (signal.aborted) return runs;
       await sleep(100);
     }

@@ -34,7 +34,7 @@ export interface ClusterOptions {
   readonly proxies?: number;
   /** Additional arguments for `strata cluster init`. */
   readonly initArgs?: readonly string[];
-  /** Runs instead of `strata cluster init`. */
+  /** A custom setup step that runs instead of `strata cluster init`. */
   readonly setUp?: (cluster: TestCluster) => Promise<void>;
 }
 

@@ -13,18 +13,21 @@ type Decision = Awaited<ReturnType<ComputeShards['decision']>>;
 type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unknown>;
 
 export class FakeShards implements ComputeShards {
-  /** The recorded calls, such as `adopt ep-…`. `drain` is a drain that allows reads, and `close` one that does not. */
+  /**
+   * The recorded calls to the fake agent, such as `adopt ep-…`. `drain` blocks a shard's writes but allows reads, and
+   * `close` blocks both.
+   */
   readonly calls: string[] = [];
   readonly callsOfVersion7 = new Set<string>();
   /** Runs before each call takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
-  /** The blockers that the next drains report, in order. */
+  /** The blocking sessions that the next attempts to drain a shard report, in order. */
   readonly blockers: string[][] = [];
   /** The names of prepared transactions, by timeline. */
   readonly preparedNames = new Map<string, string[]>();
   /** Commit decisions by transaction name. The default is `rollback`. */
   readonly decisions = new Map<string, Decision>();
-  /** For each timeline, the number of further calls of `clean` that return false. */
+  /** For each timeline, how many more calls of `clean`, the cleanup after a shard split, return false. */
   readonly foreignBatches = new Map<string, number>();
   readonly #specs: Map<string, ComputeSpec>;
   readonly #changeCatalog: ChangeCatalog;

@@ -282,7 +282,7 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   readonly specs = new Map<string, ComputeSpec>();
   /** Every start, suspend, kill and catalog call, in order. */
   readonly calls: string[] = [];
-  /** The last catalog spec that each endpoint's compute was given. */
+  /** The last specification of roles and databases that each endpoint's compute was given. */
   readonly catalogs = new Map<string, CatalogSpec>();
   /** The roles and databases of each timeline. */
   readonly clusters = new Map<string, ClusterCatalog>();
@@ -291,7 +291,7 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   readonly samples = new Map<string, ActivitySample>();
   /** The subscriptions that a compute finds when it is told to disable subscriptions. */
   readonly copiedSubscriptions: string[] = [];
-  /** Errors that the next starts throw, in order. */
+  /** Errors that the next compute starts throw, in order. */
   readonly startFailures: Error[] = [];
   /** How many computes fit into memory. */
   capacity = 1_000_000;

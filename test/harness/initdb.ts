@@ -29,7 +29,7 @@ export function initdb(installation: PostgresInstallation, dataDir: string, args
   try {
     renameSync(partial, cached);
   } catch {
-    rmSync(partial, { recursive: true }); // Another test file filled the cache first.
+    rmSync(partial, { recursive: true }); // Another test file has cached this initdb result first.
   }
 }
 

@@ -1,4 +1,4 @@
-/** Both ends of a cluster's link in the test's process, over real TLS. */
+/** Both ends of the connection between a cluster node and the control plane, in the test's process, over real TLS. */
 import { randomBytes } from 'node:crypto';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -49,8 +49,8 @@ const OFTEN_STARTED = new Set([
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
 /**
- * Matches the arguments that do not affect the data directory that a first start creates. One safekeeper is the
- * default.
+ * Matches the `strata start` arguments that do not affect the data directory that a first start creates. One safekeeper
+ * is the default.
  */
 const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
 
@@ -110,7 +110,7 @@ export class TestPlatform {
     const isRetained = async (): Promise<boolean> => {
       if (!existsSync(retained) && mkdirSync(making, { mode: 0o711, recursive: true }) !== undefined) {
         await TestPlatform.#keepFirstStart(`${making}/data`, args, retained).catch((error: unknown) => {
-          // Remove the partial cache entry, so that the next test file tries again.
+          // Remove the partly cached data directory, so that the next test file tries again.
           rmSync(making, { recursive: true, force: true, maxRetries: 20 });
           throw error;
         });
@@ -125,7 +125,8 @@ export class TestPlatform {
     const first = await TestPlatform.start({ dataDir, args: args.split(' ').filter((arg) => arg !== '') });
     await first.stop();
     rmSync(join(first.dataDir, 'logs'), { recursive: true });
-    // Delete the stored ports. Otherwise two platforms that start from the copy at once would take the same ones.
+    // Delete the stored ports. Otherwise two platforms that start at once from copies of this data directory would take
+    // the same ports.
     rmSync(join(first.dataDir, 'ports.json'));
     rmSync(first.runDir, { recursive: true, force: true });
     renameSync(first.dataDir, retained);

@@ -1,11 +1,11 @@
-/** Tries every scope on every operation of a server, and compares the outcome with a table. */
+/** Tries every token scope on every operation of a server, and compares the outcome with a table. */
 import assert from 'node:assert/strict';
 import { toStrataError } from '../../src/base/errors.ts';
 import type { Issuer } from '../../src/base/trust/issuer.ts';
 import type { TokenHolder } from '../../src/base/trust/credentials.ts';
 import type { Claims, Scope } from '../../src/base/trust/scopes.ts';
 
-/** The IDs that each operation should name as its target. */
+/** The resource IDs that each operation should target in the test of token scopes. */
 export const TARGET = { timelineId: '1'.repeat(32), tenantId: '2'.repeat(32), projectId: 'own-project' };
 
 const { timelineId, projectId } = TARGET;

@@ -1,4 +1,4 @@
-/** A project whose branch `main` is sharded, in the world of fake-world.ts. */
+/** A project whose branch `main` is sharded, on the in-memory fakes of fake-world.ts. */
 import type { World } from './fake-world.ts';
 import { currentLayout, servingShards } from '../../src/control/metadata/shard-layouts.ts';
 import type { BranchRow } from '../../src/control/metadata/metadata.ts';

@@ -112,7 +112,10 @@ export interface ColdCluster extends Cluster {
   readonly makeFilesMs: number;
 }
 
-/** Returns the path of a cold cluster's control file, which is next to its data directory. */
+/**
+ * Returns the path of the control file of a cluster that was copied without relation pages. The file is next to the
+ * data directory.
+ */
 export function controlFileOf(dataDir: string): string {
   return `${dataDir}.control`;
 }

@@ -32,7 +32,10 @@ export class TestPageServer {
   requestCount = 0;
   pageCount = 0;
   connectionCount = 0;
-  /** While this is set, the server reports a repair, and responds only after the promise has resolved. */
+  /**
+   * While this promise is set, the fake pageserver reports that it is repairing a layer, and responds only after the
+   * promise has resolved.
+   */
   repair: Promise<void> | undefined;
 
   constructor(source: PageSource, options: TestPageServerOptions = {}) {

@@ -46,7 +46,7 @@ export class MemoryTimeline implements TimelineWriter, TimelineReader, ImportSin
     this.ancestor = ancestor;
   }
 
-  /** Total size in bytes of all values that were put. */
+  /** Total size in bytes of all values that were written to the timeline. */
   get putBytes(): number {
     return this.#putBytes;
   }

@@ -14,8 +14,8 @@ export interface Mark {
 }
 
 /**
- * Runs the workload, which leaves the tables that the checks use and one prepared transaction, `left`. Returns a mark
- * at which only the table `orders` exists, with all its rows.
+ * Runs the workload, which leaves the tables that the checks use and one prepared transaction, `left`. Returns an LSN
+ * and a time at which only the table `orders` exists, with all its rows.
  */
 export async function runWorkload(cluster: Cluster): Promise<Mark> {
   const first = await cluster.connect();

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
 export const NODES = ['node1', 'node2', 'node3'] as const;
-/** The address of the hub, which runs MinIO and the metadata Postgres outside the nodes. */
+/** The address of the test host that runs MinIO and the metadata Postgres outside the Kubernetes nodes. */
 export const HUB_ADDRESS = '10.90.0.1';
 export const ROOT = join(import.meta.dirname, '../..');
 

@@ -26,7 +26,7 @@ async function assertDoctorReports(about: string, problem: RegExp): Promise<stri
 async function assertDoctorIsSatisfied(): Promise<void> {
   await release.settle();
   await eventually('doctor reports nothing', async () => {
-    // Ignore the wake that pods.test.ts makes fail, which doctor still reports.
+    // Ignore the wake that pods.test.ts made fail on purpose, which `strata doctor` still reports.
     const findings = (await release.findings()).filter(({ problem }) => !/^a wake failed[^;]*$/.test(problem));
     assert.deepEqual(findings, []);
     return true;
@@ -74,7 +74,7 @@ test('doctor explains a lost volume, and an empty volume replaces the safekeeper
   await cluster('volumes');
   await assertDoctorIsSatisfied();
   assert.equal((await members()).filter((id) => !before.includes(id)).length, 1);
-  // Take another safekeeper down, so that a quorum needs the new member.
+  // Take another safekeeper down, so that a quorum needs the replacement safekeeper.
   const other = (await release.pods('safekeeper'))[1]!;
   await whileCordoned([other.spec.nodeName], async () => {
     await release.kubectl('delete', 'pod', other.metadata.name);

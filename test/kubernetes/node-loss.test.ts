@@ -57,7 +57,7 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
     await release.kubectl('delete', 'pods', '--selector', 'strata/state=spare');
   }
   await release.settle();
-  // Deleting pods can leave all spares on one node, so spread them again.
+  // Deleting pods can leave all spare compute pods on one node, so spread them again.
   const spares = await release.spares();
   if (spares.every((pod) => nodeOf(pod) === node)) await recreateOn(otherThan(node)[0]!, spares.slice(1));
   assert.equal(nodeOf(await release.podOf(load.database)), node);

@@ -52,7 +52,8 @@ test('helm uninstall leaves no pod, and a new installation has all data', async 
   await eventually('no pod is left', async () => (await release.pods()).length === 0);
 
   await release.install('--values', values);
-  await release.settle(); // The check uses the API key and root certificate of the previous installation.
+  // This check of the reinstalled Helm release uses the API key and root certificate of the previous installation.
+  await release.settle();
   await load.check('after the new installation');
   assert.deepEqual(await checkProjects(projectIds), digests);
 });

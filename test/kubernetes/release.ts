@@ -222,7 +222,7 @@ export class Release {
         nodes.map((node) => `${node.pod} ${node.state}`).sort(),
         pods.map(({ metadata }) => `${metadata.name} ${metadata.deletionTimestamp ?? 'up'}`).sort(),
       );
-      // A claimed pod keeps the label of a spare for a few seconds.
+      // A compute pod that an endpoint has claimed is still labelled as a spare for a few seconds.
       assert.equal(
         nodes.filter((node) => node.is_spare).length,
         pods.filter(({ metadata }) => metadata.labels['strata/state'] === 'spare').length,

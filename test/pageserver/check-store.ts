@@ -1,4 +1,4 @@
-/** Checks the files that crash-writer.ts has left on disk against the model. */
+/** Checks the page store's files that the killed crash-writer.ts has left on disk against an in-memory model. */
 
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';
@@ -35,9 +35,9 @@ export function sampledLsns({ oldestLsn, lastRecordLsn }: Timeline): number[] {
 
 export interface LeftStore {
   readonly seed: number;
-  /** The last LSN that the writer was told is durable. */
+  /** The last LSN that the page store confirmed as durable to the crash test's writer process. */
   readonly confirmedLsn: number;
-  /** The model, which the check advances to the store's last record. */
+  /** The in-memory model of the page store, which the check advances to the store's last record. */
   readonly model: ModelTimeline;
   readonly what: string;
 }

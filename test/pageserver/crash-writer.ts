@@ -44,7 +44,7 @@ export const IMPORTED: readonly [Key, Buffer][] = [
   ]),
 ];
 
-/** Returns the puts of the record that ends at `lsn`, with the bulk puts first. */
+/** Returns the key-value writes of the record that ends at `lsn`, with the bulk writes first. */
 export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
   const bulk = bulkOf(seed, lsn);
   const isApart = ([{ kind, rel }]: [Key, Buffer]): boolean =>
@@ -53,7 +53,8 @@ export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
 }
 
 /**
- * Returns the bulk puts of the record that ends at `lsn`: usually none, and occasionally all blocks of one relation.
+ * Returns the bulk key-value writes of the record that ends at `lsn`: usually none, and occasionally all blocks of one
+ * relation.
  */
 function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   if ((lsn / RECORD_BYTES + seed) % BULK_EVERY !== 0) return [];

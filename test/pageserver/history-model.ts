@@ -18,13 +18,16 @@ interface Put {
   readonly value: Buffer;
 }
 
-/** Encodes a poke as a derived change, a WAL record, or a record that first zeroes the page. */
+/**
+ * Encodes a poke, the tests' small page edit, as a derived change, a WAL record, or a record that first zeroes the
+ * page.
+ */
 export function encodePoke(how: 'derived' | 'record' | 'init', offset: number, byte: number): Buffer {
   const poke = Buffer.from([offset & 0xff, offset >> 8, byte]);
   return how === 'derived' ? encodeDerived(1, poke) : encodeRecord(poke, 1, 0, how === 'init');
 }
 
-/** Applies a poke to a page. This is the tests' `Replay` function. */
+/** Applies a poke (set one byte, increment the next) to a page. This is the tests' `Replay` function. */
 export function replayPoke(page: Buffer, value: Buffer): void {
   const change = decodeValue(value);
   if (change.kind === 'image' || change.kind === 'tombstone') throw new Error('not a poke');
@@ -39,7 +42,7 @@ export function replayPoke(page: Buffer, value: Buffer): void {
 export class ModelTimeline {
   readonly ancestor: ModelTimeline | undefined;
   readonly ancestorLsn: Lsn;
-  /** All puts in order. Append-only. */
+  /** All key-value writes to the model, in order. Append-only. */
   readonly puts: Put[] = [];
   readonly #byKey = new Map<string, Put[]>();
   #sortedCount = 0;

@@ -34,11 +34,14 @@ export interface NodeOptions {
   readonly now?: () => number;
   /** The WAL source for repairs. If absent, no WAL is available. */
   readonly walOf?: RepairsOptions['walOf'];
-  /** Called at each step. If it throws, the node behaves as if it had crashed. */
+  /**
+   * Called at each named step of the pageserver's storage work. If it throws, the test pageserver behaves as if it had
+   * crashed.
+   */
   readonly onStep?: OnStep;
 }
 
-/** The error that every step throws once a node is dead. */
+/** The error that every storage step throws once a test pageserver has been killed. */
 export class NodeDeath extends Error {
   override name = 'NodeDeath';
 }
@@ -147,7 +150,7 @@ export class TestNode {
   }
 }
 
-/** An in-memory source of generations. Set `isReachable` to false to simulate an outage. */
+/** An in-memory source of pageserver generation numbers. Set `isReachable` to false to simulate an outage. */
 export class TestGenerations implements Generations {
   latest = 0;
   isReachable = true;

@@ -51,7 +51,7 @@ async function write(directory: string, disk: string, seed: number, dieAt: strin
   );
   say(`made ${ROOT}`);
   for (;;) {
-    // The scan downloads the layers that were evicted or were never on this disk.
+    // Scanning the timeline downloads the layers that were evicted or were never on this disk.
     await node.scan(ROOT, ALL_KEYS, root.lastRecordLsn);
     for (let i = 0; i < 400; i++) {
       await writeRecord(root, seed, root.lastRecordLsn + RECORD_BYTES);

@@ -139,7 +139,7 @@ if (process.argv[1] === import.meta.filename) {
     if (step === dieAt && ++stepCount === Number(dieAtCount)) process.kill(process.pid, 'SIGKILL');
   });
   for (let cycle = 0; ; cycle++) {
-    await state(root.lastRecordLsn); // Repair first, because ingest also reads layers.
+    await state(root.lastRecordLsn); // Repair corrupt layers first, because ingest also reads layers.
     take(RECORDS_IN_A_CYCLE);
     await root.flush();
     process.stdout.write(`${root.diskConsistentLsn}\n`);

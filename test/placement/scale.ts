@@ -18,7 +18,7 @@ export async function measureScale(
   report: (line: string) => void,
 ): Promise<void> {
   const { computes, agents, link } = runningComputes(projectCount);
-  // Wires the leader's parts as roles/control-storage.ts does.
+  // Connects the components of the leading control plane as roles/control-storage.ts does.
   const alter = (parts: LeaderParts): void => {
     parts.awake = () => new Set(computes.agentsByTenant().keys());
     parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);

@@ -29,7 +29,8 @@ export async function simulate(metadata: Metadata, options: WorldOptions): Promi
       if (random.chance(0.5)) random.pick(FAULTS)(world, random.pick(world.pageservers), random.pick([1, 3, 7, 12]));
       await world.tick();
     }
-    await world.run(140); // Run long enough for two periodic sweeps of the attachments.
+    // Run long enough for the control plane to check twice which pageserver each project is attached to.
+    await world.run(140);
     assertConverged(world);
     const { size } = world.issued;
     await world.run(15);

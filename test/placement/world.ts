@@ -33,7 +33,7 @@ export interface Host {
   connection?: Pick<RpcConnection, 'close'> & { readonly calls: Set<(error: Error) => void> };
 }
 
-/** The parts that each leader is built from. A test plants a bug by replacing one. */
+/** The components from which each simulated control plane leader is built. A test plants a bug by replacing one. */
 export interface LeaderParts {
   readonly table: AttachmentTable;
   readonly routes: PageserverRoutes;
@@ -59,12 +59,12 @@ export class World {
   readonly tenantIds: string[] = [];
   leader: LeaderParts & { readonly attachments: Attachments; hadMajority: boolean };
   /**
-   * A partition in which the leader reaches only the host `reached`. `healthy` lists the nodes that it heard from just
-   * before.
+   * A network partition in which the leading control plane reaches only the host `reached`. `healthy` lists the nodes
+   * that it heard from just before.
    */
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;
-  /** Every attachment that the control plane has requested, by generation. */
+  /** Every attachment of a project to a pageserver that the control plane has requested, by generation. */
   readonly issued = new Map<number, string>();
   readonly #metadata: Metadata;
   readonly #options: WorldOptions;
@@ -99,7 +99,7 @@ export class World {
     return id;
   }
 
-  /** Attaches a project to a host without an RPC. The next leader adopts the attachment. */
+  /** Attaches a project to a pageserver host without an RPC. The next control plane leader adopts the attachment. */
   preload(tenantId: string, host: Host): void {
     const generation = this.leader.table.assign(tenantId, host.row.id, 0);
     host.held.set(tenantId, generation);

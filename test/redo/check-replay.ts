@@ -25,11 +25,11 @@ import type { WorkloadSessions } from './recorded-wal.ts';
 export interface AccessMethodRedo {
   readonly redo: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   readonly mask: (page: Buffer, blk: number, version: PgVersion) => void;
-  /** The remaining redo for a page that was restored from the record's full-page image. */
+  /** The redo that must still be applied to a page after it was restored from the WAL record's full-page image. */
   readonly redoOnImage?: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   /**
-   * A stricter mask for the comparison with data files, which also have the fields that Postgres sets after writing the
-   * record.
+   * A page mask that hides fewer bytes, for comparing replayed pages with data files. Those also have the fields that
+   * Postgres sets after writing the WAL record.
    */
   readonly fileMask?: (page: Buffer, blk: number, version: PgVersion) => void;
 }

@@ -7,7 +7,9 @@ import { isQuick } from './quick-suite.ts';
 export interface Affected {
   readonly files: readonly string[];
   readonly onEveryMajor: readonly string[];
-  /** The changed paths that match no row of the table, and therefore select all test files. */
+  /**
+   * The changed paths that match no row of the test selection table (areas.ts), and therefore select all test files.
+   */
   readonly unlisted: readonly string[];
 }
 
@@ -21,8 +23,8 @@ export function affectedBy(paths: readonly string[], files: readonly string[], t
   const users = withImporters(paths);
   const isSelected = (file: string): boolean =>
     unlisted.length > 0 || isQuick(file) || users.has(file) || rows.some((row) => matches(file, row.tests));
-  // A changed test runs on the other major versions now. Otherwise it would first fail there at the next change to the
-  // shim.
+  // A changed test also runs on the other Postgres major versions. Otherwise it would first fail on them at the next
+  // change to the shim.
   const runsOnEveryMajor = (file: string): boolean =>
     (paths.includes(file) ? table : rows).some((row) => matches(file, row.onEveryMajor ?? []));
   return { files: files.filter(isSelected), onEveryMajor: files.filter(runsOnEveryMajor), unlisted };

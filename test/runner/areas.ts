@@ -28,7 +28,10 @@ const STORAGE = [
   ...endToEnd('connect/wake', 'connect/suspend', 'platform/doctor', 'platform/metrics', 'platform/stop'),
   ...endToEnd('platform/consumption', 'platform/tokens'),
 ];
-/** Tests that run a platform. The areas are listed by name, so that a new area needs a decision. */
+/**
+ * Tests that run a platform. Their directories are listed by name, so that a new directory must be classified
+ * explicitly.
+ */
 const PLATFORM = [
   ...['src/orchestration/', 'src/platform/', 'src/cluster/'],
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'data/', 'library/', 'merge/', 'platform/'),
@@ -67,7 +70,7 @@ export const ROWS: readonly Row[] = [
   { paths: ['test/postgres-headers'], tests: ['src/compute/shim/internals/'] },
   { paths: ['examples/', 'LICENSE'], tests: PACKAGE },
 
-  // Feature areas.
+  // Source directories of individual features, with the tests that a change to each selects.
   { paths: ['src/console/', 'tools/build-console.ts'], tests: CONSOLE },
   { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
   {

@@ -29,7 +29,8 @@ export class Report {
   /** Reads the events of one job. Its output is printed only if it fails, or if the report is verbose. */
   async follow(job: Job, events: AsyncIterable<TestEvent>): Promise<void> {
     const startMs = performance.now();
-    const isBatch = isAbsolute(job.file); // Only the entry files from batch.ts have absolute paths.
+    // Only the generated files that run a batch of unit tests (batch.ts) have absolute paths.
+    const isBatch = isAbsolute(job.file);
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];
     let hasFailed = false;

@@ -10,13 +10,13 @@ export type ToAcceptor =
   | { readonly kind: 'greeting' }
   | { readonly kind: 'create'; readonly incarnation: string; readonly state: AcceptorState }
   | { readonly kind: 'read'; readonly fromLsn: number; readonly term: number }
-  /** Asks for the LSN at which a recreated log may begin. */
+  /** Asks an acceptor (a simulated safekeeper) for the LSN at which a lost WAL may be recreated. */
   | { readonly kind: 'resume' }
   | ProposerMessage;
 
 export type FromAcceptor =
   | ({ readonly kind: 'greeting-reply' } & AcceptorGreeting)
-  /** The response of an acceptor that has no log. */
+  /** The response of an acceptor (a simulated safekeeper) that does not have the timeline's WAL. */
   | { readonly kind: 'absent'; readonly incarnation: string }
   | { readonly kind: 'read-reply'; readonly term: number; readonly lsn: number; readonly bytes: Buffer }
   | { readonly kind: 'resume-reply'; readonly lsn: number }

@@ -53,9 +53,9 @@ export interface RunResult {
   readonly crashCount: number;
   readonly wipeCount: number;
   readonly configurationCount: number;
-  /** Number of logs that were created at an LSN after LOG_START. */
+  /** Number of acceptors' logs that were created at a later LSN than LOG_START, where the simulated WAL begins. */
   readonly lateLogCount: number;
-  /** Number of members that were replaced before they had caught up. */
+  /** Number of simulated safekeepers that were replaced before they had caught up. */
   readonly unfinishedLogCount: number;
 }
 
@@ -97,13 +97,15 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   readonly #removal: Random;
   readonly #acceptors: SimulatedAcceptor[] = [];
   readonly #proposers = new Map<string, SimulatedProposer>();
-  /** The acceptor of each connection. */
+  /** The acceptor (simulated safekeeper) at the end of each proposer connection. */
   readonly #connections = new Map<string, number>();
   /** The partitioned pairs, as `proposer/acceptor`. The proposer may be `*`. */
   readonly #cut = new Set<string>();
   readonly #lastArrival = new Map<string, number>();
   #faults: Faults;
-  /** The configurations as the authority that assigns versions has stored them. */
+  /**
+   * The safekeeper membership configurations, as stored by the simulated control plane, which assigns their versions.
+   */
   readonly #configurations: Configuration[];
   readonly #settled = new Set<number>();
   #changerCount = 0;
@@ -190,7 +192,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     return this.#acceptors[nodeId]!;
   }
 
-  /** Chooses the next set of members. Usually it replaces a single member. */
+  /** Chooses the set of safekeepers for the next membership change. Usually it replaces a single member. */
   drawMembers(): number[] {
     const { members } = this.configuration;
     const others = this.#acceptors.map(({ index }) => index).filter((index) => !members.includes(index));
@@ -290,8 +292,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   #startChanger(): void {
-    // A proposer that may still create the log assumes that the log was never used. No member may leave while such a
-    // proposer exists.
+    // A proposer that may still create the timeline's WAL on safekeepers assumes that it was never written. No
+    // safekeeper may leave the membership while such a proposer exists.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     startChanger(`c${this.#changerCount++}`, this.#faults.changerDeathRate, this);
   }
@@ -333,8 +335,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       const sets = [members, newMembers ?? []].filter((set) => set.includes(acceptor.index));
       if (sets.some((set) => set.length < 3) || !others.every((other) => other.isWhole)) return;
     }
-    // A proposer that may still create the log assumes that the log was never used. No member loses its disk while such
-    // a proposer exists.
+    // A proposer that may still create the timeline's WAL on safekeepers assumes that it was never written. No member
+    // safekeeper loses its disk while such a proposer exists.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     this.#wipeCount++;
     if (acceptor.isUp) {
@@ -406,7 +408,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       // fence them.
       if ([...this.#proposers.values()].every((proposer) => proposer.isFenced)) this.#startProposer();
       this.scheduler.runUntil(this.now + HEALING_ROUND_MS);
-      // The remaining candidates may each take over once before a single leader is left.
+      // Each remaining proposer may win an election once before a single leader is left.
       const [first, ...others] = [...this.#proposers.values()].filter((proposer) => !proposer.isFenced);
       const isStable = this.configuration.newMembers === undefined && this.isSettled(this.configuration.version);
       if (first?.isEstablished === true && others.length === 0 && isStable) {

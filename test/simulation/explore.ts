@@ -30,13 +30,13 @@ import { Violation } from './invariants.ts';
 export interface Exploration {
   readonly states: number;
   readonly steps: number;
-  /** The length of the longest shortest path to a state. */
+  /** The depth of the exploration: the most steps needed to reach any visited state. */
   readonly depth: number;
   /** False if `maxStates` was reached before all states were visited. */
   readonly isComplete: boolean;
 }
 
-/** Bounds whose states can all be visited in seconds. */
+/** Limits for the model checker under which all states can be visited in seconds. */
 export const SMALL_BOUNDS: Bounds = {
   acceptors: 3,
   proposers: 2,

@@ -61,7 +61,7 @@ interface Led {
 
 interface AcceptorSide {
   machine: Acceptor<number>;
-  /** The term that wrote each entry. */
+  /** The election term in which each log entry was written. */
   log: number[];
 }
 
@@ -87,9 +87,9 @@ export class ExploredWorld {
   #crashes = 0;
   #breaks = 0;
   #restarts = 0;
-  /** The current configuration, as the authority that assigns versions has stored it. */
+  /** The current safekeeper membership configuration, as stored by the control plane, which assigns its versions. */
   #configuration: Configuration;
-  /** Number of member sets that have been used so far. */
+  /** Number of successive safekeeper member sets that the explored cluster has used so far. */
   #setCount = 1;
   #settledVersion = 0;
   /** True if an election has exceeded the bound on terms. */
@@ -240,7 +240,8 @@ export class ExploredWorld {
   #configure(p: number): void {
     this.#perform(p, (state) => state.configure(this.#configuration));
     if (this.#bug !== 'count-earlier-acks') return;
-    // The planted bug: acknowledgements from the previous configuration count for this one.
+    // A deliberate bug that the model checker must find: acknowledgements from the previous membership configuration
+    // count for the current one.
     this.#acceptors.forEach((_, a) => {
       this.#perform(p, (state) => {
         const peer = peerOf(state, a);
@@ -268,7 +269,8 @@ export class ExploredWorld {
     this.#crashes++;
     const { machine } = this.#acceptors[a]!;
     const { history, commitLsn, flushLsn } = machine;
-    // With the planted bug, a term that was not stored together with the log is forgotten.
+    // With the deliberately planted bug, a restarted acceptor forgets an election term that was not stored together
+    // with its log.
     const term = this.#bug === 'vote-without-persisting' ? history[history.length - 1]!.term : machine.term;
     this.#acceptors[a]!.machine = new Acceptor<number>({
       nodeId: a,
@@ -400,8 +402,8 @@ export class ExploredWorld {
           this.#commit(p, action.lsn);
           proposer.isEstablished = true;
           break;
-        case 'added': // The new peer connects in a later step.
-        case 'create': // In this model, every acceptor has the log from the start.
+        case 'added': // The proposer connects to the newly added acceptor in a later step.
+        case 'create': // In the model checker, every acceptor (safekeeper) has the timeline's log from the start.
         case 'fenced':
         case 'retry':
         case 'stream':

@@ -52,7 +52,8 @@ export class Invariants {
 
   /** Records and checks that a leader's log, which begins at LOG_START, is committed up to `lsn`. */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
-    // A late leader with a lower term than others may still commit its start position, but never more.
+    // A leader that has been superseded by a higher term may still commit the LSN at which its term began, but never
+    // more.
     for (const [other, endLsn] of isStart ? this.#committedIn : []) {
       this.check(other >= term || lsn >= endLsn, `${proposer} starts at ${lsn}, ${endLsn} was committed before`);
     }

@@ -39,9 +39,11 @@ export interface OwnCopyResult {
   readonly acknowledgedBytes: number;
   readonly computeCount: number;
   readonly crashCount: number;
-  /** Number of times that WAL which only the copy had was appended to the log. */
+  /** Number of times that WAL which only Postgres had flushed locally was appended to the safekeeper's log. */
   readonly broughtCount: number;
-  /** Number of copies from an older term that reappeared and contributed no WAL. */
+  /**
+   * Number of times that a compute's local WAL from an older term reappeared and added nothing to the safekeeper's log.
+   */
   readonly outdatedCount: number;
 }
 
@@ -62,7 +64,10 @@ class Copy {
     return this.disk.write(lsn, records);
   }
 
-  /** Returns whether the log, from the copy's start on, holds only bytes that this Postgres wrote. */
+  /**
+   * Returns whether the safekeeper's log, from the start of this Postgres' local WAL on, holds only bytes that this
+   * Postgres wrote.
+   */
   isOf(log: Buffer): boolean {
     const from = this.startLsn - LOG_START;
     return log.compare(this.written, from, log.length, from) === 0;
@@ -107,11 +112,14 @@ class Host implements AcceptorWorld, ProposerWorld {
   readonly #maxBatchMs: number;
   #copy: Copy;
   #markTerm: number | undefined;
-  /** The marker that is being written. After a crash, it may or may not exist. */
+  /**
+   * The marker file being written, which says that a compute's local WAL may be ahead of the safekeeper. After a crash,
+   * it may or may not exist.
+   */
   #nextMark: { readonly term: number | undefined } | undefined;
-  /** A copy whose marker an operator removed while the copy's directory was missing. */
+  /** A compute's local WAL whose directory was missing when an operator removed its marker file to accept the loss. */
   #older: { readonly markTerm: number; readonly copy: Copy } | undefined;
-  /** True if an operator removed the marker, so that acknowledged WAL may be lost. */
+  /** True if an operator removed the marker file for a compute's unsent WAL, so that acknowledged WAL may be lost. */
   #isGivenUp = false;
   readonly #acknowledged = Buffer.alloc(LOG_CAPACITY);
   #acknowledgedLsn = LOG_START;
@@ -252,12 +260,13 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.#older = undefined;
   }
 
-  /** Models `OwnWal.bring`, which appends the WAL that only the copy has to the log. */
+  /** Models `OwnWal.bring`, which sends the safekeeper the WAL that only the compute has locally. */
   *#bring(): Process {
     if (this.#markTerm === undefined || this.#ownBug === 'start-without-bringing') return;
     if (!this.#isHealing && this.random.chance(0.2)) {
       this.trace('world', () => 'the directory of the copy is gone');
-      yield this.random.between(0, 100); // The log has no leader while the copy's directory is missing.
+      // No proposer leads the timeline while the directory with the compute's local WAL is missing.
+      yield this.random.between(0, 100);
       if (this.random.chance(0.5)) {
         this.trace('world', () => 'somebody removes the mark');
         this.#older = { markTerm: this.#markTerm, copy: this.#copy };
@@ -271,7 +280,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     proposer.stop();
   }
 
-  /** Models `OwnWal.bringBy`. */
+  /** Models `OwnWal.bringBy`, which sends a compute's local WAL to the safekeeper. */
   *#bringBy(proposer: SimulatedProposer): Process {
     const step = this.#nextStep(proposer);
     this.invariants.check(step !== 'leave', 'one at a time leads the log of one machine');
@@ -367,7 +376,10 @@ class Host implements AcceptorWorld, ProposerWorld {
     return proposer;
   }
 
-  /** Writes the marker of the copy, or removes it if `term` is undefined. */
+  /**
+   * Writes the marker file which says that the compute's local WAL may be ahead of the safekeeper, or removes it if
+   * `term` is undefined.
+   */
   *#mark(term: number | undefined): Process {
     this.#nextMark = { term };
     yield this.random.between(0, MAX_IO_MS);
@@ -393,7 +405,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.trace('Postgres', () => `acknowledges up to ${lsn}`);
   }
 
-  /** Checks that the log has all acknowledged WAL, just before a compute starts at its end. */
+  /** Checks that the safekeeper has all acknowledged WAL, just before a compute starts at the end of that WAL. */
   #checkHead({ log, startLsn }: SimulatedProposer): void {
     const length = this.#acknowledgedLsn - LOG_START;
     if (!this.#isGivenUp) {

@@ -1,6 +1,6 @@
 /**
- * Simulates the leader's own copy of the log under faults, for a range of seeds. `npm run simulate -- --own-copy` runs
- * any number of seeds.
+ * Simulates, for a range of seeds, faults while commits are durable only in the compute's local WAL. `npm run simulate
+ * -- --own-copy` runs any number of seeds.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

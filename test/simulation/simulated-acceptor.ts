@@ -50,7 +50,7 @@ export interface AcceptorWorld {
   /** The WAL that acceptors have offloaded to the object store, all of it committed. `[0]` is at LOG_START. */
   readonly offloaded: Buffer;
   reply(from: SimulatedAcceptor, to: string, message: FromAcceptor): void;
-  /** Returns the connections that have greeted this acceptor and may still be open. */
+  /** Returns the proposer connections that have completed the handshake with this acceptor and may still be open. */
   connectionsOf(acceptor: SimulatedAcceptor): Iterable<string>;
   /** Called when an acceptor gets a log that begins after LOG_START. */
   lateLog(acceptor: SimulatedAcceptor): void;
@@ -120,7 +120,7 @@ export class SimulatedAcceptor {
     return this.#acceptor !== undefined;
   }
 
-  /** Identifies this run of the process. It changes with every restart. */
+  /** Identifies the current start of the simulated safekeeper. It changes with every restart. */
   get incarnation(): string {
     return `${this.index}.${this.#life}`;
   }
@@ -179,7 +179,8 @@ export class SimulatedAcceptor {
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
-    // The planted bug treats the history entry that begins at the commit LSN as if it had a committed byte.
+    // The deliberately planted bug treats the term history entry that begins at the commit LSN as if part of its WAL
+    // were committed.
     acceptor.prune(acceptor.commitLsn + (this.#world.bug === 'prune-at-commit' ? 1 : 0));
   }
 
@@ -232,7 +233,7 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      // WAL before the resume point is in the pageserver and the object store, or is not needed.
+      // WAL before the LSN at which a recreated log begins is in the pageserver and the object store, or is not needed.
       this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {

@@ -42,7 +42,10 @@ export interface ChangerWorld {
   readonly isHealing: boolean;
   /** If true, acceptors remove old WAL, and a new log begins where the other members' WAL begins. */
   readonly removesWal: boolean;
-  /** The current configuration, as the authority that assigns versions has stored it. */
+  /**
+   * The current safekeeper membership configuration, as stored by the simulated control plane, which assigns its
+   * versions.
+   */
   readonly configuration: Configuration;
   compareAndSet(expectedVersion: number, next: Configuration): boolean;
   isSettled(version: number): boolean;
@@ -98,8 +101,8 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      // The remaining members must have the log first, because a small set of new members could not recreate it for
-      // them.
+      // The safekeepers that stay in the membership must have the WAL first, because a small set of new members could
+      // not recreate it for them.
       yield;
       continue;
     }
@@ -139,7 +142,7 @@ function* give(
     if (hasLog) continue;
     yield;
     const state = newLog(world, configuration);
-    if (state === undefined) return; // No member that knows the start of the log is available.
+    if (state === undefined) return; // No safekeeper that knows the start LSN of the timeline's WAL is available.
     if (world.removesWal) yield;
     world.trace(`a${nodeId}`, () => `is given an empty log from ${state.commitLsn} on, in life ${incarnation}`);
     world.acceptor(nodeId).give(incarnation, state);

@@ -66,7 +66,7 @@ export class SimulatedDisk {
     return this.#put(at, Buffer.alloc(Math.max(0, this.#highest - at)));
   }
 
-  /** Makes a write durable. Does nothing if a crash has already decided the write's fate. */
+  /** Makes a write durable. Does nothing if a simulated crash has already kept or discarded the write. */
   sync(write: PendingWrite): void {
     if (!this.#pending.includes(write)) return;
     this.#pending = this.#pending.filter((other) => other !== write);

@@ -38,7 +38,10 @@ export interface ProposerWorld {
   /** Opens a connection to an acceptor, replacing any earlier connection. */
   connect(proposer: SimulatedProposer, acceptor: number): string;
   send(connection: string, acceptor: number, message: ToAcceptor): void;
-  /** Called when the leader has settled a configuration. */
+  /**
+   * Called when the leader has settled a joint safekeeper configuration, so that the final set of members can safely
+   * follow.
+   */
   settled(proposer: SimulatedProposer, version: number): void;
   /** Called when the proposer becomes leader, and when its start position is committed. */
   advanced(proposer: SimulatedProposer): void;
@@ -52,11 +55,14 @@ export class SimulatedProposer {
   readonly #connections: string[] = [];
   readonly #heardAt: number[] = [];
   readonly #reading: boolean[] = [];
-  /** For each peer, the number of consecutive checks at which it had not confirmed the newest configuration. */
+  /**
+   * For each acceptor, the number of consecutive periodic checks at which it had not confirmed the newest membership
+   * configuration.
+   */
   readonly #unconfirmedCounts: number[] = [];
-  /** The log that came with each peer's last vote. */
+  /** The WAL that each acceptor sent with its last vote. */
   readonly #images: Buffer[] = [];
-  /** For each peer, the create action that waits for the LSN at which the new log can begin. */
+  /** For each acceptor, the pending request to create its log, which waits for the LSN at which that log can begin. */
   readonly #creating: (CreateAction | undefined)[] = [];
   /**
    * The whole log. A real proposer would not have the part below `#memoryStart` in memory, so that part must be read
@@ -125,7 +131,7 @@ export class SimulatedProposer {
     return this.#lastRecordStart;
   }
 
-  /** Appends WAL that was written elsewhere. For a proposer that generates no records itself. */
+  /** Appends the given WAL to the simulated proposer's log. Used if the proposer generates no records itself. */
   append(bytes: Buffer): void {
     bytes.copy(this.#log, this.#endLsn - LOG_START);
     this.#endLsn += bytes.length;

@@ -25,7 +25,7 @@ const psql = (url: string, ...statements: string[]): string =>
   `psql -XAtq -v VERBOSITY=verbose ${quoted(url)} ${statements.map((sql) => `-c ${quoted(sql)}`).join(' ')}`;
 const query = (url: string, ...statements: string[]): Promise<string> =>
   guest.run(`${psql(url, ...statements)} -v ON_ERROR_STOP=1`);
-/** Not a constant, which the planner would copy. */
+/** Generate the large value at run time, because the planner would copy a constant. */
 const text = (kilobytes: number, variable = 'pg_backend_pid()'): string =>
   `repeat(repeat('x', 1000), ${kilobytes} + 0 * ${variable})`;
 const waitUntil = (condition: string): string =>
@@ -36,7 +36,8 @@ const connectionString = async (args: string): Promise<string> =>
 /** Resolves to the lines that the script printed, once the unit has started again by itself. */
 async function cutPowerAt(pattern: RegExp, script: string): Promise<string[]> {
   const lines = await guest.cutPowerAt(pattern, script);
-  await guest.run('systemctl start strata'); // Joins the start that the boot has queued.
+  // Waits for the start of the systemd unit that the boot has already queued.
+  await guest.run('systemctl start strata');
   assert.equal(await guest.run('systemctl show strata -P NRestarts; systemctl is-enabled strata'), '0\nenabled');
   return lines;
 }
@@ -51,7 +52,8 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
   test('the unit starts as documented, with the libraries that the installation has compiled', async () => {
     assert.equal(await guest.run('node -p process.arch; stat -fc %T /sys/fs/cgroup'), `${architecture}\ncgroup2fs`);
     const [setup] = shellBlocks('docs/operations/deployment.md', 'Run as a systemd service');
-    // The host has done this step (./build). The guest has no compiler, so the unit cannot compile anything again.
+    // The host has already compiled the native libraries (./build). The virtual machine has no compiler, so the systemd
+    // unit cannot compile them again.
     const install = 'npm ci && npm prune --omit=dev';
     assert(setup!.includes(install));
     const output = await guest.run(`export ${ENVIRONMENT}\n${setup!.replace(install, 'true')}`);
@@ -170,8 +172,8 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
       systemd-run --quiet node /opt/registry/server.mjs ${REGISTRY_PORT}
       ${waitUntil(`(: </dev/tcp/127.0.0.1/${REGISTRY_PORT}) 2>/dev/null`)}`);
     const target = `/var/cache/strata/postgres/16.*-${architecture}`;
-    // The journal's commit makes the new name durable, but not the contents of files that were not flushed.
-    // `read` waits without starting a process, which is expensive in the guest.
+    // The file system journal's commit makes the rename durable, but not the contents of files that were not flushed.
+    // `read` waits without starting a process, which is expensive in the virtual machine.
     const script = `exec 3<> <(:)
       (${asServiceUser('bin/strata projects create interrupted --pg-version 16')}) &
       until [ -d ${target} ]; do kill -0 $!; read -t 0.2 <&3 || true; done
@@ -180,7 +182,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     const sums = 'find . -type f -exec md5sum {} + | sort -k 2';
     await guest.run(`cd "$(mktemp -d)"; tar -xf /opt/registry/*.tgz; cd package; ${sums} >../sums
       cd ${target}; md5sum --quiet -c "$OLDPWD/../sums"`);
-    // The registry is gone.
+    // The test's npm registry is no longer running, so Postgres cannot be downloaded again.
     await strata('projects create old --pg-version 16');
     assert.match(await query(await connectionString('--project old'), 'SHOW server_version'), /^16\./);
   });

@@ -68,7 +68,7 @@ describe('branch creation and deletion', () => {
     await platform.psql('UPDATE shared SET n = 0 WHERE n = 20000', second.uri);
     assert.equal(await platform.psql(sums, first.uri), first.found);
 
-    // Suspending makes every backend publish its counters.
+    // Suspending the compute makes every backend publish its statistics counters.
     await platform.cli(['endpoints', 'suspend', 'second-reader']);
     const { baseId } = readPageMap(second.pageMap);
     assert.equal(baseId, readPageMap(first.pageMap).baseId, platform.logs());

@@ -65,7 +65,7 @@ test('Django: two developers each add a model, and later run the same migration'
   const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
   assert.equal(next, 'item.add_item review.add_review');
 
-  // Bob's content types and permissions still have different IDs from those in main.
+  // The Django content types and permissions on Bob's branch still have different IDs from those in main.
   const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
   const before = await contentTypes();
   pull('main', 'bob');

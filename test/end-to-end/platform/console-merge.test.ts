@@ -212,7 +212,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     await button('Merge').click();
     await acknowledge('3 inserted, 3 updated, 0 deleted');
 
-    // Another reviewer changes all resolutions, which this page does not show.
+    // Another reviewer changes all conflict resolutions of the merge, which the open page does not show.
     const { resolved_conflicts: resolved } = await branches.merge('feature', { preview: true, prefer: 'ours' });
     const settle = Object.fromEntries(resolved!.map(({ id }) => [id, { value: 'unseen' }]));
     await branches.merge('feature', { preview: true, settle });

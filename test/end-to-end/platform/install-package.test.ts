@@ -28,7 +28,7 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
-    // Check that the addon was built, because the proxy also starts without it.
+    // Check that the native Node addon was built, because the proxy also starts without it.
     assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
   });
 

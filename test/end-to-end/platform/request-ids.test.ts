@@ -15,7 +15,7 @@ suite('request ids', () => {
   });
   after(() => platform.destroy());
 
-  /** Returns the messages with this request ID, by log file. */
+  /** Returns the log messages with this request ID, by log file. */
   function told(requestId: string): Record<string, string[]> {
     const directory = join(platform.dataDir, 'logs');
     const found = readdirSync(directory).map((name) => {

@@ -29,8 +29,8 @@ test('the examples of the README, the quickstart and the merge guide run verbati
   context.after(() => platform.destroy());
 
   /**
-   * Runs a script in a directory without a data directory, so the CLI must find the platform through its note in
-   * XDG_STATE_HOME.
+   * Runs a script in a directory without a data directory, so the CLI must find the platform through its registration
+   * in XDG_STATE_HOME.
    */
   const run = (script: string): { status: number | null; stdout: string; stderr: string } =>
     spawnSync('/bin/sh', ['-e', '-c', script], { cwd: directory, env: { ...state, PATH: path }, encoding: 'utf8' });

@@ -198,7 +198,8 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
       const isSimple = statements.some((text) => !text.startsWith('DO') && text.includes(';'));
       for (const queryMode of isSimple ? [undefined] : [undefined, 'extended' as const]) {
         const expected = await outcome(primary, statements, queryMode);
-        await client.query('BEGIN READ WRITE; COMMIT'); // Makes the client's next read wait for the oracle's writes.
+        // Makes the client's next read on the replica wait for the writes of the comparison session on the primary.
+        await client.query('BEGIN READ WRITE; COMMIT');
         assert.equal(await outcome(client, statements, queryMode), expected, `${queryMode}: ${statements.join(' | ')}`);
       }
     }

@@ -169,7 +169,8 @@ test('a Query before the Sync leaves no transaction for the next client', async 
     const { type } = (await session.next())!;
     if (type === 'Z' || type === 'E') ends.push(type);
   }
-  // Postgres 18 and 19 do not commit here, and the client must not get a success.
+  // Postgres 18 and 19 do not commit when a Query message precedes the Sync, and the client must not be told that they
+  // did.
   const isCommitted = ends[1] === 'Z';
   assert.ok(isCommitted || postgres.installation.pgVersion >= 18);
   await admin.query("BEGIN; SET LOCAL lock_timeout = '30s'; LOCK visits; COMMIT");

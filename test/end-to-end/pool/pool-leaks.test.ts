@@ -21,7 +21,7 @@ interface State {
   /** A query that returns the state as one value. `clean` is that value in a new session. */
   readonly look: string;
   readonly clean: unknown;
-  /** True if the state cannot be cleared, so that the next client gets a new server connection. */
+  /** True if the session state cannot be cleared, so that the next pooled client gets a new server connection. */
   readonly retires?: true;
 }
 

@@ -36,7 +36,7 @@ describe('pooled clients', () => {
     const [idle, inTransaction] = [await platform.connect(uri), await platform.connect(uri)];
     await writer.query('CREATE TABLE written (n int PRIMARY KEY)');
     let isOver = false;
-    /** Resolves to the number of sessions that were lost. */
+    /** Resolves to the number of pooled clients whose sessions were lost. */
     const repeat = async (first: Client, work: (client: Client, n: number) => Promise<unknown>): Promise<number> => {
       let client = first;
       let errors = 0;

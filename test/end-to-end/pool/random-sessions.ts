@@ -19,7 +19,7 @@ import { MAJOR } from './pooled-postgres.ts';
 
 /**
  * After Execute, Query and Sync, Postgres 18 and later leave the transaction open, and fail the next statement with
- * "unexpected state STARTED". A direct connection is then no oracle.
+ * "unexpected state STARTED". A direct connection then gives no valid expected result.
  */
 const CAN_QUERY_BEFORE_SYNC = MAJOR < 18;
 
@@ -122,7 +122,7 @@ const COPIES: readonly (readonly [string, number])[] = [
   ['COPY (SELECT 6 / n FROM generate_series(3, 0, -1) AS n) TO STDOUT', 0],
   ['COPY (SELECT 1) TO STDOUT', 1],
 ];
-/** Statements that pin a client until DISCARD ALL. */
+/** Statements that pin a pooled client to its backend until DISCARD ALL. */
 export const PINS = [
   'CREATE TEMP TABLE mine AS SELECT 1 AS n',
   'PREPARE mine AS SELECT 7',

@@ -45,7 +45,7 @@ export class Ledger {
   errors: unknown[] = [];
   readonly #connect: () => Promise<Client>;
   readonly #acknowledged = new Set<string>();
-  /** The number of acknowledged receipts per tenant. A later read must see them all. */
+  /** The number of rows in `receipts` per tenant whose commit was acknowledged. A later read must see them all. */
   readonly #counts = new Map<number, number>();
   readonly #staleReads: string[] = [];
   #clients: Promise<void>[] = [];
@@ -78,7 +78,10 @@ export class Ledger {
     });
   }
 
-  /** Checks the invariants, and returns the tokens of all receipts. Call only while no client runs. */
+  /**
+   * Checks the invariants of the accounts workload, and returns the unique token of each row in `receipts`. Call only
+   * while no client runs.
+   */
   async verify(): Promise<string[]> {
     const client = await this.#connect();
     const rows = async (text: string) => (await client.query<string[]>({ text, rowMode: 'array' })).rows;

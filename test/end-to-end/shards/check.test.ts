@@ -56,7 +56,7 @@ test('the report has the share of routable calls, and the reasons for the others
     /2 calls: SELECT \* FROM orders WHERE id = \$1\n {2}ST-S001: table public\.orders is not restricted/,
   );
 
-  // The queries of the first check must not be counted by the second.
+  // The queries that the first `shards check` ran must not be counted by the second.
   const check = await platform.cliJson<ShardCheck>(CHECK);
   assert.deepEqual([check.routable_calls, check.calls], [6, 8]);
 });

@@ -1,4 +1,7 @@
-/** The queries of functions and triggers use only the key of their statement or row, on one shard as on two. */
+/**
+ * Tests that queries in functions and triggers may use only the shard key of the calling statement or row, on one shard
+ * as on two.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { copyIn } from '../../clients/copy-in.ts';
@@ -50,7 +53,7 @@ const SCHEMA = `
     BEGIN FOR account IN own LOOP UPDATE accounts SET balance = 0 WHERE CURRENT OF own; END LOOP; RETURN 0; END $$`;
 const FUNCTIONS = 'run,rekey,cached,scalar,inlined,by_balance,empty';
 
-/** KEY stands for the key that the query asks for. */
+/** KEY stands for the shard key value that the query asks for. */
 const BOUND = [
   'SELECT FROM accounts WHERE k = KEY',
   'SELECT FROM accounts WHERE KEY = k AND balance > 5',
@@ -90,7 +93,10 @@ async function copy(table: string, key: number, inTrigger: string): Promise<void
   }
 }
 
-/** Each fires `run` for a row with this key, in a statement or a transaction that has several keys. */
+/**
+ * Each case fires the trigger function `run` for a row with this shard key, in a statement or a transaction that uses
+ * several shard keys.
+ */
 const FOR_SEVERAL_KEYS: Record<string, (key: number, inTrigger: string) => Promise<unknown>> = {
   COPY: (key, inTrigger) => copy('notes', key, inTrigger),
   'deferred after COPY': (key, inTrigger) => copy('late', key, inTrigger),

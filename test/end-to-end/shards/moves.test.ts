@@ -188,7 +188,7 @@ for (const kind of ['split', 'undo'] as const) {
           else if (victim === 'platform') await shop.platform.killEverything();
           else if (victim === 'source') await shop.killCompute((path) => path.includes(sourceId));
           else await shop.killCompute((path) => path.includes(homeId) === (kind === 'undo'));
-          // A client restarts the compute, and may write to it before the change continues.
+          // A client restarts the compute, and may write to it before the shard layout change continues.
           if (victim === 'source' && !step.endsWith('assign')) await ledger.progress();
         });
         if (victim === 'platform') await shop.platform.start();

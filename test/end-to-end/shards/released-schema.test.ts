@@ -1,4 +1,7 @@
-/** A database with the `strata_shards` schema of an earlier release gets the guards when its shards start. */
+/**
+ * Tests that a database with the `strata_shards` schema of an earlier release gets the checks that confine queries to a
+ * shard when its shards start.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';

@@ -1,4 +1,4 @@
-/** A platform whose main branch has the sharded ledger, with helpers that inject faults. */
+/** A platform whose main branch has a sharded database of accounts, with helpers that inject faults. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -65,8 +65,8 @@ export class ShardedAccounts {
   }
 
   /**
-   * Runs `disturb` while the change is paused at the last of `steps` (see agent/shards/pauses.ts). Status 0 means that
-   * there was no response.
+   * Runs `disturb` while a shard layout change is paused at the last of `steps` (see agent/shards/pauses.ts). Status 0
+   * means that there was no response.
    */
   changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
     return this.postWithPause(`${this.#path}/${action}`, { timeout_ms: 120_000 }, steps, disturb);
