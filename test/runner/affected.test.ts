@@ -9,20 +9,20 @@ const files = allFiles();
 const endToEnd = (name: string) => `test/end-to-end/${name}.test.ts`;
 const addedBy = (...paths: string[]) => affectedBy(paths, files).files.filter((file) => !isQuick(file));
 
-test('a change to the docs selects the quick suite and nothing else', () => {
+test('a change to the docs selects only the quick test suite', () => {
   const expected = { files: files.filter(isQuick), onEveryMajor: [], unlisted: [] };
   assert.deepEqual(affectedBy(['docs/concepts.md', 'CHANGELOG.md'], files), expected);
   assert.deepEqual(affectedBy([], files), expected);
 });
 
-test('a changed path that matches no table row selects every test file', () => {
+test('a changed path that belongs to no known area selects every test file', () => {
   for (const path of ['src/base/errors.ts', 'src/new/file.ts', 'package-lock.json', 'test/harness/platform.ts']) {
     const { files: selected, unlisted } = affectedBy(['docs/concepts.md', path], files);
     assert.deepEqual([selected, unlisted], [files, [path]]);
   }
 });
 
-test('a change to several areas selects the tests of each', () => {
+test('a change to several source areas selects the tests of each', () => {
   const [ofConsole, ofStorage] = [addedBy('src/console/main.tsx'), addedBy('src/pageserver/main.ts')];
   assert(ofConsole.length > 0 && ofConsole.every((file) => file.includes('/console')), ofConsole.join());
   assert(ofStorage.includes(endToEnd('storage/scrub')) && !ofStorage.includes(endToEnd('pool/pool-wake')));
@@ -30,12 +30,12 @@ test('a change to several areas selects the tests of each', () => {
   assert.deepEqual(ofBoth, [...new Set([...ofConsole, ...ofStorage])].sort());
 });
 
-test('a changed test file selects itself, and a deleted one selects nothing', () => {
+test('a changed test file is selected to run, and a deleted one selects no tests', () => {
   assert.deepEqual(addedBy(endToEnd('storage/scrub')), [endToEnd('storage/scrub')]);
   assert.deepEqual(addedBy(endToEnd('storage/deleted')), []);
 });
 
-test('a module selects the tests that import it, also through other test code', () => {
+test('a changed module selects the tests that import it, also through other test code', () => {
   const importersOf = (path: string) => affectedBy([path], files, [{ paths: [path], tests: [] }]).files;
   assert(importersOf('test/harness/run-cache.ts').includes(endToEnd('storage/scrub')));
   assert(importersOf('src/merge/commit-point.ts').includes(endToEnd('merge/merge-concurrent')));
@@ -51,7 +51,7 @@ test('a change to the shim selects the owner and pool tests on every Postgres ma
   assert.deepEqual(affectedBy(['src/compute/compute.ts'], files).onEveryMajor, []);
 });
 
-test('the table check reports unselected test files, and entries that match no file', () => {
+test('checking the test selection table finds unselected tests and entries without files', () => {
   assert.deepEqual(tableViolations(files), []);
   assert.match(tableViolations([...files, endToEnd('new/area')]).join('\n'), /^\S+new\/area.test.ts: no row .*$/);
   assert.deepEqual(tableViolations(files, [...ROWS, { paths: ['src/moved/'], tests: ['test/gone/'] }]), [

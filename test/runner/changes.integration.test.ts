@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { noGit } from '../clients/programs.ts';
 import { changedPaths } from './changes.ts';
 
-describe('changed paths', { skip: noGit }, () => {
+describe('finding the paths that changed since a commit', { skip: noGit }, () => {
   let directory: string;
   let repository: string;
   let base: string;

@@ -60,7 +60,7 @@ const REGRESSION_SEEDS = [
   90_043,
 ];
 
-test("an acceptor with a recreated log keeps voting when its leader's history is pruned", () => {
+test("a safekeeper with recreated WAL keeps voting when the leader's term history is pruned", () => {
   for (const seed of [15_077, 72_582, 78_896]) simulate(seed);
 });
 

@@ -10,7 +10,7 @@ import { OWN_COPY_BUGS, simulateOwnCopy } from './own-copy-host.ts';
 const SEED_COUNT = 50;
 const MAX_SEEDS_FOR_BUG = 400;
 
-test("WAL acknowledged only by the leader's local copy survives every crash", (context) => {
+test("WAL acknowledged after only Postgres' local flush survives every simulated crash", (context) => {
   const results = Array.from({ length: SEED_COUNT }, (_, index) => simulateOwnCopy(index + 1));
   const sum = (count: (result: (typeof results)[number]) => number): number =>
     results.reduce((total, result) => total + count(result), 0);

@@ -96,7 +96,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     assert.equal(lines.at(-1), 'kept');
   });
 
-  test('a compute with a size starts in its cgroup', async () => {
+  test('a compute with a size limit starts in its own cgroup', async () => {
     const endpoint = JSON.parse(await strata('endpoints set main --cu 0.25 --output json'));
     assert.equal(endpoint.size_refusal, undefined);
     await strata('endpoints suspend main');
@@ -111,7 +111,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     assert(sharedBytes >= 0.9 * 1024 * Number(/^RssShmem:\s+(\d+)/m.exec(status)![1]), `${sharedBytes}\n${status}`);
   });
 
-  test('a query that exceeds the size fails, and its session, its compute and other computes continue', async () => {
+  test('a query over the memory limit fails, and its session and all computes continue', async () => {
     const started = 'SELECT pg_postmaster_start_time()';
     const startTimes = [await query(main, started), await query(dev, started)];
     const collect = `SELECT cardinality(array_agg(${text(100, 'i')})) FROM generate_series(1, 20000) i`;
@@ -128,7 +128,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     assert.match(await guest.run(`cat ${GROUPS}/memory.events`), /^high 0$[^]*^oom_kill 0$/m);
   });
 
-  test('a range grows instead of failing a query, and a smaller size ends no session', async () => {
+  test('an autoscaling compute grows for a large query, and shrinking ends no session', async () => {
     const resize = (size: string) => `\\! ${asServiceUser(`bin/strata endpoints set main --cu ${size}`)} >/dev/null`;
     const kept = `(SELECT ${text(550_000)} a, ${text(550_000)} b OFFSET 0) t`;
     const cursor = `BEGIN; DECLARE c CURSOR FOR
@@ -167,7 +167,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     assert.deepEqual([await query(fresh, names), await query(main, names)], ['last pro', 'free last pro']);
   });
 
-  test('a downloaded Postgres survives a power cut as soon as it has its name', async () => {
+  test('a downloaded Postgres survives a power cut right after its rename into place', async () => {
     await guest.run(`echo registry=http://127.0.0.1:${REGISTRY_PORT} >/var/lib/strata/.npmrc
       systemd-run --quiet node /opt/registry/server.mjs ${REGISTRY_PORT}
       ${waitUntil(`(: </dev/tcp/127.0.0.1/${REGISTRY_PORT}) 2>/dev/null`)}`);

@@ -100,7 +100,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     assert.doesNotMatch(output, /^ +at /m);
   });
 
-  test("a standby control plane takes over when the leader's host is partitioned", { skip: noNamespaces }, async (context) => {
+  test('a standby control plane replaces a leader on a partitioned host', { skip: noNamespaces }, async (context) => {
     await failOver(
       context,
       (name) => cluster.hosts.get(name).setCut(true),
@@ -108,7 +108,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby control plane replaces a leader that reaches only the metadata database', { skip: noNamespaces }, async (context) => {
+  test('a standby control plane replaces a leader cut off from nodes', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -90,7 +90,7 @@ describe('agent gateways', () => {
     network.tlsClients = 'all';
   });
 
-  test('channel binding works for TLS passthrough, tunnelled and pooled clients', { skip: noCondaPostgres }, async () => {
+  test('channel binding works for passthrough, tunnelled and pooled TLS', { skip: noCondaPostgres }, async () => {
     const base = `hostaddr=${HOST} port=${network.proxies[1]!.port} user=alice sslmode=require channel_binding=require`;
     for (const way of [
       `host=${endpointId}.${DOMAIN}`,

@@ -172,7 +172,7 @@ test("a test database's owner is a superuser with event triggers, and diff lists
   await assert.rejects(db.keep(), /has been released/);
 });
 
-test('leasing a test database waits for pending deletions, so computes do not accumulate', { skip: unlessAll }, async () => {
+test('new test databases wait for pending deletions, so computes do not pile up', { skip: unlessAll }, async () => {
   const seeded = await strata.template({ setup });
   const work = async (): Promise<void> => {
     for (let round = 0; round < 20; round++) {

@@ -81,7 +81,7 @@ test(`repeated merges preserve random changes that each side makes to its own ro
   );
 });
 
-test('renames and moves are tracked across merges, although both sides reuse the same OIDs', async () => {
+test('merges track renamed and moved objects, although both sides reuse the same OIDs', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run('main', 'CREATE TABLE pets (id int PRIMARY KEY, name text)');
   await branches.create('renaming');

@@ -49,7 +49,7 @@ test('undoing a merge reverts its rows and schema changes, and preserves later w
   assert.deepEqual(kinds(await merge('fifth', '--preview')), ['update_update customers name']);
 });
 
-test("after an undo, a merge from the target does not revert the branch's own changes", async () => {
+test("after undoing a merge, merging back from the target keeps the source's own changes", async () => {
   const main = await uriOf('main');
   const again = await create('again');
   const shown = 'SELECT name FROM customers WHERE id IN (110, 111) ORDER BY id';
@@ -67,7 +67,7 @@ test("after an undo, a merge from the target does not revert the branch's own ch
   assert.deepEqual([await platform.psql(lines, main), await platform.psql(lines, again)], ['1', '1']);
 });
 
-test('conflicts are resolved one by one, and a resolution expires when the value changes', async () => {
+test('merge conflicts are resolved one by one, and a resolution expires if the value changes', async () => {
   const main = await uriOf('main');
   const sixth = await create('sixth');
   await platform.psql("UPDATE customers SET name = 'theirs' WHERE id IN (200, 201, 202)", sixth);

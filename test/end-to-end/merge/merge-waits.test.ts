@@ -45,7 +45,7 @@ async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>
   return () => client.query('ROLLBACK');
 }
 
-test('a merge yields to a client that waits for a merged row, retries, and keeps its notes', async (t) => {
+test('a merge rolls back for a client that waits for its row lock, and then retries', async (t) => {
   await changeBoth('once');
   await branches.run('once', "ALTER TYPE mood ADD VALUE 'better'");
   const before = await likes();
@@ -61,7 +61,7 @@ test('a merge yields to a client that waits for a merged row, retries, and keeps
   assert.match(statements.join('\n'), /^ALTER TYPE .*'better'[^\n]*$/);
 });
 
-test('a merge that has already yielded makes clients wait, and its response says so', async (t) => {
+test('a merge that already rolled back for clients then makes them wait, and reports it', async (t) => {
   await changeBoth('again');
   const before = await likes();
   const letGo = await keep(t, 'SELECT FROM late FOR UPDATE');
@@ -118,7 +118,7 @@ test("readers do not queue behind a merge's schema change that waits for a table
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
-test('with --max-wait, a schema change is tried on a copy and takes no lock in the target', async (t) => {
+test('with --max-wait, a merge tries DDL on a copy and takes no lock in the target', async (t) => {
   await branches.create('rehearsed');
   await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
   await platform.psql(`UPDATE late SET name = 'ours'`);

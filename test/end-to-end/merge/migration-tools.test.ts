@@ -48,7 +48,7 @@ function pull(from: string, into: string): void {
   cpSync(join(checkouts, from), join(checkouts, into), { recursive: true });
 }
 
-test('Django: two developers each add a model, and later run the same migration', { skip: noDjango }, async () => {
+test('Django models that two developers add on branches merge, and later migrations run', { skip: noDjango }, async () => {
   const migrate = ['makemigrations shop', 'migrate'];
   await django('main', ['Item'], ...migrate, 'grant add_item');
   for (const name of ['ann', 'bob']) {
@@ -98,7 +98,7 @@ async function withKnex<T>(branch: string, names: string[], use: (migrator: Knex
   }
 }
 
-test('Knex: two developers add migrations, one merge is undone, and a later migration runs', async () => {
+test('Knex migrations from two branches merge, and later ones run after a merge is undone', async () => {
   const latest = (branch: string, ...names: string[]) => withKnex(branch, names, (migrator) => migrator.latest());
   await latest('main', 'first');
   for (const name of ['cy', 'di']) {

@@ -67,7 +67,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     return rows.map((row) => row.replaceAll(/\s+/g, ' ').trim());
   }
 
-  test('a review shows conflicts, schema changes and rows, and merges after confirmation', async () => {
+  test('the merge page shows conflicts, schema changes and rows, and merges on confirmation', async () => {
     await branches.run(
       'main',
       `CREATE TABLE products (id int PRIMARY KEY, name text, price int, stock int, legacy_code text);
@@ -150,7 +150,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     await saveScreenshot(page, 'Compare after a merge');
   });
 
-  test('a past merge appears on the timeline, and its undo has a review with conflicts', async () => {
+  test('a past merge appears in the branch tree, and its undo is previewed with conflicts', async () => {
     await branches.run('main', 'UPDATE products SET price = 9 WHERE id = 2');
     await goTo('Branches');
     const arrow = page.getByRole('link', { name: /^Merge of shop into main/ });
@@ -253,7 +253,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     assert.equal(await branches.run('main', 'SELECT * FROM goods'), '1');
   });
 
-  test('the target can be selected, and a fast-forward is offered, confirmed and undone', async () => {
+  test('the console can select a merge target, and offer, confirm and undo a fast-forward', async () => {
     await branches.run(
       'main',
       `CREATE TYPE spot AS (x int, y int); CREATE TABLE visits (day int PRIMARY KEY, at spot);

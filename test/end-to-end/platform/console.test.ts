@@ -92,7 +92,7 @@ describe('the console', { skip: noChromium }, () => {
     assert(!names.some((name) => name.endsWith('(console)')), `what was made to look at is gone: ${names.join(', ')}`);
   });
 
-  test('a point-in-time branch shows later changes, and restores some rows or all', async () => {
+  test('the console shows changes since a past time, and restores some rows or all', async () => {
     const moment = new Date(Math.ceil(Date.now() / 1000) * 1000);
     await waitUntil(() => Date.now() > moment.getTime() + 100, 'the moment is over');
     await runSql('DELETE FROM orders WHERE id <= 1000; CREATE TABLE mistake (id int)');

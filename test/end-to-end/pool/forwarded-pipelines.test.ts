@@ -57,7 +57,7 @@ test(`random pipelines are forwarded whole or rejected (seed ${SEED}, ${ROUNDS} 
   }
 });
 
-test('a forwarded COPY continues when a Flush follows its command', async () => {
+test('a COPY forwarded to the primary continues when a Flush message follows its command', async () => {
   const session = await RawSession.connectTo(reader);
   session.send(Buffer.concat([query('COPY numbers FROM STDIN'), FLUSH, copyData('1\n'), COPY_DONE]));
   const types = (await session.until(1)).map(({ type }) => type).filter((type) => type !== 'S');

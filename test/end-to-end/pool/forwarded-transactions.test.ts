@@ -70,7 +70,7 @@ test('a forwarded statement that waits for a lock gets an error if its backend i
   await other.end();
 });
 
-test('after BEGIN, a write can be prepared and then executed in a later batch', async () => {
+test('on a forwarding replica, a write can be prepared after BEGIN and executed later', async () => {
   const session = await RawSession.connectTo(uri);
   const ask = async (...messages: Buffer[]): Promise<string> => {
     session.send(Buffer.concat(messages));
@@ -109,7 +109,7 @@ test('a transaction can set its isolation level between BEGIN and a forwarded wr
   });
 });
 
-test('after BEGIN, a write of any size is forwarded', async () => {
+test('after BEGIN on a read replica, a write of any size is forwarded to the primary', async () => {
   await withClient(async (client) => {
     for (const length of [1000, 100_000]) {
       for (const [text, values] of [
@@ -145,7 +145,7 @@ test('a client reads its own forwarded writes with synchronous_commit = off', as
   });
 });
 
-test('pg_cancel_backend cancels a forwarded statement', async () => {
+test('pg_cancel_backend cancels a statement that a replica forwarded to the primary', async () => {
   await withClient(async (client) => {
     const { processID: id } = client as unknown as { processID: number };
     const cancelled = assert.rejects(client.query('INSERT INTO notes SELECT 41 FROM pg_sleep(600)'), { code: '57014' });
@@ -232,7 +232,7 @@ test('a statement that the replica rejects is forwarded even if a handler catche
   ]);
 });
 
-test('a write is forwarded after Postgres has sent the pool a few rows or a notice', async () => {
+test("a replica's write is forwarded to the primary even after a few rows or a notice", async () => {
   await withClient(async (client) => {
     for (const text of [
       'SELECT n, CASE WHEN n = 1000 THEN mark() END, pg_sleep((n = 999)::int / 50.0) ' +
@@ -287,7 +287,7 @@ test('a forwarded transaction keeps its characteristics, settings and savepoints
   );
 });
 
-test('a statement prepared on the replica is forwarded once the default level is serializable', async () => {
+test('a statement prepared on a replica goes to the primary once serializable is the default', async () => {
   await withClient(async (client) => {
     const where = { name: 'where', text: 'SELECT pg_is_in_recovery() AS is' };
     for (const level of ['read committed', 'serializable', 'repeatable read', 'serializable']) {
@@ -312,7 +312,7 @@ test('a transaction is not forwarded if the primary would lack its mode or its s
   });
 });
 
-test('a commit that a function has made asynchronous is visible to the next read', async () => {
+test('a forwarded commit that a function made asynchronous is visible to the next read', async () => {
   await platform.psql(`CREATE FUNCTION hurry() RETURNS text RETURN set_config('synchronous_commit', 'off', true)`);
   await withClient(async (client) => {
     await client.query('BEGIN READ WRITE; COMMIT');

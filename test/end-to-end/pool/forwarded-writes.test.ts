@@ -69,7 +69,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert(await isReader());
   });
 
-  test('COPY FROM STDIN is forwarded', async () => {
+  test('COPY FROM STDIN on a replica is forwarded to the primary', async () => {
     await copyIn(client, 'notes', ['100\ta\n', '101\tb\n']);
     assert.equal(await count('n IN (100, 101)'), 2);
   });
@@ -80,7 +80,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 1'), 1);
   });
 
-  test('a transaction is forwarded if it writes first, and gets a hint if it read first', async () => {
+  test('a transaction moves to the primary if it writes first, and fails if it read first', async () => {
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
     await client.query('INSERT INTO notes VALUES (200)');
     assert.deepEqual((await client.query('SHOW transaction_isolation')).rows, [
@@ -180,7 +180,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await sql.end();
   });
 
-  test('a cancel request ends a forwarded statement', async () => {
+  test('a cancel request ends a statement forwarded to the primary', async () => {
     const sql = postgres(uri, { max: 1 });
     const slow = sql`INSERT INTO notes SELECT 600 FROM pg_sleep(600)`.execute();
     const isUnderWay = `SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'INSERT%pg_sleep(600)%'`;

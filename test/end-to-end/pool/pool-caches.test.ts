@@ -158,7 +158,7 @@ test('a new client does not get the plans from before a reload of the configurat
   }
 });
 
-test('a Query before the Sync leaves no transaction for the next client', async () => {
+test('a Query message before Sync leaves no open transaction for the next pooled client', async () => {
   await admin.query('CREATE TABLE visits (n int)');
   const parameters = { user: 'alice', database: 'alice', options: 'endpoint=ep-test-pooler' };
   const session = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });
@@ -178,7 +178,7 @@ test('a Query before the Sync leaves no transaction for the next client', async 
   session.close();
 });
 
-test('clients share their plans if only their timeouts, names and custom settings differ', async () => {
+test('pooled clients share plans if only timeouts, application names or custom settings differ', async () => {
   // The timestamp literal records when the plan was made.
   await admin.query(`CREATE FUNCTION first() RETURNS timestamptz LANGUAGE plpgsql SET search_path = public
       AS $$ BEGIN RETURN 'now'::timestamptz; END $$`);
@@ -225,7 +225,7 @@ test('idle_session_timeout does not end a backend that other clients can use', a
   await Promise.all([one.end(), other.end()]);
 });
 
-test('idle_session_timeout ends the session of a pinned client', async () => {
+test('idle_session_timeout ends the session of a pooled client pinned to its backend', async () => {
   const client = await connect();
   const ended = once(client, 'error');
   await client.query('SET idle_session_timeout = 100; SELECT pg_advisory_lock(1)');

@@ -59,7 +59,7 @@ test('idle server connections do not block copying, renaming or dropping their d
   await operator.end();
 });
 
-test('a pinned client keeps its database in use, as a direct session does', async () => {
+test('a pooled client pinned to a backend keeps its database in use, like a direct session', async () => {
   await admin.query('CREATE DATABASE used OWNER alice');
   const [pinned, idle] = [await connect('alice', 'used'), await connect('alice', 'used')];
   await pinned.query('CREATE TEMP TABLE mine ()');
@@ -128,7 +128,7 @@ test('a role in the startup options is checked for each new client', async () =>
   await assert.rejects(create().connect(), { code: '42501' });
 });
 
-test('a client survives a password change, but never uses backends of the new password', async () => {
+test('a pooled client survives a password change, but shares no backend with newer logins', async () => {
   await admin.query(`CREATE ROLE carol LOGIN PASSWORD 'secret'`);
   const [old, busy] = [await connect('carol'), await connect('carol')];
   await busy.query('BEGIN');

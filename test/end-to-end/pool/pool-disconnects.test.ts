@@ -38,7 +38,7 @@ test("a client's advisory locks are released when it disconnects", async () => {
   await waitUntil(async () => (await count(`pg_locks WHERE locktype = 'advisory'`)) === 0, 'nothing is locked', 5_000);
 });
 
-test('a client that disconnects before its Sync frees a backend that just switched to it', async () => {
+test('a backend just assigned to a pooled client is freed if the client leaves before Sync', async () => {
   const parameters = { user: 'alice', application_name: 'unfinished', options: 'endpoint=ep-test-pooler' };
   const address = { host: '127.0.0.1', port: pooled.port, password: 'secret', parameters };
   const [first, second] = [await RawSession.connect(address), await RawSession.connect(address)];

@@ -101,7 +101,7 @@ for (const text of STATEMENTS) {
   });
 }
 
-test('a terminated SQL over HTTP request is not sent again', async () => {
+test('a SQL over HTTP request whose backend is terminated is not retried', async () => {
   const headers = { 'neon-connection-string': pooled.connectionString() };
   const body = JSON.stringify({ query: 'CALL pay()' });
   const responded = fetch(`http://127.0.0.1:${pooled.port}/sql`, { method: 'POST', headers, body });
@@ -136,7 +136,7 @@ test('a function that raises "prepared statement does not exist" is not called a
   await client.end();
 });
 
-test('a statement is sent again if its backend ends before it has read the statement', async () => {
+test('the pool resends a statement if its backend ends before reading it', async () => {
   const [client, observer] = [await connect(), await connect()];
   const pid = await numberOf(client, 'SELECT pg_backend_pid()');
   process.kill(pid, 'SIGSTOP');
@@ -154,7 +154,7 @@ test('a statement is sent again if its backend ends before it has read the state
   await Promise.all([client.end(), observer.end()]);
 });
 
-test('a statement is sent again if its backend had already exited', async () => {
+test('the pool resends a statement if its backend had already exited', async () => {
   const parameters = { user: 'alice', database: 'alice', options: 'endpoint=ep-test-pooler' };
   const session = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });
   session.send(query('SELECT pg_backend_pid()'));

@@ -257,7 +257,7 @@ async function pinsOf(client: Client): Promise<string> {
   return rows.map((row) => row.pinned_by).join('');
 }
 
-test('session state that cannot move pins its client until the state is removed', async () => {
+test('session state that cannot move between backends pins a pooled client until removed', async () => {
   const client = await connect();
   await client.query(`SET search_path = ''; SET client_min_messages = debug5`);
   for (const [begin, end, reason] of [
@@ -281,7 +281,7 @@ test('session state that cannot move pins its client until the state is removed'
   await client.end();
 });
 
-test('session state that survives a rollback pins its client', async () => {
+test('session state that survives a rollback pins a pooled client to its backend', async () => {
   for (const [statement, reason] of [
     ['SELECT pg_advisory_lock(1)', /advisory/],
     ['PREPARE one AS SELECT 1', /PREPARE/],
@@ -324,7 +324,7 @@ async function exchange(session: RawSession, readyCount: number, ...messages: Bu
   return answers.filter(({ type }) => type === 'D').map(({ payload }) => payload.toString('utf8', 6));
 }
 
-test('a setting that a fast-path call changes follows its client', async () => {
+test('a setting changed by a fast-path call follows its pooled client to other backends', async () => {
   const [one, other] = [await connectRaw(), await connectRaw()];
   const SET_CONFIG = 2078;
   const values = ['app.tenant', 'fast', 'f'].flatMap((value) => [int32(value.length), Buffer.from(value)]);
@@ -334,7 +334,7 @@ test('a setting that a fast-path call changes follows its client', async () => {
   for (const session of [one, other]) session.close();
 });
 
-test('a statement that is parsed behind a pipelined SET LOCAL is not shared', async () => {
+test('a statement prepared after a pipelined SET LOCAL is not shared with other clients', async () => {
   const [one, other] = [await connectRaw(), await connectRaw()];
   const read = parse('read', `SELECT extract(epoch from '1970-01-02'::timestamptz)::int`);
   const inTokyo = query(`BEGIN; SELECT run('SET LOCAL TimeZone = "Asia/Tokyo"')`);
@@ -356,7 +356,7 @@ test('pg_prepared_statements can be read in the middle of a pipeline', async () 
   session.close();
 });
 
-test('a client cannot send a message to the shim', async () => {
+test("a pooled client cannot send the pool's control messages to the shim", async () => {
   const session = await connectRaw();
   await exchange(session, 1, query('BEGIN'));
   session.send(encodeMessage('~', 'R', Buffer.alloc(4)));

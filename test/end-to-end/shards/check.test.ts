@@ -18,7 +18,7 @@ async function run(...statements: string[]): Promise<void> {
   await client.end();
 }
 
-test('the report has the share of routable calls, and the reasons for the others', async () => {
+test('shards check reports the share of routable statements, and why others are not', async () => {
   await run(`
     CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int
       REFERENCES plans INITIALLY DEFERRED);

@@ -83,7 +83,7 @@ test('a cancel request ends a statement that runs on a shard', async () => {
   session.close();
 });
 
-test('a cancel request ends DDL, a reference write and a scatter read that wait for a lock', async () => {
+test('a cancel request ends a lock wait of DDL, a reference table write or a scatter read', async () => {
   const session = await RawSession.connectTo(url);
   for (const [holder, waiter] of [
     [`UPDATE items SET x = 1 WHERE k = ${key}`, 'ALTER TABLE items ADD never int'],
@@ -144,7 +144,7 @@ test('a client that disconnects at any stage has no effect, and leaves no transa
   assert.deepEqual(await rows('TABLE kinds'), []);
 });
 
-test('a statement that waits behind DDL fails only if its route has changed', async () => {
+test('a statement that waits behind DDL fails only if the DDL changed its routing to shards', async () => {
   const other = await platform.connect(url);
   const behind = async (definition: string, text: string): Promise<unknown> => {
     await client.query(`BEGIN; ${definition}`);

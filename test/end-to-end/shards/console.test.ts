@@ -42,7 +42,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await button(verb, page.getByRole('dialog')).click();
   }
 
-  test('a split reports its pause, and the shards show their buckets and load', async () => {
+  test("the console reports a split's pause, and shows each shard's buckets and load", async () => {
     await link('1 shard').click();
     await confirm('Split… s1', 'Split');
     await saveScreenshot(page, 'Shards progress');
@@ -51,7 +51,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await assertReadable(page, 'Shards');
   });
 
-  test("the branch page lists its shards' endpoints, and offers only the pooled string", async () => {
+  test('the branch page lists shard endpoints, and only the pooled connection string', async () => {
     await goTo('Branches');
     await page.getByText('Primary of shard s2').waitFor();
     const pooled = (await platform.cli(['connection-string'])).stdout.trim();
@@ -104,7 +104,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await saveScreenshot(page, 'Shards merge');
   });
 
-  test('a cleanup and an undo leave one clean shard', async () => {
+  test('a cleanup and undoing the split leave one shard without leftover rows', async () => {
     await goTo('Branches');
     await page.getByRole('region', { name: 'Branch main' }).getByText('2 shards').click();
     await confirm('Clean up…', 'Clean up');

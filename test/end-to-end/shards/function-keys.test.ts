@@ -115,7 +115,7 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: the queries of a trigger must ask for the key of its statement`, async () => {
+  test(`${layout}: a trigger's queries must use the shard key of its statement`, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       const insert = (inTrigger: string) => sql(`INSERT INTO notes VALUES (${key})`, inTrigger);
@@ -128,7 +128,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: each call of a function is checked, also with a cached plan`, async () => {
+  test(`${layout}: a function's shard key is checked at each call, even with a cached plan`, async () => {
     for (const key of KEYS) {
       for (const call of ['cached', 'scalar', 'inlined']) {
         const read = (wanted: number) => sql(`SELECT f FROM accounts, ${call}(${wanted}) f WHERE k = ${key}`);
@@ -142,7 +142,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a row trigger has only the key of its row, whatever the statement has`, async () => {
+  test(`${layout}: a row trigger may use only the shard key of its own row`, async () => {
     for (const key of KEYS) {
       for (const [name, fire] of Object.entries(FOR_SEVERAL_KEYS)) {
         await fire(key, 'INSERT INTO events SELECT k FROM accounts WHERE k = $1.k');
@@ -174,7 +174,7 @@ for (const layout of ['one shard', 'two shards']) {
   });
 }
 
-test('a function can have its own strata.require_key', async () => {
+test('a function can override the setting strata.require_key, which demands a shard key', async () => {
   await sql('ALTER FUNCTION by_balance SET strata.require_key = off');
   assert.equal(await sql('SELECT by_balance(balance) FROM accounts WHERE k = 1'), '1');
 });

@@ -136,7 +136,7 @@ for (const layout of ['one shard', 'two shards']) {
     await assert.rejects(sql(replace), /ST-S011: one statement/);
   });
 
-  test(`${layout}: shard guards follow DDL, and cannot be turned off`, async () => {
+  test(`${layout}: checks that confine queries to a shard follow DDL, and cannot be disabled`, async () => {
     const write = (table: string) => ['INSERT INTO notes VALUES (1)', `INSERT INTO ${table} VALUES (6)`] as const;
     await sql('CREATE TABLE added (k int NOT NULL); CREATE TABLE spare (n bigint NOT NULL)');
     await rejects('ST-S002', ...write('added'));
@@ -168,7 +168,7 @@ test('a parallel worker cannot read a table that its shard does not have', async
   await rejects('ST-S006', `${settings}; SELECT FROM notes WHERE k = 1 AND backlog() + length(body) > 0`);
 });
 
-test('the database has no shard guards after it is unsharded', async () => {
+test('an unsharded database no longer has the checks that confine queries to a shard', async () => {
   await platform.cli(['shards', 'undo']);
   await platform.cli(['shards', 'remove']);
   assert.equal(await platform.psql("SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'strata%'"), '0');

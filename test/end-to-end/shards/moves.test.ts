@@ -69,7 +69,7 @@ test('clients see no error during shard splits, cleanups and undos', { skip: noP
   context.diagnostic(`${count} transactions of pgbench, and ${ledger.acknowledgedCount} of the other clients`);
 });
 
-test('DDL or a delete from a reference table aborts an undo, but other writes do not', async () => {
+test('DDL or a reference table delete aborts undoing a shard split, but other writes do not', async () => {
   const undo = `${await haveShards(2)}/undo`;
   ledger.start();
   for (const sql of [
@@ -95,7 +95,7 @@ test('DDL or a delete from a reference table aborts an undo, but other writes do
   assert.equal(await shop.sql(joined), 'plus');
 });
 
-test('an undo of a split yields to DDL that waits for its snapshot', { skip: unlessAll }, async () => {
+test('undoing a shard split gives way to DDL that waits for its transaction snapshot', { skip: unlessAll }, async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   let altered: Promise<unknown> | undefined;
@@ -109,7 +109,7 @@ test('an undo of a split yields to DDL that waits for its snapshot', { skip: unl
   await ledger.verify();
 });
 
-test('an undo never keeps an old version of a row that a trigger has changed again', async () => {
+test('undoing a shard split keeps no old version of a row that a trigger changed again', async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.sql(`
     CREATE TABLE drafts (tenant_id bigint NOT NULL, id int, version int, PRIMARY KEY (tenant_id, id));
@@ -129,7 +129,7 @@ test('an undo never keeps an old version of a row that a trigger has changed aga
   assert.equal(await shop.sql(`SELECT version FROM drafts WHERE tenant_id = ${UPPER_TENANT} AND id = 0`), '3');
 });
 
-test('a snapshot from before an undo is not used for the moved rows', async () => {
+test('a transaction snapshot from before a split was undone is not used for the moved rows', async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.change('cleanup');
   const client = await shop.connect();
@@ -142,7 +142,7 @@ test('a snapshot from before an undo is not used for the moved rows', async () =
   await client.end();
 });
 
-test('a read that is running on the removed shard completes despite the undo', async () => {
+test('a read that is running on a shard completes although undoing the split removes it', async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   const { stream } = client.connection;

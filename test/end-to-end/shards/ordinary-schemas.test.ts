@@ -78,7 +78,7 @@ test('reference table writes work with any key, check constraints and owner priv
     'SELECT k, t::text, r.id FROM folders, topics t, books.rates r ORDER BY k',
   ));
 
-test('tables with policies and revoked privileges keep them through a cleanup and a move', async () => {
+test('tables keep their policies and revoked privileges when shards clean up or move rows', async () => {
   await succeed('ALTER TABLE folders ADD note text', 'INSERT INTO books.ledger VALUES (1, 11)');
   await twins.resize(1);
   await succeed('SELECT k, folders::text FROM folders ORDER BY k', 'TABLE books.ledger ORDER BY amount', PRIVILEGES);

@@ -49,7 +49,7 @@ for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
     compare(t, count, [1, 2, 5]));
 }
 
-test(`1,000 statements have the same verdict on 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
+test(`1,000 random statements are accepted or rejected alike on 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
   compare(t, 1000, [1, 64]),
 );
 

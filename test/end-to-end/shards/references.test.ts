@@ -71,7 +71,7 @@ test('doctor reports a copy of a reference table that differs', async () => {
   assert.deepEqual(await findings(), []);
 });
 
-test("a key's IDs increase and stay unique across undos, even failed or interrupted ones", async () => {
+test('IDs within a shard key increase and stay unique when splits are undone, even partly', async () => {
   await shop.sql(`
     CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial);
     CREATE SEQUENCE job_ids;
@@ -109,7 +109,7 @@ test("a key's IDs increase and stay unique across undos, even failed or interrup
   assert.equal(await shop.sql('INSERT INTO jobs DEFAULT VALUES RETURNING *'), '1|1');
 });
 
-test('a sequence cannot be restarted in the block of another shard', async () => {
+test('a sequence cannot be restarted in the ID range of another shard', async () => {
   await shop.sql('CREATE TABLE tickets (tenant_id bigint NOT NULL, id bigint GENERATED ALWAYS AS IDENTITY)');
   for (const change of ['SEQUENCE tickets_id_seq', 'TABLE tickets ALTER id']) {
     await assert.rejects(shop.sql(`ALTER ${change} RESTART WITH ${2 ** 43 + 1}`), /ST-S014/);

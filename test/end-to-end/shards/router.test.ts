@@ -217,7 +217,7 @@ test('COPY puts each row on its shard, or loads nothing on any shard', { skip: n
   assert.equal(dumped.trim().split('\n').length, 1 + 2 * TENANTS.length);
 });
 
-test('a pinned session keeps its lock and notifications while it uses other shards', async () => {
+test('a session pinned to a backend keeps its lock and notifications across shards', async () => {
   const other = await platform.connect(url);
   await other.query('SELECT pg_advisory_lock(1); LISTEN news');
   await forEachTenant((tenant) =>

@@ -78,7 +78,7 @@ const ON_OUTDATED_ROWS = {
 };
 
 for (const [name, statements] of Object.entries(ON_OUTDATED_ROWS)) {
-  test(`${name} does not fail on a row that awaits cleanup`, () =>
+  test(`${name} does not fail on a leftover row that a split has moved away`, () =>
     twins.withTwin((twin) => succeed(twin, ...statements)));
 }
 

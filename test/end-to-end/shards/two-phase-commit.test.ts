@@ -177,7 +177,7 @@ for (const [steps, count] of [
   });
 }
 
-test('the home shard prunes decisions of finished commits, but not those that a shard needs', async () => {
+test('the home shard prunes two-phase commit decisions, except those that a shard still needs', async () => {
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);

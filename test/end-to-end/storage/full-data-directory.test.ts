@@ -74,7 +74,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
     assert.equal(existsSync(cacheDir), false);
   };
 
-  describe(`a full data directory with ${title}`, { skip }, () => {
+  describe(`a full disk under the data directory, with ${title}`, { skip }, () => {
     before(async () => {
       disk = mount();
       ballast = join(disk, 'ballast');
@@ -89,7 +89,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       unmount(disk);
     });
 
-    test('caches are counted, and removed if their branch is deleted or they are orphaned', async () => {
+    test('compute caches count as disk usage, and are removed when no branch owns them', async () => {
       const branch = await createBranch('cached');
       await platform.psql('SELECT * FROM t', branch.uri);
       assert((await storage()).find(({ name }) => name === 'cached')!.compute_cache_size > 100_000);
@@ -106,7 +106,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await deletePermanently(branch);
     });
 
-    test('resetting a branch removes its cache, and internal branches have labels', async () => {
+    test('resetting a branch removes its compute cache, and internal branches are labelled', async () => {
       const branch = await createBranch('reset');
       const path = `${project}/branches/${branch.id}`;
       await platform.psql('SELECT * FROM t', branch.uri);

@@ -145,7 +145,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('after losing all disks, the WAL is rebuilt from the pageserver if it is ahead', async () => {
+  test('after all safekeeper disks are lost, WAL is rebuilt from the pageserver if ahead', async () => {
     await write(5_000);
     await uploaded();
     await platform.killEverything();
@@ -158,7 +158,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('two lost disks are rebuilt from the third, and one lost disk is refilled silently', async () => {
+  test('two lost safekeeper disks are rebuilt from the third, and one is refilled silently', async () => {
     await write(500);
     await platform.killEverything();
     loseDisks(2, 3);
@@ -251,7 +251,7 @@ describe('safekeepers that have lost their disks', () => {
     return timelineId;
   }
 
-  test('corruption on the last surviving disk is repaired from other copies, and reported', async () => {
+  test('corrupt WAL on the last safekeeper disk is repaired from other copies and reported', async () => {
     const timelineId = await firstTimeline();
     await write(500);
     const lsn = await walEnd();
@@ -272,7 +272,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('corrupt WAL that only the last disk has is not discarded without an operator', async () => {
+  test('corrupt WAL that only one safekeeper has is not discarded without an operator', async () => {
     const timelineId = await firstTimeline();
     const client = await platform.connect();
     const insert = async (): Promise<void> => {

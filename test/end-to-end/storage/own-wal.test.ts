@@ -187,7 +187,7 @@ describe('a platform with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('a missing compute directory with unsent WAL is named, and used once it is back', async () => {
+  test('an error names a missing compute directory with unsent WAL, which is used once back', async () => {
     const before = acknowledged.length;
     const writing = write(2);
     await waitUntil(() => acknowledged.length > before + 20, 'the writers commit');

@@ -65,7 +65,7 @@ const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   brin: RM_BRIN,
 };
 
-describe('pages of a pgbench run', () => {
+describe('pages that the pageserver serves after a pgbench run', () => {
   let platform: TestPlatform;
   let admin: Client;
   let pageserver: PageserverClient;

@@ -22,7 +22,7 @@ interface Listing {
   readonly change?: { readonly members: readonly number[] };
 }
 
-describe('membership changes, starting from one safekeeper', () => {
+describe('safekeeper membership changes, starting from one safekeeper', () => {
   let platform: TestPlatform;
   let committed = 0;
 
