@@ -36,7 +36,10 @@ const RECIPES: Readonly<Record<PackageName, Recipe>> = {
   pg_upgrade: { main: 'postgresql', keeps: () => true },
 };
 
-/** Returns no packages if the specs have no solution. Throws on other failures, so that they cannot shrink the lock. */
+/**
+ * Returns no packages if micromamba finds no solution for the specs. Throws on other failures, so that they cannot
+ * remove entries from the lock file.
+ */
 function resolvePackages(platform: string, specs: readonly string[]): Resolved[] {
   const options = ['--dry-run', '--yes', '--json', '--override-channels', '--channel', 'conda-forge'];
   const target = ['--platform', platform, '--prefix', join(tmpdir(), 'strata-lock')];
