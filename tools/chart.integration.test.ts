@@ -142,7 +142,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.deepEqual(byAddress(full), [PRIVATE_SERVER]);
   });
 
-  test("the computes' revision changes with their image and settings, but not the pool size", () => {
+  test("the compute pods' revision changes with their image and settings, not the pool size", () => {
     const revision = (objects: Manifest[]) => pod(objects, 'compute').metadata.annotations!['strata/revision'];
     const revisionWith = (values: Values) => revision(renderChart({ ...TRIAL, ...values }));
     assert.equal(revisionWith({ compute: { spares: 0, resources: { limits: { cpu: 2 } } } }), revision(trial));
