@@ -113,7 +113,7 @@ describe('the object store backed by a directory', () => {
     assert.equal(readFileSync(join(directory, 'tenants/t/index-00000001'), 'latin1'), 'plain');
   });
 
-  test('file system errors are converted to the matching object store error kinds', { skip: process.getuid?.() === 0 && 'root may do all' }, async () => {
+  test('disk errors map to object store errors', { skip: process.getuid?.() === 0 && 'root may do all' }, async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('closed/object', Buffer.from('x'));
     chmodSync(join(directory, 'closed'), 0);
