@@ -45,7 +45,7 @@ export interface ComputeLifecycle {
   running(endpointId: string): RunningCompute | undefined;
   /** Publishes the list of a project's computes in the `compute_nodes` view of the given endpoints. */
   showNodes(endpointIds: readonly string[], nodes: readonly ComputeNode[]): void;
-  /** Returns the running compute to which this process belongs. */
+  /** Returns the running compute to which the Postgres process with this ID belongs. */
   computeOf(processId: number): RunningCompute | undefined;
   /** Shuts the compute down cleanly and keeps its cache. Succeeds if it is not running. */
   suspend(endpointId: string): Promise<void>;
@@ -110,7 +110,10 @@ export interface ComputeAdmin {
   changeCatalog(endpointId: string, change: CatalogChange): Promise<ClusterCatalog>;
   /** Returns the roles and databases of a running compute. */
   catalog(endpointId: string): Promise<ClusterCatalog>;
-  /** Returns the inventory of a running primary. */
+  /**
+   * Returns a running primary's inventory: the roles, settings and other objects that a diff of rows and schemas does
+   * not show.
+   */
   inventory(endpointId: string): Promise<ClusterInventory>;
   /** Inspects a running primary for anything that prevents a major upgrade or does not survive it. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
@@ -119,7 +122,7 @@ export interface ComputeAdmin {
    * cluster's extensions to their owners.
    */
   finishUpgrade(endpointId: string, fromPgVersion: number, extensions: UpgradeInventory['extensions']): Promise<void>;
-  /** Analyzes the tables that lack statistics. Resolves to a note for each failure. */
+  /** Runs ANALYZE on the tables that lack planner statistics. Resolves to a message for each failure. */
   analyzeMissing(endpointId: string): Promise<readonly string[]>;
   /** Returns the schema of a running compute's database as pg_dump writes it. Equal schemas give equal text. */
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
@@ -127,7 +130,7 @@ export interface ComputeAdmin {
   tables(endpointId: string, database: string): Promise<readonly DescribedTable[]>;
   /** Advances all sequences of a running compute by `steps` steps (postgres/sequence-steps.ts). */
   moveSequences(endpointId: string, steps: number): Promise<void>;
-  /** Looks up a role's login in a running compute. */
+  /** Reads the data needed to authenticate a role from a running compute's catalogs. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
   /** An opaque list of the pages that a running compute uses most. */
   hotPages(endpointId: string): Promise<string | undefined>;
@@ -157,8 +160,8 @@ export interface ComputeMerger {
     comparison: SchemaComparison,
   ): Promise<readonly DatabaseObjects[]>;
   /**
-   * Applies the differences between two other computes to this one, in each database, atomically. The outcomes are in
-   * the order of `merges`.
+   * Merges the differences between two other computes into the target compute, in each database, atomically. The
+   * outcomes are in the order of `merges`.
    */
   mergeRows(endpointId: string, merges: readonly EndpointMerge[], end: MergeEnd): Promise<readonly MergeOutcome[]>;
   /** Returns whether a transaction of a running compute has committed. */

@@ -9,7 +9,7 @@ export interface BackupStatus {
   readonly error?: string;
   readonly startedAtMs: number;
   readonly finishedAtMs?: number;
-  /** Progress in bytes, counting only data that the directory did not already have. */
+  /** The backup's progress in bytes, counting only data that the backup directory did not already have. */
   readonly doneBytes: number;
   readonly totalBytes: number;
   /** The total size of the backup, once it has finished. */
@@ -29,7 +29,7 @@ export interface BackupAdmin {
   cancel(id: string): Promise<BackupStatus>;
 }
 
-/** Any point of the timeline from `lsn` to `lastLsn` can be in the backup. */
+/** The backup may contain the timeline's state at any LSN from `lsn` to `lastLsn`. */
 export interface TimelineRange {
   readonly timelineId: string;
   readonly lsn: Lsn;

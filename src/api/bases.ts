@@ -26,12 +26,14 @@ export interface BaseRequest {
 }
 
 export interface BaseChoice {
-  /** One of the candidates, or else the point for a new base. */
+  /**
+   * The base that the compute should use: one that the host already has, or else the timeline and LSN for a new one.
+   */
   readonly point: BasePoint;
   /** The indexes of the candidate bases that no compute can use again. */
   readonly obsolete: readonly number[];
   /**
-   * The blocks that may differ between the point and the compute's start, in ascending order. Each range is six
+   * The blocks that may differ between the base's LSN and the compute's start, in ascending order. Each range is six
    * numbers: tablespace, database, relation, fork, first block, and the block after the last.
    */
   readonly changed: Uint32Array;

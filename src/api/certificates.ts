@@ -31,7 +31,7 @@ export class CertificatesClient {
     this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
-  /** Returns a certificate for these names and addresses. */
+  /** Returns a TLS server certificate for these host names and IP addresses. */
   async for(names: readonly string[]): Promise<Certificate> {
     const { result } = await this.#rpc.call('certificate', { names }, { timeoutMs: TIMEOUT_MS });
     return result as Certificate;

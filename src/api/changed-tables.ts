@@ -42,13 +42,13 @@ export interface TableChange {
   maps: number;
   before: number | null | undefined;
   after: number | null | undefined;
-  /** Notes about the table itself. */
+  /** Remarks on the table itself in the summary of a branch's changes. */
   readonly notes: Set<string>;
-  /** Notes about the table's indexes and TOAST data. */
+  /** Remarks on the table's indexes and TOAST data in the summary of a branch's changes. */
   readonly partNotes: Set<string>;
 }
 
-/** Reads all pages of the response. `readPage` gets no cursor for the first page. */
+/** Fetches all result pages of a branch's list of changes. `readPage` gets no cursor for the first page. */
 export async function readChangedFiles(
   readPage: (cursor: string | undefined) => Promise<BlockChanges>,
   onProgress: (fileCount: number) => void = () => {},
@@ -75,7 +75,10 @@ export function goneFiles(files: readonly FileChange[], names: CatalogNames<File
   return files.filter((file) => file.before !== null && names?.find(file) === undefined);
 }
 
-/** Looks names up in `own`, and falls back to another branch's names for dropped files. */
+/**
+ * Looks up relation names in the branch's own catalogs (`own`), and falls back to another branch's names for dropped
+ * files.
+ */
 export function withOldNames(
   own: CatalogNames<FileChange> | undefined,
   others: CatalogNames<FileChange>,
@@ -136,7 +139,7 @@ export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileC
 
 /** Returns the table's own notes if it has any, because its indexes and TOAST data are created and dropped with it. */
 export function notesOf({ notes, partNotes }: TableChange): string[] {
-  // A rewrite drops the table's previous file.
+  // A table rewrite, such as VACUUM FULL, drops the table's previous file.
   return [...(notes.size > 0 ? notes : partNotes)].filter((note) => note !== 'dropped' || !notes.has('rewritten'));
 }
 

@@ -81,7 +81,7 @@ export interface StoredTimeline {
 
 export interface LogFault {
   readonly safekeeper: number;
-  /** `refused` means that the WAL is intact but cannot be written. */
+  /** A safekeeper's problem with a timeline. `refused` means that the WAL is intact but cannot be written. */
   readonly kind: 'missing' | 'damaged' | 'refused';
   readonly reason?: string;
 }
@@ -125,9 +125,9 @@ export interface Storage {
   importTimeline(timeline: NewImport): Promise<Lsn>;
   /** Makes a running `importTimeline` fail. */
   cancelImport(timelineId: string): Promise<void>;
-  /** Returns undefined if the timeline is not being imported. */
+  /** Returns the progress of a timeline's import, or undefined if the timeline is not being imported. */
   importProgress(timelineId: string): Promise<ImportProgress | undefined>;
-  /** Idempotent: succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
+  /** Deletes a timeline. Succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
   deleteTimeline(tenantId: string, timelineId: string): Promise<void>;
   /**
    * Returns whether a hot standby can start on the timeline, which requires that a primary has run on it recently
@@ -177,11 +177,14 @@ export interface Storage {
   /** Returns the LSN at which the histories of two points diverge. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * Returns an LSN that precedes every write of the transactions that were open at the point and may commit later in
-   * the timeline. Throws `history-gone` if that LSN is no longer retained.
+   * Returns an LSN that precedes every write of the transactions that were open at the given point in history and may
+   * commit later in the timeline. Throws `history-gone` if that LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
-  /** Finds the commits of these transactions in the timeline's own WAL after the point. Returns all of them or none. */
+  /**
+   * Finds the commit records of the given transactions in the timeline's WAL after the given LSN, excluding inherited
+   * WAL. Returns all of them or none.
+   */
   findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
   /** Frees the project's history that can no longer be read. Throws `unavailable` for a while after a start. */
   collectGarbage(tenantId: string): Promise<void>;
@@ -201,8 +204,8 @@ export interface RoleSpec {
 }
 
 /**
- * The changes that the control plane has accepted and the cluster may still lack. Everything else stays as SQL left it,
- * and dropped objects are not recreated.
+ * The changes to roles and databases that the control plane has accepted and the Postgres cluster may still lack.
+ * Everything else stays as SQL left it, and dropped objects are not recreated.
  */
 export interface CatalogSpec {
   /**
@@ -228,7 +231,7 @@ export interface ClusterCatalog {
 }
 
 export interface ClusterRole extends RoleSpec {
-  /** Absent if the role can log in. */
+  /** Set if the role cannot log in. */
   readonly cannotLogIn?: true;
 }
 
@@ -265,7 +268,10 @@ export interface ComputeSpec {
   readonly preloadLibraries?: readonly string[];
   /** Validated settings that override the defaults of every compute. */
   readonly pgSettings?: PgSettings;
-  /** The greatest size of an endpoint that has a size. A query that needs more than its memory fails. */
+  /**
+   * The largest size, in compute units, that the endpoint's compute may have. A query that needs more memory than this
+   * size has fails.
+   */
   readonly greatestCu?: number;
   /** Present if the project has logical replication enabled. */
   readonly hasLogicalReplication?: true;
@@ -312,14 +318,14 @@ export interface ComputeSpec {
   readonly otherShardTimelineIds?: readonly string[];
 }
 
-/** The findings from adopting an imported cluster. */
+/** The findings from the first start of an imported cluster, which makes Strata's role the only superuser. */
 export interface AdoptionReport {
-  /** Notes for the user about what differs from the source cluster. */
+  /** Notes for the user about how the imported cluster differs from the original. */
   readonly notes: readonly string[];
 }
 
 export interface StartedCompute extends RunningCompute {
-  /** True if the compute's host has none of its pages yet. */
+  /** True if the compute's host has not cached any of the compute's pages yet. */
   readonly isCold?: boolean;
   /** The resulting roles and databases. Present if the ComputeSpec had a catalog. */
   readonly catalog?: ClusterCatalog;
@@ -394,7 +400,7 @@ export interface DescribedTable {
 
 export interface SqlAnswer {
   readonly rows: readonly object[];
-  /** Additional notices for the user. */
+  /** Additional notices for the user of the SQL function. */
   readonly notes: readonly string[];
 }
 
@@ -424,7 +430,7 @@ export interface SafekeeperListing {
     readonly movedTimelines: number;
     /** The number of timelines to move, or 0 if it is not known yet. */
     readonly timelineCount: number;
-    /** The error that is blocking the change. */
+    /** The error that is blocking the safekeeper membership change. */
     readonly lastError?: string;
   };
 }
@@ -440,23 +446,23 @@ export interface SafekeeperRebuild {
   readonly isDone: boolean;
   readonly logs: readonly {
     readonly timelineId: string;
-    /** All WAL before this LSN is preserved. */
+    /** The rebuild of a timeline's lost WAL preserves all WAL before this LSN. */
     readonly keptLsn: Lsn;
-    /** The time of the last preserved commit, if known. */
+    /** The time of the last commit that the WAL rebuild preserves, if known. */
     readonly lastCommitMs: number | undefined;
     /**
      * The highest LSN that was acknowledged according to the pageserver, or may have been according to the remaining
      * safekeepers. WAL between `keptLsn` and this LSN is lost.
      */
     readonly heardLsn: Lsn | undefined;
-    /** The source that has the most of the timeline's WAL. */
+    /** The source for the WAL rebuild: the place that has the most of the timeline's WAL. */
     readonly source: string;
     /** The safekeepers that receive the rebuilt WAL. */
     readonly safekeepers: readonly number[];
-    /** The corruption that was found, and how each case is handled. */
+    /** The corrupt WAL that the rebuild found, and how each case is handled. */
     readonly damage?: readonly RebuildCorruption[];
   }[];
-  /** The timelines that cannot be rebuilt for now. */
+  /** The timelines whose lost WAL cannot be rebuilt for now. */
   readonly failed: readonly { readonly timelineId: string; readonly reason: string }[];
 }
 

@@ -3,7 +3,7 @@ import type { Readable } from 'node:stream';
 
 export interface DatabaseImportStatus {
   readonly id: string;
-  /** The name of the new project, or of the target branch. */
+  /** The name of the project that the import creates, or of the branch that it imports into. */
   readonly name: string;
   /** `receiving` means that a dump file is being uploaded. */
   readonly state: 'receiving' | 'running' | 'finished' | 'failed';
@@ -17,7 +17,7 @@ export interface DatabaseImportStatus {
   readonly projectId?: string;
   /** The target branch, if it existed before the import. */
   readonly branchId?: string;
-  /** Notes about what differs from the source. */
+  /** Notes about how the imported database differs from the original. */
   readonly notes?: readonly string[];
 }
 
@@ -61,6 +61,6 @@ export interface DatabaseImportAdmin {
    * list.
    */
   cancel(id: string): Promise<DatabaseImportStatus>;
-  /** Calls `onChange` after each change. Returns a function that unsubscribes. */
+  /** Calls `onChange` whenever a database import changes. Returns a function that unsubscribes. */
   watch(onChange: () => void): () => void;
 }

@@ -23,7 +23,7 @@ export interface GenerationsClientOptions {
 
 const TIMEOUT_MS = 10_000;
 
-/** Each call may reject with `unavailable` or `timeout`. */
+/** A client for issuing and confirming pageserver generations. Each call may reject with `unavailable` or `timeout`. */
 export function generationsOver(rpc: Pick<RpcClient, 'call'>): Generations {
   return {
     next: async (above) => {

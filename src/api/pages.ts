@@ -67,7 +67,7 @@ export interface PageHello {
 
 export interface PageRange extends RelationForkKey {
   readonly lsn: Lsn;
-  /** The first block, numbered from the start of the fork. */
+  /** The first requested block, numbered from the start of the relation fork. */
   readonly blk: number;
   readonly count: number;
   /**
@@ -107,7 +107,8 @@ export function encodePageHello(hello: PageHello): Buffer {
 }
 
 /**
- * Returns undefined if the hello is incomplete. Throws `bad-request` for anything but a hello of a supported version.
+ * Decodes the page protocol's hello message, or returns undefined if it is incomplete. Throws `bad-request` for
+ * anything but a hello of a supported version.
  */
 export function decodePageHello(bytes: Buffer): Decoded<PageHello> | undefined {
   if (bytes.length < HELLO_HEADER_BYTES) return undefined;

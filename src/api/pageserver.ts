@@ -18,7 +18,9 @@ export interface CreateTimelineRequest {
   readonly timelineId: string;
   readonly pgVersion: number;
   readonly ancestorTimelineId: string;
-  /** The end of a record in the ancestor. It need not be ingested yet. */
+  /**
+   * The branch point: the end of a WAL record in the ancestor timeline. The pageserver need not have ingested it yet.
+   */
   readonly ancestorLsn: Lsn;
 }
 
@@ -32,8 +34,8 @@ export interface ImportTimelineRequest {
 
 export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
   /**
-   * The data directory with the ancestor's state, which `pg_upgrade --link` has read. Its relation files have the
-   * modification time 0.
+   * For a major upgrade: the data directory with the ancestor timeline's state, which `pg_upgrade --link` has read. Its
+   * relation files have the modification time 0.
    */
   readonly oldDirectory: string;
   readonly newDirectory: string;
@@ -59,7 +61,7 @@ export interface PageserverTimelineStatus {
   readonly pgVersion: number;
   readonly ancestorTimelineId?: string;
   readonly ancestorLsn?: Lsn;
-  /** The LSN at which the timeline's own WAL begins. */
+  /** The LSN at which the timeline's WAL begins, excluding the WAL inherited from its ancestor. */
   readonly startLsn: Lsn;
   /** The oldest LSN that can be read, in the timeline or its ancestors. */
   readonly oldestLsn: Lsn;
@@ -85,7 +87,7 @@ export interface PageserverTimelineStatus {
   readonly memoryBytes: number;
   /** Why ingest of this timeline has stopped. It stays stopped until the pageserver restarts. */
   readonly ingestError?: string;
-  /** Why the last flush failed. The flush is retried. */
+  /** Why the last flush of ingested WAL to a layer failed. The flush is retried. */
   readonly flushError?: string;
 }
 
@@ -150,7 +152,7 @@ export interface TimelineSizes {
   readonly retainedLsns: number;
 }
 
-/** An object that cannot be restored, with the reason. */
+/** An object that the object store has lost and that cannot be uploaded again, with the reason. */
 export interface LostObject {
   readonly name: string;
   readonly reason: string;
@@ -178,8 +180,8 @@ export interface ObjectStoreStatus {
 }
 
 /**
- * Combines the statuses of several projects or pageservers. The resulting generations are bounds, because each project
- * has its own.
+ * Combines the object store upload statuses of several projects or pageservers. The resulting generations are bounds,
+ * because each project has its own.
  */
 export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
   if (first === undefined) return undefined;
@@ -210,7 +212,7 @@ export interface ChangesRequest {
 
 export interface BlockPosition {
   readonly fork: RelationForkKey;
-  /** The block number. If absent, the position is after the whole fork. */
+  /** The block at which a paginated list of changes continues. If absent, the list continues after the whole fork. */
   readonly blk?: number;
 }
 
@@ -229,7 +231,7 @@ export interface ChangedFork {
 }
 
 export interface ChangesPage {
-  /** Sorted by tablespace, database, relation and fork. */
+  /** The changed relation forks, sorted by tablespace, database, relation and fork. */
   readonly forks: readonly ChangedFork[];
   /** The cursor for the next result page. Absent on the last page. */
   readonly next?: BlockPosition;
@@ -245,7 +247,7 @@ export interface ChangedRowsRequest {
   readonly fork: RelationForkKey;
   readonly fromLsn: Lsn;
   readonly toLsn: Lsn;
-  /** The ranges of blocks to compare. */
+  /** The ranges of a table's blocks to compare between the two LSNs. */
   readonly ranges: readonly (readonly [start: number, end: number])[];
   /**
    * If true, also includes the rows of transactions that were open at `fromLsn` and committed later without another
@@ -256,7 +258,7 @@ export interface ChangedRowsRequest {
 
 /** The rows that may differ. All other rows are the same at both LSNs. */
 export interface ChangedRows {
-  /** Blocks whose rows must all be read, as ascending ranges `[start, end)`. */
+  /** The table's blocks in which any row may differ between the two LSNs, as ascending ranges `[start, end)`. */
   readonly whole: readonly (readonly [start: number, end: number])[];
   readonly places: readonly (readonly [block: number, item: number])[];
 }
@@ -404,8 +406,8 @@ export class PageserverClient {
   }
 
   /**
-   * Returns undefined if the timeline has no checkpoint of its own whose state can still be read. A primary must then
-   * start, or run a checkpoint.
+   * Returns the checkpoint at which a hot standby starts, or undefined if the timeline has no checkpoint of its own
+   * whose state can still be read. A primary must then start, or run a checkpoint.
    */
   async standbyStart(timelineId: string, signal?: AbortSignal): Promise<StandbyStart | undefined> {
     const options = signal === undefined ? {} : { signal };
@@ -496,9 +498,9 @@ export class PageserverClient {
   }
 
   /**
-   * Advances the horizons of a project's branches to the start of its retention period, and frees all unreadable data,
-   * however little. Resolves when the space is free. Rejects with `unavailable` shortly after a start, while leases may
-   * still have to be renewed.
+   * Garbage-collects the history of a project's branches that precedes its retention period, however little space that
+   * frees. Resolves when the space is free. Rejects with `unavailable` shortly after a pageserver start, while leases
+   * may still have to be renewed.
    */
   async collectGarbage(tenantId: string): Promise<void> {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });
@@ -523,7 +525,7 @@ export class PageserverClient {
   }
 
   /**
-   * Uploads a timeline's objects again that the object store has lost. `names` are objects that are known to be
+   * Re-uploads those objects of a timeline that the object store has lost. `names` are objects that are known to be
    * unusable. Resolves, once everything recoverable is stored, to the objects that could not be restored.
    */
   async restoreObjects(timelineId: string, names: readonly string[]): Promise<LostObject[]> {

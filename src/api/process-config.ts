@@ -21,7 +21,7 @@ export interface ServiceAddress {
 interface ProcessConfig {
   /** The address to listen on. */
   readonly host: string;
-  /** The initial credentials. The supervisor renews them. */
+  /** The child process's initial credentials. The supervisor renews them. */
   readonly credentials: Credentials;
 }
 
@@ -75,7 +75,7 @@ export interface ProxyProcessConfig extends ProcessConfig {
 export interface OffloadLimits {
   /** A timeline is quiet when its commit LSN has not moved for this long. */
   readonly quietMs: number;
-  /** A timeline that is never quiet has its last segment offloaded at this interval. */
+  /** If a timeline's commits never pause, its incomplete last WAL segment is offloaded at this interval. */
   readonly busyMs: number;
   /** Safekeepers take turns to offload WAL. This is the delay between consecutive turns. */
   readonly turnMs: number;

@@ -13,7 +13,7 @@ export interface ComparedTable {
   readonly schema: string;
   readonly name: string;
   readonly isPartitioned: boolean;
-  /** The non-generated columns that both sides have. Rows have their cells in this order. */
+  /** The non-generated columns that the table has in both compared databases. Rows have their cells in this order. */
   readonly columns: readonly string[];
   /**
    * The columns that identify a row. If empty, the table has no key, and changes are only inserts and deletes of whole
@@ -48,13 +48,16 @@ export interface SequenceChange {
   readonly after: SequenceState;
 }
 
-/** The pages that were written since the two sides diverged. */
+/** The pages that were written since the two compared branches diverged. */
 export interface ChangedPages {
-  /** The changed files, as `fileKey` names them. All other files are identical. */
+  /**
+   * The relation files that changed since the branches diverged, as `fileKey` names them. All other files are
+   * identical.
+   */
   readonly files: ReadonlySet<string>;
   /** Returns the written blocks of a table or index, in ascending order. */
   blocks(file: string): readonly Range[];
-  /** Returns the positions at which a table's rows can differ. */
+  /** Returns the physical positions in a table at which rows can differ between the compared branches. */
   rows(file: string): Promise<ChangedRows>;
 }
 
@@ -66,7 +69,7 @@ export function fileKey(databaseOid: number | string, relfilenode: number | stri
 export const LARGE_OBJECTS = { schema: 'pg_catalog', name: 'pg_largeobject' } as const;
 
 export interface RowComparison {
-  /** The changed pages, or a string that explains why they are unknown. */
+  /** The pages that changed since the compared branches diverged, or a string that explains why they are unknown. */
   readonly changed: ChangedPages | string;
   /**
    * True if one side is an earlier state of the other, so that objects with the same OID are the same even if renamed.
@@ -127,10 +130,10 @@ export type Settlement = { readonly take: 'ours' | 'theirs' } | { readonly value
 export type MergeSide = 'ours' | 'theirs';
 
 export interface MergeConflict {
-  /** The ID stays the same as long as the conflict and all its values do. */
+  /** The merge conflict's ID, which stays the same as long as the conflict and all its values do. */
   readonly id: string;
   readonly kind: MergeConflictKind;
-  /** The sides that can be chosen. If empty, one of the branches must change first. */
+  /** The sides that can be chosen to resolve the merge conflict. If empty, one of the branches must change first. */
   readonly sides: readonly MergeSide[];
   readonly schema: string;
   readonly table: string;
@@ -174,7 +177,7 @@ export type Counterparts = Readonly<Record<string, string | null>>;
  */
 export interface RememberedTable {
   readonly oid: number;
-  /** The table's name, and its column names by number. Absent if an earlier release stored the record. */
+  /** The merged table's name, and its column names by number. Absent if an earlier release stored this merge record. */
   readonly names?: {
     readonly schema: string;
     readonly name: string;
@@ -191,7 +194,7 @@ export interface RememberedTable {
 export interface CherryPickedCells {
   readonly key: readonly number[];
   readonly keyTypes?: readonly string[];
-  /** The time zone in which the recorded times are written. */
+  /** The time zone in which the timestamps of the cherry-picked rows were recorded. */
   readonly timeZone?: string;
   readonly columns?: readonly number[];
   /**
@@ -204,19 +207,22 @@ export interface CherryPickedCells {
 
 export interface Renumbered {
   readonly column: number;
-  /** The corresponding table and column in the source. */
+  /** The corresponding table and column in the merge's source branch. */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
 }
 
 export interface EarlierTable extends RememberedTable {
-  /** The side that received the rows, from the current merge's point of view. */
+  /** The side that received rows in an earlier merge, from the current merge's point of view. */
   readonly side: MergeSide;
-  /** True if the side received the rows through a third branch, in which `oid` identifies the table. */
+  /**
+   * True if this side of the merge received the earlier merge's rows through a third branch, in which `oid` identifies
+   * the table.
+   */
   readonly isOfOthers?: boolean;
   /**
-   * Applies only to renumbered rows. True if the renumbering merge's source state is not an ancestor of the side that
-   * still has the old IDs. Only the IDs that exist in the merge base are then translated.
+   * Applies only to rows whose IDs an earlier merge renumbered. True if that merge's source state is not an ancestor of
+   * the branch that still has the old IDs. Only the IDs that exist in the merge base are then translated.
    */
   readonly isOfLater?: boolean;
 }
@@ -240,11 +246,14 @@ export interface RowMerge {
   readonly hasPartlyCome?: boolean;
   /** The maximum number of changed rows to merge. Defaults to 500,000. */
   readonly changesMax?: number;
-  /** True if the branches share changes beyond the merge base that `earlier` does not describe. */
+  /**
+   * True if the branches share changes made after the merge base that the records of earlier merges (`earlier`) do not
+   * describe.
+   */
   readonly isBaseUnsure?: boolean;
   /** True when undoing a merge: "theirs" is the target before that merge, and the base is the target after it. */
   readonly isUndo?: boolean;
-  /** The tables recorded by earlier merges, oldest first. */
+  /** What earlier merges recorded about the tables that received rows, oldest first. */
   readonly earlier?: readonly EarlierTable[];
   /**
    * If undefined, each sequence continues from the side that is further ahead. Otherwise, the sides use disjoint
@@ -256,20 +265,20 @@ export interface RowMerge {
   readonly settled: ReadonlyMap<string, Settlement>;
   /** Merge rules, by `table.column` or `schema.table.column`. The key of a `once` rule has no column. */
   readonly rules: ReadonlyMap<string, MergeRule>;
-  /** The keys of the rules that may match nothing. */
+  /** The keys of the optional merge rules, which need not match any table or column. */
   readonly optionalRules?: readonly string[];
   /** The rows to cherry-pick. Undefined means a full merge of all rows and the schema. */
   readonly pick?: readonly CherryPickedRows[] | undefined;
-  /** The outcome lists this many of the written rows of each table. */
+  /** How many of the rows that the merge writes are listed in its outcome, per table. */
   readonly listedRows?: number | undefined;
   /**
-   * Statements whose result was verified on a copy of the target. A merge with the same statements skips its own
-   * verification.
+   * Schema statements whose result was verified on a copy of the merge's target. A merge with the same statements skips
+   * its own verification.
    */
   readonly verifiedStatements?: readonly string[];
 }
 
-/** The shortest `maxWaitMs` that can be guaranteed. */
+/** The lowest limit that a merge can guarantee on how long clients wait for its locks (`maxWaitMs`). */
 export const MERGE_WAIT_MS_MIN = 50;
 
 export interface MergeEnd {
@@ -299,7 +308,7 @@ export interface MergedTable {
   deleted: number;
   /** The number of cells that both sides changed and that a column rule merged. Absent if there are none. */
   ruledCells?: number;
-  /** The written rows. Present with `RowMerge.listedRows`. */
+  /** The rows that the merge wrote. Present if `RowMerge.listedRows` requested them. */
   listed?: { readonly key: readonly string[]; readonly rows: readonly MergedRow[] };
 }
 
@@ -331,16 +340,21 @@ export interface MergeOutcome {
   /** The schema changes, as SQL statements. */
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
-  /** The number of rows that differed from their intended values when they were read back. Absent if there are none. */
+  /**
+   * The number of merged rows that differed from their intended values when the merge read them back. Absent if there
+   * are none.
+   */
   readonly remaining?: number;
   readonly remembered?: readonly RememberedTable[];
   /** The IDs of the conflicts that occurred and had individual resolutions. */
   readonly settledIds?: readonly string[];
-  /** The first conflicts that a resolution or the preferred side resolved. */
+  /** The merge conflicts that a resolution or the preferred side resolved, up to the listing limit. */
   readonly resolved?: readonly ResolvedConflict[];
   /** The unresolved conflicts. If there are any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
-  /** The optional rules that match nothing in any database. Only the first outcome of a merge has them. */
+  /**
+   * The optional merge rules that match no table or column in any database. Only the first database's outcome has them.
+   */
   readonly unusedRules?: readonly string[];
   /** Warnings about steps that destroy data or block clients. Absent if there are none. */
   readonly warnings?: readonly MergeWarning[];

@@ -111,8 +111,8 @@ const FEEDBACK_ENTRY_BYTES = 48;
 const VOTE_REPLY_FIXED_BYTES = 29;
 
 /**
- * Identifies a timeline's log and the format of its WAL. The first greeting that is followed by `create` defines the
- * log, and later greetings must match.
+ * Identifies a timeline's WAL on a safekeeper, and its format. The first proposer greeting that is followed by `create`
+ * defines this identity, and later greetings must match.
  */
 export interface Greeting {
   readonly tenantId: string;
@@ -126,8 +126,8 @@ export interface Greeting {
 
 export type GreetingReply =
   /**
-   * The safekeeper has no such log. A client may create it by naming this incarnation, 16 hex digits that change at
-   * each safekeeper start.
+   * The safekeeper has no WAL for the timeline. A client may create it by naming this incarnation, 16 hex digits that
+   * change at each safekeeper start.
    */
   | { readonly kind: 'absent'; readonly nodeId: number; readonly incarnation: string }
   | {
@@ -137,7 +137,7 @@ export type GreetingReply =
       readonly generation: number;
       readonly configuration: Configuration;
       readonly isBlank: boolean;
-      /** True if another proposer is connected and leads this log. */
+      /** True if another proposer is connected to the safekeeper and leads this timeline. */
       readonly hasLeader: boolean;
     };
 
@@ -147,8 +147,8 @@ export interface CreateRequest {
 }
 
 /**
- * Gives a new safekeeper an empty log, which begins at the state's commit LSN. The incarnation must be the one that
- * reported the log as absent.
+ * Creates a timeline's empty WAL on a new safekeeper, beginning at the given state's commit LSN. The incarnation, an ID
+ * of the safekeeper's start, must be the one that reported the WAL as absent.
  */
 export interface GiveRequest extends CreateRequest {
   readonly timeline: Greeting;
@@ -159,12 +159,15 @@ export interface ReadRequest {
   readonly timelineId: string;
   readonly fromLsn: Lsn;
   /**
-   * If absent, the reader gets committed WAL and follows it indefinitely. A leader sets it to catch up a lagging
-   * safekeeper. It then gets WAL up to the flush LSN, as long as this safekeeper's log belongs to the leader of this
-   * term.
+   * The term of a leader that reads WAL to catch up a lagging safekeeper. It gets WAL up to the flush LSN, as long as
+   * this safekeeper's WAL belongs to the leader of this term. If absent, the reader gets committed WAL and follows it
+   * indefinitely.
    */
   readonly term?: number;
-  /** For rebuilding a log that a quorum has lost: reads up to the flush LSN, regardless of the log's term. */
+  /**
+   * For rebuilding WAL that a quorum of safekeepers has lost: reads up to the flush LSN, regardless of the term that
+   * wrote the WAL.
+   */
   readonly isRebuild?: boolean;
 }
 
@@ -188,7 +191,7 @@ export interface TimelineProgress {
 
 /** A timeline's WAL on one safekeeper. */
 export interface TimelineWalStatus extends TimelineProgress {
-  /** The LSN of the first byte on the safekeeper's disk. */
+  /** The LSN of the timeline's first WAL byte on the safekeeper's disk. */
   readonly localStartLsn: Lsn;
   readonly offloadedLsn: Lsn;
   /** True if the last attempt to offload WAL to the object store failed. */
@@ -198,8 +201,8 @@ export interface TimelineWalStatus extends TimelineProgress {
   /** Why the safekeeper does not serve this timeline. */
   readonly failure?: string;
   /**
-   * Describes corruption on the disk. This copy does not count towards a quorum until it is repaired from others. Its
-   * LSNs are 0 if they are unknown.
+   * Describes corruption in this safekeeper's copy of the timeline's WAL. The copy does not count towards a quorum
+   * until it is repaired from other safekeepers. Its LSNs are 0 if they are unknown.
    */
   readonly damage?: string;
 }
@@ -233,8 +236,8 @@ export function encodeHello(token: string): Buffer {
 }
 
 /**
- * Returns the hello's token, and the version to use. Throws `bad-request` for another protocol, or if there is no
- * common version.
+ * Decodes a safekeeper client's hello frame. Returns its token and the protocol version to use. Throws `bad-request`
+ * for another protocol, or if there is no common version.
  */
 export function decodeHello(payload: Buffer): { readonly token: string; readonly version: number } {
   need(payload, HELLO_FIXED_BYTES, 'hello');
@@ -391,7 +394,7 @@ export function encodeAcceptorMessage(message: AcceptorMessage): Buffer {
   }
 }
 
-/** Returns undefined if the frame is not an acceptor's message. */
+/** Decodes a safekeeper's consensus message to a proposer. Returns undefined for any other frame. */
 export function decodeAcceptorMessage(type: number, payload: Buffer): AcceptorMessage | undefined {
   switch (type) {
     case FRAME.appendReply:

@@ -32,7 +32,7 @@ export function oneGroup(directory: SafekeeperDirectory): SafekeeperGroups {
   return { all: () => [directory], of: () => directory };
 }
 
-/** A SafekeeperDirectory that its owner updates. */
+/** A `SafekeeperDirectory`, the current safekeepers and their addresses, that its creator can update. */
 export class ChangingSafekeepers implements SafekeeperDirectory {
   readonly #watchers = new Set<() => void>();
   readonly #settledVersions = new Map<string, number>();

@@ -46,7 +46,7 @@ export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk 
 const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
 const RECEIVE_BYTES = 16 * 1024;
-/** Smaller writes are concatenated, which is cheaper than a write with several buffers. */
+/** Socket writes below this size are concatenated, which is cheaper than a write with several buffers. */
 const JOINED_BYTES_MAX = 4 * 1024;
 /** The socket is paused when this many frames are waiting for the stream's consumer. */
 const MAX_QUEUED_FRAMES = 16;
@@ -85,14 +85,14 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   readonly localStartLsn: Lsn;
   /** WAL before this LSN has been seen in the object store. */
   readonly offloadedLsn: Lsn;
-  /** False if the log is corrupt, or was lost and recreated and has not caught up yet. */
+  /** False if the safekeeper's copy of the WAL is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
   /**
-   * For a non-voter, the position that its log must reach before it votes again. The safekeeper may have acknowledged
-   * WAL up to this position before it lost its log.
+   * For a safekeeper that may not vote, the position that its WAL must reach before it votes again. It may have
+   * acknowledged WAL up to this position before it lost its copy.
    */
   readonly votesFrom?: LogPosition;
-  /** True if a proposer that leads this log is connected. */
+  /** True if the proposer that leads this timeline is connected to the safekeeper. */
   readonly hasLeader: boolean;
   /** The number of connected proposers. */
   readonly proposerCount: number;
@@ -118,9 +118,12 @@ export interface RepairRequest {
 /** Describes how to rebuild a timeline's WAL that was lost with a quorum of its disks. */
 export interface RebuildRequest {
   readonly timeline: TimelineIdentity;
-  /** The LSN of the log's first byte: the timeline's start, or later if the earlier WAL no longer exists. */
+  /** The LSN of the rebuilt WAL's first byte: the timeline's start, or later if the earlier WAL no longer exists. */
   readonly logStartLsn: Lsn;
-  /** The acceptor's new state. Its commitLsn is the end of a record and, unless `copy` is set, the end of the log. */
+  /**
+   * The safekeeper's consensus state after the WAL rebuild. Its commitLsn is the end of a record and, unless `copy` is
+   * set, the end of the rebuilt WAL.
+   */
   readonly state: AcceptorState;
   /**
    * Copies the WAL from `logStartLsn` to `endLsn`, both ends of records. It tries the source with the most WAL first.
@@ -128,7 +131,10 @@ export interface RebuildRequest {
    * `copy`, the log's last segment must be in the object store.
    */
   readonly copy?: { readonly endLsn: Lsn; readonly sources: readonly WalSource[] };
-  /** If true, an existing log is moved aside. Otherwise, an existing log makes the request fail. */
+  /**
+   * If true, the rebuild moves aside the safekeeper's existing WAL for the timeline. Otherwise, existing WAL makes the
+   * request fail.
+   */
   readonly replace: boolean;
 }
 
@@ -208,8 +214,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Returns the LSN at which a recreated log may begin. It is the end of a record, and no reader needs earlier WAL from
-   * that log.
+   * Returns the LSN at which a timeline's WAL may begin when it is recreated on a safekeeper. It is the end of a
+   * record, and no reader needs earlier WAL from that safekeeper.
    */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
@@ -221,8 +227,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Rebuilds a timeline's WAL, which is durable when this resolves. Rejects with `conflict` if the safekeeper has the
-   * log and `replace` is not set.
+   * Rebuilds a timeline's WAL, which is durable when this resolves. Rejects with `conflict` if the safekeeper already
+   * has WAL for the timeline and `replace` is not set.
    */
   async rebuildTimeline(rebuild: RebuildRequest): Promise<void> {
     await this.#call('rebuildTimeline', rebuild, { hasOwnLimit: true });
@@ -240,7 +246,7 @@ export class SafekeeperClient {
     return (await this.#call('walStatus', {})) as TimelineWalStatus[];
   }
 
-  /** Uploads again the WAL on the safekeeper's disk that the object store no longer has. */
+  /** Re-uploads the WAL that the object store has lost and the safekeeper's disk still has. */
   async offloadAgain(tenantId: string, timelineId: string): Promise<void> {
     await this.#call('offloadAgain', { tenantId, timelineId });
   }
@@ -250,8 +256,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Durably creates the log of a timeline that was never used. Idempotent for the same identity. Proposers create their
-   * own logs.
+   * Durably creates the empty WAL of a timeline that was never used. Idempotent for the same identity. Proposers create
+   * the WAL of their timelines themselves.
    */
   async createTimeline(timeline: TimelineIdentity): Promise<void> {
     await this.#call('createTimeline', timeline);
@@ -266,16 +272,16 @@ export class SafekeeperClient {
   }
 
   /**
-   * Durably stores the configuration. From then on, the safekeeper creates no timeline under an older one. Returns the
-   * safekeeper's incarnation.
+   * Durably stores the membership configuration on the safekeeper, which then creates no timeline under an older one.
+   * Returns its incarnation, an ID that changes at each start.
    */
   async configure(configuration: Configuration): Promise<{ readonly incarnation: string }> {
     return (await this.#call('configure', { configuration })) as { incarnation: string };
   }
 
   /**
-   * Gives the safekeeper an empty log, unless it has one. Rejects with `conflict` if it has restarted since
-   * `incarnation`.
+   * Creates an empty WAL for the timeline on the safekeeper, unless it has one. Rejects with `conflict` if the
+   * safekeeper has restarted since it reported `incarnation`.
    */
   async giveTimeline(timeline: TimelineIdentity, incarnation: string, state: AcceptorState): Promise<void> {
     await this.#call('giveTimeline', { timeline: greetingOf(timeline), incarnation, state } satisfies GiveRequest);
@@ -286,7 +292,10 @@ export class SafekeeperClient {
     this.#connection = undefined;
   }
 
-  /** `hasOwnLimit`: the safekeeper ends the work if it makes no progress. Pings notice a safekeeper that hangs. */
+  /**
+   * `hasOwnLimit` marks an RPC call that the safekeeper itself aborts if it makes no progress. Pings detect a
+   * safekeeper that hangs.
+   */
   #call(method: string, params: unknown, { hasOwnLimit = false } = {}): Promise<unknown> {
     this.#connection ??= this.#connect();
     const connection = this.#connection;
@@ -419,7 +428,7 @@ export class SafekeeperConnection {
     return this.#socket.writableLength;
   }
 
-  /** Sends the parts in one write. */
+  /** Sends the buffers to the safekeeper in one socket write. */
   write(...parts: readonly Uint8Array[]): void {
     if (this.#closed) return;
     let bytes = 0;

@@ -8,10 +8,10 @@ export interface ScrubRequest {
   readonly timelineIds: readonly string[] | undefined;
   /** The branches whose pages are compared with an independent WAL replay. */
   readonly branches: readonly { readonly name: string; readonly timelineId: string }[];
-  /** The number of pages to compare per branch. 0 skips the comparison. */
+  /** The number of pages per branch that the scrub compares with an independent WAL replay. 0 skips the comparison. */
   readonly sample: number;
   readonly seed: number;
-  /** The maximum amount of WAL to replay per branch. */
+  /** The maximum amount of WAL that the scrub replays per branch to verify pages. */
   readonly walBytes: number;
   readonly deleteOrphans: boolean;
   readonly repair: boolean;
@@ -61,7 +61,7 @@ export interface Finding {
 export interface BranchReplay {
   readonly branch: string;
   readonly timelineId: string;
-  /** The range of WAL that was replayed. Absent if there was no WAL to replay. */
+  /** The range of WAL that the scrub replayed to verify pages. Absent if there was no WAL to replay. */
   readonly fromLsn?: Lsn;
   readonly toLsn?: Lsn;
   /** The amount of WAL from the start of the branch to the last LSN that is stored in layers. */
@@ -72,9 +72,12 @@ export interface BranchReplay {
   readonly fromWalAlone: number;
   /** The number of pages that were not compared because the replay could not rebuild them. */
   readonly refused: number;
-  /** The number of files (SLRUs, filenode maps, prepared transactions) and fork sizes that were compared. */
+  /**
+   * The number of files (SLRUs, filenode maps, prepared transactions) and fork sizes that the scrub compared with its
+   * WAL replay.
+   */
   readonly files: number;
-  /** The reason why the branch was skipped. */
+  /** The reason why the scrub did not compare the branch's pages with a WAL replay. */
   readonly skipped?: string;
 }
 
@@ -84,7 +87,10 @@ export interface PageDifference {
   readonly fork: RelationForkKey;
   readonly blk: number;
   readonly lsn: Lsn;
-  /** Offset of the first byte that differs. Undefined if the page could not be read. */
+  /**
+   * Offset of the first byte at which the stored page differs from the scrub's replay. Undefined if the page could not
+   * be read.
+   */
   readonly offset: number | undefined;
   readonly reason: string;
 }
@@ -96,7 +102,10 @@ export interface FileDifference {
   /** The file's path, relative to a Postgres data directory. */
   readonly file: string;
   readonly lsn: Lsn;
-  /** Offset of the first byte that differs. Undefined if the difference concerns the whole file. */
+  /**
+   * Offset of the first byte at which the stored file differs from the scrub's replay. Undefined if the difference
+   * concerns the whole file.
+   */
   readonly offset: number | undefined;
   readonly reason: string;
 }

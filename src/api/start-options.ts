@@ -6,11 +6,11 @@
 export type PlatformKind = 'standard' | 'test';
 
 export interface StartOptions {
-  /** Defaults to `standard`. No option of `strata start` sets the kind. */
+  /** The kind of platform, `standard` by default or `test`. No option of `strata start` sets it. */
   readonly kind?: PlatformKind;
   readonly dataDir: string;
   readonly pgPort: number;
-  /** Defaults to the port after `pgPort`, if that port is free. */
+  /** The port for pooled connections. Defaults to the port after `pgPort`, if that port is free. */
   readonly pooledPort?: number;
   readonly httpPort: number;
   /**

@@ -135,7 +135,7 @@ test('a client stops counting as connecting when it aborts or its proxy disconne
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  service.answer(); // Responds to the aborted request.
+  service.answer(); // Lets the fake wake service respond to the request that the client has already aborted.
   service.answer();
   await inside;
   await client.close();

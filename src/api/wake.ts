@@ -100,8 +100,8 @@ export interface RoleLogin {
   /** The password expires within seconds, so this result must not be cached. */
   readonly expiresSoon?: boolean;
   /**
-   * The catalog version from before this result was read. Set by an agent's gateway, because its caller cannot read the
-   * version directly.
+   * The compute's catalog version from before this login data was read. Set by an agent's gateway, because its caller
+   * cannot read the version directly.
    */
   readonly catalogVersion?: string;
   /** The compute's limit on the total number of sessions. */

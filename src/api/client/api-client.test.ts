@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { ROUTES } from '../v2/routes.ts';
 import { ApiClient, type EncodedRequest, encodeRequest } from './api-client.ts';
 
-/** Responds with the request that it would send. */
+/** A fake API client that returns each request instead of sending it. */
 class EchoClient extends ApiClient {
   protected async fetchJson(request: EncodedRequest): Promise<unknown> {
     return request;

@@ -16,7 +16,7 @@ export abstract class ApiClient<Options = unknown> {
     return (await this.fetchJson(encodeRequest(name, input), input as Options | undefined)) as ResponseOf<Name>;
   }
 
-  /** Rejects unless the response is successful. */
+  /** Sends an API request. Rejects unless the response is successful. */
   protected abstract fetchJson(request: EncodedRequest, options?: Options): Promise<unknown>;
 }
 
@@ -29,7 +29,7 @@ export type JsonRouteName = Exclude<RouteName, RoutesWith<'contentType'>>;
 /** The path parameters under their own names, and `query` and `body` if the route has them. */
 export type RequestInput<Name extends RouteName> = ParamsOf<Name> & QueryInput<Name> & BodyInput<Name>;
 
-/** The input can be omitted if nothing in it is required. */
+/** A request's input argument can be omitted if the route requires no path parameter, query or body. */
 export type RequestArguments<Name extends RouteName, Options = unknown> = NoInfer<
   Empty extends RequestInput<Name> ? [input?: RequestInput<Name> & Options] : [input: RequestInput<Name> & Options]
 >;
@@ -39,7 +39,7 @@ export type Query<Name extends RouteName> = TypedValues<QueryOf<Name>>;
 
 export interface EncodedRequest {
   readonly method: string;
-  /** Starts with /api/v2, and includes the query. */
+  /** The request's URL path, which starts with /api/v2 and includes the query string. */
   readonly path: string;
   readonly body?: unknown;
 }
@@ -56,7 +56,10 @@ export function encodeRequest<Name extends RouteName>(
   return { method, path: `/api/v2${path}${search && `?${search}`}`, body };
 }
 
-/** URL parsers remove these segments even if they are percent-encoded, which would address another resource. */
+/**
+ * URL parsers remove the path segments `.` and `..` even if they are percent-encoded, so the request would address
+ * another resource.
+ */
 function encodeSegment(key: string, value: string): string {
   if (!['', '.', '..'].includes(value)) return encodeURIComponent(value);
   throw new StrataError('bad-request', `invalid ${key} "${value}": a name in a URL cannot be empty, "." or ".."`);

@@ -22,7 +22,7 @@ export interface StorageRoute extends Attachment {
   readonly safekeeperGroup: number;
 }
 
-/** The information that the previous pageserver passes to the next one in a planned move. */
+/** The information that a project's previous pageserver passes to the next one in a planned handover. */
 export interface Handover {
   readonly leases: readonly { readonly timelineId: string; readonly holder: string; readonly lsn: Lsn }[];
   /** The recently read layers, most recent first. */
@@ -34,7 +34,7 @@ export interface AttachRequest extends Attachment {
   readonly handover?: Handover | undefined;
 }
 
-/** The service `tenants` of a pageserver. */
+/** The RPC service `tenants`, through which the control plane attaches projects to a pageserver and detaches them. */
 export interface TenantService {
   /** Lists the attached projects. Generation 0 stands for files that an earlier process has left. */
   list(): Attachment[];
@@ -45,11 +45,17 @@ export interface TenantService {
   attach(request: AttachRequest): Promise<{ readonly storedGeneration: number } | undefined>;
   /** Uploads the project's in-memory data, and pauses garbage collection. The project stays attached. */
   handOver(attachment: Attachment): Promise<Handover>;
-  /** Resolves when the layers of the handover are on the disk and ingest has caught up, or after a time limit. */
+  /**
+   * Resolves when the new pageserver has the layers that the previous one recently read and has caught up on WAL
+   * ingest, or after a time limit.
+   */
   warmUp(attachment: Attachment): Promise<void>;
   /** Returns whether the project has no pending uploads or deletions. */
   isSettled(attachment: Attachment): Promise<boolean>;
-  /** Removes the project from the pageserver's memory and disk, unless it has a later generation by now. */
+  /**
+   * Removes the project from the pageserver's memory and disk, unless it has since been attached with a later
+   * generation.
+   */
   detach(attachment: Attachment): Promise<void>;
 }
 

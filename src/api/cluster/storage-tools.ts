@@ -24,7 +24,7 @@ export interface WalStream {
   readonly chunks: AsyncIterable<{ readonly lsn: Lsn; readonly bytes: Buffer }>;
 }
 
-/** A call that the control plane forwards to a pageserver. */
+/** An RPC call from a command-line tool that the control plane forwards to a pageserver. */
 export type RelayedCall = (method: string, params: object, timeoutMs?: number) => Promise<StorageReply>;
 
 export function toStorageReply({ result, attachment }: RpcReply): StorageReply {

@@ -19,7 +19,9 @@ export interface DecodingFile {
   readonly bytes: Buffer;
 }
 
-/** The page list in the format of shim/pages/warm.c, deflated (RFC 1951). */
+/**
+ * The list of pages that were in use when the compute stopped, in the format of shim/pages/warm.c, deflated (RFC 1951).
+ */
 export const WARM_PAGES_PATH = 'warm-pages.deflated';
 
 const PREFIX = 'strata.file';
@@ -30,7 +32,7 @@ export function isSlot(path: string): boolean {
   return SLOT_PATH.test(path);
 }
 
-/** Returns the main data of the WAL record that stores the file. */
+/** Returns the main data of the WAL record that stores a logical decoding file. */
 export function encodeFileMessage(file: DecodingFile): Buffer {
   return encodeLogicalMessage(PREFIX, encodeFile(file));
 }

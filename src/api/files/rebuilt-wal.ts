@@ -10,13 +10,13 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 export interface RebuiltLog {
   readonly timelineId: string;
   readonly atMs: number;
-  /** All WAL before this LSN is preserved. Any commits acknowledged after it are lost. */
+  /** The WAL rebuild preserved all WAL before this LSN. Any commits acknowledged after it are lost. */
   readonly keptLsn: Lsn;
-  /** The time of the last preserved commit, if known. */
+  /** The time of the last commit that the WAL rebuild preserved, if known. */
   readonly lastCommitMs: number | undefined;
   /**
-   * The source that had the most WAL. `backup` means that nothing was lost: the platform was started from a backup,
-   * whose WAL begins where its pages end.
+   * The source that had the most WAL for the rebuild. `backup` means that nothing was lost: the platform was started
+   * from a backup, whose WAL begins where its pages end.
    */
   readonly source: 'object store' | 'pageserver' | 'another safekeeper' | 'backup';
   /** The IDs of the safekeepers that received the rebuilt WAL, because they had lost it or their copy was corrupt. */
@@ -37,8 +37,8 @@ export interface RebuildCorruption {
   readonly lsn: Lsn;
   readonly reason: string;
   /**
-   * `copied`: another source had the record. `ingested`: no source had it, but the pageserver has its pages. `none`:
-   * the record and all later WAL are lost.
+   * How a WAL rebuild handled a corrupt record. `copied`: another source had the record. `ingested`: no source had it,
+   * but the pageserver has its pages. `none`: the record and all later WAL are lost.
    */
   readonly remedy: 'copied' | 'ingested' | 'none';
 }
@@ -68,7 +68,7 @@ export function noteRebuiltLog(dataDir: string, ...rebuilt: readonly RebuiltLog[
   writeFileDurably(join(dataDir, FILE_NAME), `${JSON.stringify({ version: 1, logs }, undefined, 2)}\n`, 0o600);
 }
 
-/** Describes a rebuild in one sentence, for users. */
+/** Describes a rebuild of lost WAL in one sentence, for users. */
 export function describeRebuiltLog(rebuilt: RebuiltLog): string {
   const { timelineId, keptLsn, lastCommitMs, lostLsn, source, safekeepers, damage = [] } = rebuilt;
   const when = lastCommitMs === undefined ? '' : `, last commit at ${new Date(lastCommitMs).toISOString()}`;

@@ -9,7 +9,10 @@ import { encodeLogicalMessage, logicalMessageOf } from '../../postgres/logical-m
 /** The file in which a stopped Postgres keeps its statistics (PGSTAT_STAT_PERMANENT_FILENAME). */
 export const STATISTICS_PATH = 'pg_stat/pgstat.stat';
 
-/** A larger file is not saved, because statistics that cannot be read back must not prevent a branch from starting. */
+/**
+ * The size limit for saving Postgres' statistics file in the WAL. Statistics that cannot be read back must not prevent
+ * a branch from starting.
+ */
 export const STATISTICS_BYTES_MAX = 256 * 1024 * 1024;
 
 const PREFIX = 'strata.statistics';

@@ -51,7 +51,9 @@ export class EnteringClients {
     };
     const keepAwake = (): void => {
       entering.keepsAwake = true;
-      left(); // A suspend does not wait for a client that only keeps the endpoint awake.
+      // A suspend waits only for clients that are logging in, not for a client whose connection this compute relays to
+      // another.
+      left();
     };
     return { settled, keepAwake };
   }

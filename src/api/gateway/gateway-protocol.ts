@@ -36,7 +36,7 @@ import type { TlsClients } from '../wake.ts';
 
 export const TICKET_BYTES = 32;
 export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
-/** Each end detects an unresponsive peer after five seconds, and then ends that peer's sessions. */
+/** The proxy and the gateway each detect an unresponsive peer after five seconds, and then end that peer's sessions. */
 export const GATEWAY_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
 /**
  * TCP keepalive detects a dead peer on a connection that Postgres holds. After this idle time, Node sends ten probes,

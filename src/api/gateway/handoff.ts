@@ -22,7 +22,10 @@ export interface SocketHandoff {
 const HAS_ORIGIN = 0x8000_0000;
 const ADDRESS_BYTES = 46;
 
-/** Builds the last two arguments of `handOver` for a socket whose peer is a proxy instead of the client. */
+/**
+ * Builds the last two arguments of `handOver`, the socket handoff to Postgres, for a socket whose peer is a proxy
+ * instead of the client.
+ */
 export function withOrigin(answeredBytes: number, read: Buffer, address: string, port: number): [number, Buffer] {
   const origin = Buffer.alloc(2 + ADDRESS_BYTES);
   origin.writeUInt16BE(port);

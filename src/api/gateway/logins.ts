@@ -5,12 +5,12 @@
 import type { ClientRequest, RoleLogin } from '../wake.ts';
 
 /**
- * The cache's lifetime, which bounds the effect of changes that the catalog version does not show, such as an UPDATE of
- * a system catalog.
+ * The lifetime of cached login data. It bounds the effect of changes that the catalog version does not show, such as an
+ * UPDATE of a system catalog.
  */
 export const CACHE_TTL_MS = 500;
 
-/** A running Postgres in which logins can be looked up. */
+/** A running Postgres from whose catalogs a role's login data can be read. */
 export interface LoginPlace {
   readonly endpointId: string;
   catalogVersion(): bigint | undefined;
@@ -29,12 +29,12 @@ interface Cached {
 export class Logins {
   readonly #cache = new Map<string, Cached>();
 
-  /** Returns the cached login, or undefined if none is current. */
+  /** Returns a role's cached login data, or undefined if it is missing or stale. */
   known(place: LoginPlace, request: LoginRequest): RoleLogin | undefined {
     return this.#find(keyOf(place, request), place.catalogVersion())?.login;
   }
 
-  /** Queries the login. Concurrent calls share one query. */
+  /** Reads a role's login data from Postgres. Concurrent calls share one query. */
   ask(place: LoginPlace, request: LoginRequest): Promise<RoleLogin> {
     const key = keyOf(place, request);
     const version = place.catalogVersion();
@@ -49,7 +49,7 @@ export class Logins {
     return pending;
   }
 
-  /** Removes expired results. */
+  /** Removes expired login data from the cache. */
   tend(): void {
     for (const [key, { untilMs }] of this.#cache) if (untilMs < Date.now()) this.#cache.delete(key);
   }

@@ -17,7 +17,7 @@ export type Peer = Pick<RpcConnection, 'call' | 'signal'>;
 
 export interface GatewayAddress {
   readonly host: string;
-  /** The port for client connections. */
+  /** The gateway's port for the client connections that proxies forward. */
   readonly port: number;
   /** The port for RPC calls from proxies. */
   readonly rpcPort: number;
@@ -53,7 +53,8 @@ export interface Route {
 
 export interface RouteUpdate {
   /**
-   * Present in the first update on a link, which replaces all routes and agents, and when the certificate is renewed.
+   * Present in the first route update on a proxy's connection to the control plane, which replaces all routes and
+   * agents, and when the certificate is renewed.
    */
   readonly tls?: {
     /** One certificate for all clients, because the proxy cannot request one while the control plane is down. */

@@ -20,7 +20,10 @@ const MB = 1024 * 1024;
 const SOFT_SHARE = 1 / 4;
 
 export const DEFAULT_WAL_LIMIT_BYTES = 16_384 * MB;
-/** With a lower limit, a branch would be throttled by WAL that is only waiting for the next periodic upload. */
+/**
+ * With a lower WAL retention limit, a branch's commits would be throttled by WAL that is only waiting for the next
+ * periodic upload.
+ */
 export const MIN_WAL_LIMIT_BYTES = 1024 * MB;
 
 /** `walLimitBytes` is the amount of WAL that safekeepers may retain for one branch before its commits block. */

@@ -48,9 +48,9 @@ export function describeMissingBuild(
 }
 
 export interface InstalledBuild extends PackageBuild {
-  /** False if the build was installed already. */
+  /** False if this build of the extension was already installed. */
   readonly isNew: boolean;
-  /** True if Postgres servers that are already running cannot load the build. */
+  /** True if Postgres servers that are already running cannot load the newly installed extension build. */
   readonly needsRestart: boolean;
 }
 

@@ -12,7 +12,7 @@ export interface HostMemory {
   readonly wakeBytes: number;
   /** The computes that are running or stopping. */
   readonly computes: readonly ComputeMemory[];
-  /** Present when the other fields combine the hosts of a cluster. */
+  /** Present when the other memory figures are totals over the hosts of a cluster. */
   readonly hosts?: readonly HostMemory[];
   /** Each compute gets a pod with memory of its own, so no wake waits for memory. */
   readonly isElastic?: boolean;
@@ -26,7 +26,7 @@ export interface ComputeMemory {
 }
 
 export interface HostCaches {
-  /** The disk budget. */
+  /** The disk space that the caches of a host's computes may use together. */
   readonly limitBytes: number;
   /** Disk space used by cache bases, which computes share. */
   readonly sharedBytes: number;

@@ -4,18 +4,25 @@
  */
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
-/** The cluster version that allows `finishStart` and `referenceCopies`. */
+/**
+ * The version that a Strata cluster must have reached before `finishStart` and `referenceCopies` may be called on its
+ * agents.
+ */
 export const SHARD_GUARDS_VERSION = 7;
 
 export interface ComputeShards {
   /**
-   * Checks the schema against the declaration, and stores both in the database. Idempotent, and replaces an earlier
-   * declaration. Throws `bad-request` with the problems of the schema. Resolves to the OID of the database.
+   * Checks the database's schema against the declaration of how its tables are sharded, and stores both in the
+   * database. Idempotent, and replaces an earlier declaration. Throws `bad-request` with the problems of the schema.
+   * Resolves to the OID of the database.
    */
   install(endpointId: string, database: string, declaration: Declaration): Promise<number>;
-  /** Removes the declaration and the schema that `install` stored. Idempotent. */
+  /** Removes the sharding declaration and the schema description that `install` stored in the database. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
-  /** Returns the lowest shard number from which on all shards' ranges of sequence values are unused. */
+  /**
+   * Each shard number has its own range of sequence values. Returns the lowest shard number whose range and all later
+   * ranges are unused.
+   */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
    * Runs on a primary without prepared transactions, before its first client connects. Upgrades the sharding objects
@@ -36,7 +43,10 @@ export interface ComputeShards {
    * closed in both cases, until `assign` or a restart.
    */
   drain(endpointId: string, version: number, drain: Drain): Promise<readonly string[]>;
-  /** Runs a step in the compute's single work session. Steps of one compute must not overlap. */
+  /**
+   * Runs one step of a bucket move or of shard maintenance, in the compute's single session for such work. Steps of one
+   * compute must not overlap.
+   */
   run<Name extends keyof ShardSteps>(
     endpointId: string,
     version: number,
@@ -67,13 +77,13 @@ export interface ComputeShards {
     prepareOthers: () => Promise<number>,
   ): Promise<number>;
   /**
-   * On a shard other than the home shard: makes the change in a prepared transaction. Resolves to the shard's clock
-   * afterwards.
+   * On a shard other than the home shard: makes a catalog change in a prepared transaction. Resolves to the shard's
+   * clock time afterwards.
    */
   prepareChange(endpointId: string, name: string, change: SharedChange): Promise<number>;
   /** On the home shard: no two-phase commit is decided while `work` runs. */
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
-  /** Returns the usage of a primary or a replica. The call does not count as compute activity. */
+  /** Returns the usage statistics of a shard's primary or replica. The call does not count as compute activity. */
   usage(endpointId: string): Promise<ShardUsage>;
   /**
    * Returns the layout and the stored schema for the router. `knownSchemaId` identifies the schema that the router has
@@ -116,7 +126,7 @@ export interface ShardUsage {
 /** Rows that `readMoved` has returned, for `writeMoved`. Opaque to the control plane. */
 export interface MovedRows {
   readonly rows: string;
-  /** True if no more rows were pending at the time of the read. */
+  /** True if the bucket move had no more rows to copy when this batch was read. */
   readonly isLast: boolean;
 }
 
@@ -136,13 +146,18 @@ export interface ShardSteps {
    */
   clean(): boolean;
   /**
-   * On a clean target shard: prepares to receive the rows of `buckets`, which follow its own range. Returns the move's
-   * token.
+   * On a bucket move's target shard, which must have no rows that it does not own: prepares to receive the rows of
+   * `buckets`, which follow its own range. Returns the move's token.
    */
   expectMove(buckets: BucketRange): string;
-  /** On the source: begins to record changes, and takes the snapshot that `readMoved` copies. */
+  /**
+   * On the source shard of a bucket move: begins to record row changes, and takes the snapshot that `readMoved` copies.
+   */
   beginMove(): void;
-  /** On the source: the next rows of the snapshot and, after those, the next recorded changes. */
+  /**
+   * On the source shard of a bucket move: returns the next rows of the move's snapshot and, after those, the row
+   * changes recorded since.
+   */
   readMoved(): MovedRows;
   /**
    * On the target shard: writes rows from `readMoved`. Throws `conflict` if DDL or a cleanup has interrupted the move.
@@ -160,12 +175,13 @@ export interface ShardSteps {
    */
   listDecisions(): readonly string[];
   /**
-   * On a shard other than the home shard: lists its prepared transactions. All earlier ones ended durably before
-   * `clockUs`.
+   * On a shard other than the home shard: lists its prepared transactions. Any unlisted one that was prepared earlier
+   * ended durably before the returned time `clockUs`.
    */
   listUnfinished(): { readonly names: readonly string[]; readonly clockUs: number };
   /**
-   * On the home shard: deletes commit decisions once its clock is past `afterUs`. Does nothing during `holdingCommits`.
+   * On the home shard: deletes the recorded decisions of two-phase commits once its clock is past `afterUs`. Does
+   * nothing during `holdingCommits`.
    */
   deleteDecisions(names: readonly string[], afterUs: number): void;
 }

@@ -29,7 +29,9 @@ export interface UpgradedTimeline extends UpgradeReport {
 }
 
 export interface TimelineUpgrades {
-  /** Whether the programs for this pair of majors are installed or can be downloaded. */
+  /**
+   * Whether the Postgres binaries for an upgrade between these two major versions are installed or can be downloaded.
+   */
   supports(from: number, to: number): boolean;
   /** Runs the whole upgrade and discards the result. Throws `bad-request` with the findings of pg_upgrade. */
   check(request: UpgradeRequest): Promise<UpgradeReport>;

@@ -69,7 +69,7 @@ export const backupRoutes = {
   },
   'GET /backups/:id': { summary: 'Get the status of the latest backup', response },
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
-  // These two read-only routes use POST, so that the audit log records them.
+  // These two backup routes only read, but use POST so that the audit log records them.
   'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
   'POST /backup_source/metadata': {
     summary: 'Copy the metadata of a cluster for a backup',

@@ -136,7 +136,7 @@ const restoreRequest = object(
     source_branch_id: id,
     source_lsn: shortText,
     source_timestamp: shortText,
-    /** The name of the backup branch. */
+    /** The name of the branch that preserves the state from before the restore. */
     preserve_under_name: displayName,
   },
   ['source_branch_id'],

@@ -59,7 +59,7 @@ const objectDifference = record(
   },
   {
     schema_name: text,
-    /** The parent object, which is in the same schema. */
+    /** The schema object that contains this one, such as a column's table. Both are in the same schema. */
     on: described(record({ kind: text, name: text }, { column: text }), 'The object that this object is part of'),
     former_name: text,
     /** The schema that the object was moved from. Absent if the schema is unchanged. */
@@ -73,7 +73,7 @@ const objectDifference = record(
 );
 export type ObjectDifference = Static<typeof objectDifference>;
 
-/** In `objects`, each object is followed by its parts. */
+/** In a schema diff's `objects`, each object is followed by its parts, such as a table's columns. */
 const databaseObjects = record({ name: text, notes: list(text), objects: list(objectDifference) });
 export type DatabaseObjects = Static<typeof databaseObjects>;
 
@@ -112,7 +112,7 @@ const changesQuery = object({
   from_timestamp: shortText,
   to_lsn: shortText,
   to_timestamp: shortText,
-  /** A branch ID. The changes start where the two branches diverged. */
+  /** The ID of a branch to compare with. The listed changes start where the two branches diverged. */
   compare_to: id,
   /** Also return the ranges of changed blocks. */
   ranges: flagText,

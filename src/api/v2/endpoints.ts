@@ -42,7 +42,7 @@ export const endpoint = record(
     last_active: time,
     started_at: time,
     suspended_at: time,
-    // The remaining fields are not in Neon's API.
+    // The endpoint's remaining fields are Strata's additions to Neon's API.
     /** The ID of the read-only endpoint that created this one as an additional compute. */
     replica_of: text,
     /** Present if the endpoint serves a shard other than the home shard. `branch_id` is that of the sharded branch. */
@@ -53,7 +53,7 @@ export const endpoint = record(
     size_cu: amount,
     /** Why autoscaling chose the current size. */
     size_reason: text,
-    /** Why the size cannot be enforced. */
+    /** Why the compute's CPU and memory limits cannot be enforced. */
     size_refusal: text,
   },
 );

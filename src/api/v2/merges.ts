@@ -43,7 +43,7 @@ const settlement = typed<Settlement | null>(
 );
 
 const conflictFields = {
-  /** The key under which a request resolves the conflict. */
+  /** The ID by which a merge request refers to this conflict in order to resolve it. */
   id: text,
   kind: typed<MergeConflictKind>(text),
   db_name: text,
@@ -52,7 +52,10 @@ const conflictFields = {
 };
 const conflictDetails = {
   key: namedCells,
-  /** Absent if the conflict concerns the whole row. The three values are then rows as JSON. */
+  /**
+   * The column of a merge conflict. Absent if the conflict concerns the whole row; the base, source and target values
+   * are then rows as JSON.
+   */
   column: text,
   base: orNull(text),
   ours: orNull(text),
@@ -63,7 +66,10 @@ const conflictDetails = {
 const conflict = record(
   {
     ...conflictFields,
-    /** The sides that can be chosen. If there are none, one of the branches must change first. */
+    /**
+     * The sides that can be chosen to resolve the merge conflict. If there are none, one of the branches must change
+     * first.
+     */
     sides: list(typed<MergeSide>(text)),
   },
   conflictDetails,
@@ -96,7 +102,9 @@ const mergeResponse = record(
     source_lsn: lsn,
     /** The target's head before the merge. */
     lsn,
-    /** With several databases, the statements of each start with psql's `\connect`. */
+    /**
+     * The merge's schema changes as SQL. With several databases, the statements of each start with psql's `\connect`.
+     */
     schema_statements: list(text),
     tables: list(
       record(
@@ -123,7 +131,7 @@ const mergeResponse = record(
     operations: list(neonObject(operation, 'An operation')),
     conflicts: list(conflict),
     conflict_count: described(count, 'The total number of conflicts. Only the first 1000 are listed.'),
-    /** Steps that destroy data or block clients. */
+    /** Warnings about the merge's steps that destroy data or block clients. */
     warnings: list(warning),
     notes: list(text),
   },

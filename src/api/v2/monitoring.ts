@@ -10,7 +10,7 @@ export type Health = 'starting' | 'ready' | 'disk-full';
 
 const period = enumOf('hour', 'day', 'week');
 
-/** `from` omits earlier samples, for a client that already has them. */
+/** `from` omits the metric samples before that time, for a client that already has them. */
 const metricsQuery = object({ period, from: { type: 'string', maxLength: 100 } as const });
 export type MetricsQuery = Static<typeof metricsQuery>;
 
@@ -62,7 +62,7 @@ const logList = record({ logs: list(text) });
 
 const finding = record(
   {
-    /** The subject of the finding, for example `branch main of project shop`. */
+    /** What a consistency check's finding is about, for example `branch main of project shop`. */
     about: text,
     problem: text,
     is_mended: flag,
@@ -71,7 +71,7 @@ const finding = record(
 );
 export type Finding = Static<typeof finding>;
 
-/** `notes` say what was not checked. */
+/** The report of the consistency checks. `notes` say what was not checked. */
 const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;
 

@@ -17,7 +17,10 @@ export const displayName = {
   description: 'a name without control characters that is not blank',
 } as const;
 
-/** Postgres truncates longer identifiers. The control plane checks its other rules (identifiers.ts). */
+/**
+ * Postgres truncates identifiers that exceed this length. The control plane checks the other rules for identifiers
+ * (identifiers.ts).
+ */
 export const identifier = {
   type: 'string',
   minLength: 1,

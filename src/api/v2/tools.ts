@@ -18,7 +18,7 @@ export type StorageReply = Static<typeof storageReply>;
 const uploadEntry = exactObject({ path: text, offset: count, data: text }, ['path']);
 export type UploadEntry = Static<typeof uploadEntry>;
 
-/** An upload. Its `data_directory` can be passed to `POST /projects/import`. */
+/** A directory uploaded for an import. Its `data_directory` can be passed to `POST /projects/import`. */
 const upload = record({ id: text, data_directory: text });
 export type Upload = Static<typeof upload>;
 
