@@ -55,7 +55,7 @@ test('a page request has the documented 40 bytes', () => {
   assert.equal(decodePageRequest(bytes, 1), undefined);
 });
 
-test('hint support is announced in the welcome, and hints are requested in the op', () => {
+test('a page server announces hint bit support, and a page request can ask for hint bits', () => {
   const welcome = encodeHelloReply({ kind: 'welcome', hasHints: true });
   assert.equal(welcome.toString('latin1'), '\0\0\0\0\x05\0\0\0hints');
   assert.deepEqual(decodeHelloReply(welcome)?.value, { kind: 'welcome', hasHints: true });

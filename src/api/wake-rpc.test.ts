@@ -90,7 +90,7 @@ async function until(condition: () => boolean): Promise<void> {
   }
 }
 
-test('a client counts as connecting until its admission is settled', async (context) => {
+test('a client counts as connecting to a compute until the proxy calls settled()', async (context) => {
   const { service, client } = await serve(context);
   const waking = client.wake(REQUEST, new AbortController().signal);
   await until(() => service.entering === 1);
@@ -109,7 +109,7 @@ test('computeOf finds a compute by the process ID of one of its backends', async
   assert.equal(await client.computeOf(8), undefined);
 });
 
-test('sendWal passes the endpoint ID to the service', async (context) => {
+test('a sendWal RPC call passes the endpoint ID to the wake service', async (context) => {
   const { service, client } = await serve(context);
   await client.sendWal('ep-one');
   assert.deepEqual(service.sent, ['ep-one']);

@@ -25,7 +25,7 @@ test('a request has the method of its route, encoded path parameters and the bod
   assert.deepEqual(await api.request('POST /projects', { body }), { method: 'POST', path: '/api/v2/projects', body });
 });
 
-test('a query has numbers and flags as text, and omits undefined values', () => {
+test('a query string has numbers and flags as text, and omits undefined values', () => {
   const query = { search: 'a&b +', limit: 0, recoverable: false, cursor: undefined };
   const { path } = encodeRequest('GET /projects', { query });
   assert.equal(path, '/api/v2/projects?search=a%26b+%2B&limit=0&recoverable=false');
@@ -46,7 +46,7 @@ test('no path parameter has the name of another field of the input', () => {
   assert.deepEqual(clashing, []);
 });
 
-test('the client does not load the schemas', () => {
+test("importing the API client does not load the API's JSON schemas", () => {
   const source = readFileSync(join(import.meta.dirname, 'api-client.ts'), 'utf8');
   assert.doesNotMatch(source, /^import (?!type )[^;]*'\.\.\/v2\//m);
 });
