@@ -1,4 +1,7 @@
-/** Implements the public objects on a session, which is local for a shared platform and remote for a private one. */
+/**
+ * Implements the test library's public objects on top of a broker session. The broker runs in this process for a shared
+ * platform, and in the platform's process for a private one.
+ */
 import type { RowDifference } from '../api/v2/diffs.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Database, Session } from './broker/session.ts';
@@ -96,8 +99,9 @@ function diffOf(difference: RowDifference, ownDatabase: string): Diff {
       rows: table.rows,
     })),
   );
-  // List other databases only if they changed, so that the text normally needs no database names. Sequences are
-  // omitted: the WAL logs them up to 32 values ahead, which would look like rows that the test inserted.
+  // List databases other than the test's own only if they changed, so that the diff text normally needs no database
+  // names. Sequences are omitted: the WAL logs them up to 32 values ahead, which would look like rows that the test
+  // inserted.
   const databases = difference.databases
     .filter((database) => database.name === ownDatabase || database.tables.length + database.notes.length > 0)
     .map((database) => ({ ...database, sequences: [] }));

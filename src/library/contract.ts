@@ -27,9 +27,12 @@ export interface ConnectOptions {
 
 /** A connection to a platform. It does not keep the process running. */
 export interface Strata extends AsyncDisposable {
-  /** Returns the template for these options. Builds it first, unless it exists or another process is building it. */
+  /**
+   * Returns the template database for these options. Builds it first, unless it exists or another process is building
+   * it.
+   */
   template(options?: TemplateOptions): Promise<Template>;
-  /** Releases the remaining leases. Also stops a private platform that has no other user. */
+  /** Releases the test databases that are still leased. Also stops a private platform that no other process uses. */
   close(): Promise<void>;
 }
 
@@ -39,15 +42,23 @@ export interface TemplateOptions {
    * A pattern that starts with `!` excludes files. A change to a name or to the contents causes a new build.
    */
   readonly files?: readonly string[] | undefined;
-  /** A string for any input of `setup` other than files. A change causes a new build. */
+  /** A string that stands for any input of `setup` other than files. Changing it rebuilds the template database. */
   readonly key?: string | undefined;
-  /** Runs migrations and loads rows. It must close its connections. A change to its source text causes a new build. */
+  /**
+   * Fills the template database by running migrations and loading rows. It must close its connections. Changing its
+   * source text rebuilds the template.
+   */
   readonly setup?: ((url: string) => unknown) | undefined;
-  /** How many databases to start ahead of their leases. Default: 4 with `startStrata`, and 0 with `connectStrata`. */
+  /**
+   * How many spare test databases to start before tests ask for them. Default: 4 with `startStrata`, and 0 with
+   * `connectStrata`.
+   */
   readonly poolSize?: number | undefined;
 }
 
-/** The state of a Postgres server after `setup`. It never changes. */
+/**
+ * A template for test databases: the state of a Postgres server after the user's `setup` function. It never changes.
+ */
 export interface Template {
   /** Returns a copy of the template that has never been leased before. */
   lease(): Promise<Lease>;
@@ -57,7 +68,7 @@ export interface Template {
 export interface Lease extends AsyncDisposable {
   /** The connection string. */
   readonly url: string;
-  /** Returns the committed row changes since the template. */
+  /** Returns the row changes committed in this test database since it was copied from its template. */
   diff(): Promise<Diff>;
   /** Keeps the database for 24 hours, even if it is released. Returns a message that says how to connect to it. */
   keep(): Promise<string>;

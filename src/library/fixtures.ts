@@ -1,4 +1,7 @@
-/** Ties a lease to a test. The runners' types are described structurally, so the package depends on no runner. */
+/**
+ * Leases a database for the duration of a test. The test runners' types are described structurally, so the package
+ * depends on no runner.
+ */
 import { StrataError } from '../base/errors.ts';
 import type { Lease, Template } from './contract.ts';
 import { NO_DIFFERENCE } from './diff-text.ts';
@@ -27,9 +30,10 @@ export async function leaseForTest(context: NodeTestContext, template: TemplateS
     if (context.passed === false) {
       for (const line of (await failureReport(lease)).split('\n')) context.diagnostic(line);
     }
-    // Release the lease only when the test's signal aborts. The test's own hooks, which close its connections, run
-    // between this hook and that abort.
-    const release = (): void => void lease.release().catch(() => {}); // If the release fails, the lease expires.
+    // Release the leased database only when the test's signal aborts. The test's own cleanup hooks, which close its
+    // connections, run between this hook and that abort.
+    // Ignore a failure to release the test database, because its branch expires anyway.
+    const release = (): void => void lease.release().catch(() => {});
     if (context.signal.aborted) release();
     else context.signal.addEventListener('abort', release);
   });

@@ -22,7 +22,7 @@ export interface JoinedPlatform {
   readonly socket: Socket;
 }
 
-/** Joining is retried, because a platform can begin to stop just as this process connects. */
+/** Connecting to the private test platform is retried, because it can begin to stop just as this process connects. */
 const JOIN_ATTEMPTS = 3;
 
 export async function joinPrivatePlatform(options: StartOptions): Promise<JoinedPlatform> {

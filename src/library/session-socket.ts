@@ -105,7 +105,7 @@ export function remoteMethods(socket: Socket, lost: StrataError): PlatformMethod
     diff: remote('diff'),
     keep: remote('keep'),
     release: remote('release'),
-    // Ignore an error from `close`: a platform that has no other user exits instead of responding.
+    // Ignore an error from `close`: a private test platform that no other process uses exits instead of responding.
     close: () => remote('close')().then(destroy, destroy),
   };
 
@@ -128,7 +128,7 @@ function onMessages<Message>(socket: Socket, handle: (message: Message) => void)
     try {
       handle(JSON.parse(line) as Message);
     } catch {
-      socket.destroy(); // The peer died in the middle of a line.
+      socket.destroy(); // A line that is not valid JSON means that the peer died while writing it.
     }
   });
 }

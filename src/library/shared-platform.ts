@@ -1,4 +1,4 @@
-/** Broker hooks for a shared platform, which other users also use. */
+/** How the test library behaves on a shared platform, which other users also use. */
 import { isIP } from 'node:net';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';

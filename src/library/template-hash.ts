@@ -24,7 +24,10 @@ export async function templateHash({ files = [], key, setup }: TemplateOptions):
   return hash.digest('hex');
 }
 
-/** Every pattern must match: a misspelled one would leave the template stale without any sign. */
+/**
+ * Every pattern for the template's input files must match: a misspelled one would leave the template stale without any
+ * sign.
+ */
 async function findFiles(files: readonly string[]): Promise<string[]> {
   const cwd = process.cwd();
   const patterns = files.map((entry) => (existsSync(entry) ? convertPathToPattern(entry) : entry.replaceAll(sep, '/')));

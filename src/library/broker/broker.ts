@@ -1,6 +1,7 @@
 /**
- * Provides templates and leases in one project, using only the HTTP API. A private platform runs one broker for all
- * test processes, so they share its pools. For a shared platform, each process runs its own.
+ * The test library's broker: builds template databases and leases copies of them to tests, in one project, using only
+ * the HTTP API. A private platform runs one broker for all test processes, so they share its pools of spare databases.
+ * For a shared platform, each process runs its own.
  */
 import { randomBytes } from 'node:crypto';
 import { StrataError } from '../../base/errors.ts';
@@ -23,7 +24,7 @@ const RENEWAL_INTERVAL_MS = 15_000;
 export class Broker {
   readonly #branches: TestBranches;
   readonly #host: BrokerHost;
-  /** Pools by parent branch ID. */
+  /** Pools of spare test databases, by parent branch ID. */
   readonly #pools = new Map<string, Pool>();
   readonly #sessions = new Set<Session>();
   readonly #timer: NodeJS.Timeout;
@@ -99,7 +100,10 @@ export class Broker {
     return session;
   }
 
-  /** Deletes the leases and builds of a broker that crashed. Safe only if no other broker uses the project. */
+  /**
+   * Deletes the test databases and unfinished templates that a crashed broker left behind. Safe only if no other broker
+   * uses the project.
+   */
   async deleteLeftovers(): Promise<void> {
     for (const { id, name, note } of await this.#branches.list()) {
       const wasHeld = note !== undefined && (name.startsWith(LEASE_PREFIX) || name.startsWith(BUILD_PREFIX));

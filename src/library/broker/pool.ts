@@ -1,4 +1,4 @@
-/** A pool of unused copies of one template, with running computes. Each copy is leased only once. */
+/** A pool of unused copies of one template database, with running computes. Each copy is given to only one test. */
 import type { Database } from './session.ts';
 
 export interface PoolSource {
@@ -8,7 +8,8 @@ export interface PoolSource {
 }
 
 /**
- * Delay before refilling, because starting a compute would slow down the first connection to the database just leased.
+ * Delay before refilling the pool of spare test databases, because starting a compute would slow down the first
+ * connection to the database just leased.
  */
 const REFILL_DELAY_MS = 30;
 const IDLE_MS = 120_000;
@@ -43,8 +44,8 @@ export class Pool {
   }
 
   /**
-   * Deletes the spares, leaving the pool empty until its next use. Never rejects, because an undeleted spare expires
-   * anyway.
+   * Deletes the spare test databases, leaving the pool empty until its next use. Never rejects, because an undeleted
+   * spare expires anyway.
    */
   async drain(): Promise<void> {
     this.#isDrained = true;
@@ -52,19 +53,22 @@ export class Pool {
   }
 
   #noteUse(): void {
-    this.drainIfIdle(); // If the machine was asleep, the spares may have expired.
+    this.drainIfIdle(); // If the machine was asleep, the branches of the spare test databases may have expired.
     this.#isDrained = false;
     this.#usedAtMs = Date.now();
   }
 
-  /** Starts one compute at a time, which leaves CPU for the tests. After a failure, the next lease tries again. */
+  /**
+   * Refills the pool of spare test databases one compute at a time, which leaves CPU for the tests. After a failure,
+   * the next lease tries again.
+   */
   async #refill(): Promise<void> {
     if (this.#isFilling) return;
     this.#isFilling = true;
     while (!this.#isDrained && this.#spares.length < this.#size) {
       const spare: Promise<Database> = this.#source.create().then(async (database) => {
-        // Warming is best effort. If the spare was leased meanwhile, or if warming fails, its first connection wakes
-        // it.
+        // Starting a spare test database's compute early is best effort. If the database was leased meanwhile, or if
+        // the start fails, its first connection wakes it.
         if (this.#spares.includes(spare)) await this.#source.warm(database).catch(() => {});
         return database;
       });

@@ -1,4 +1,4 @@
-/** Chooses the project that holds the templates and leases. */
+/** Chooses the project that holds the test library's template databases and their leased copies. */
 import { StrataError } from '../../base/errors.ts';
 import { type Api, ignoring } from './api.ts';
 

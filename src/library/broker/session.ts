@@ -1,4 +1,4 @@
-/** The broker's interfaces to its clients and to the platform. */
+/** The interfaces between the broker, which provides test databases, and its clients and the platform. */
 import type { RowDifference } from '../../api/v2/diffs.ts';
 
 /** A branch with an endpoint. */
@@ -10,39 +10,49 @@ export interface Database {
 }
 
 /**
- * The result of claiming a template. For `build`, the caller must set the database up, and then finish or fail the
- * template.
+ * The result of requesting a template database for tests. For `build`, the caller must set the database up, and then
+ * report success or failure.
  */
 export type Claim = { readonly kind: 'built'; readonly id: string } | ({ readonly kind: 'build' } & Database);
 
-/** One client's session with a broker. Arguments and results are JSON, and all IDs are branch IDs. */
+/**
+ * One test process's session with the broker that provides its databases. Arguments and results are JSON, and all IDs
+ * are branch IDs.
+ */
 export interface Session {
   /** Waits while another client builds the template, and rejects if that client's setup fails. */
   claimTemplate(hash: string): Promise<Claim>;
   /** Completes a template build, and returns the template's ID. */
   finishTemplate(id: string): Promise<string>;
   failTemplate(id: string, message: string): Promise<void>;
-  /** Sets the size of the template's pool, which fills in the background. */
+  /**
+   * Sets how many spare copies of the template database are started ahead of use. They are created in the background.
+   */
   fillPool(templateId: string, size: number): Promise<void>;
   lease(parentId: string): Promise<Database>;
   diff(id: string): Promise<RowDifference>;
   /** Preserves a leased database, and returns a message that says how to connect to it. */
   keep(id: string): Promise<string>;
   release(id: string): Promise<void>;
-  /** Deletes the session's leases and unfinished templates. */
+  /** Deletes the test databases that the session has leased, and its unfinished templates. */
   close(): Promise<void>;
 }
 
-/** Hooks for the behaviour that differs between a private and a shared platform. */
+/**
+ * Hooks for the behaviour that differs between a private platform, which the test library starts, and an existing
+ * shared one.
+ */
 export interface BrokerHost {
   /** Returns the host to connect to, if the host in the platform's connection string is not reachable. */
   clientHost?(url: string): string | undefined;
-  /** Runs before the setup of a template. */
+  /** Runs before the user's `setup` function fills a template database. */
   prepare?(database: Database): Promise<void>;
-  /** Runs after the setup of a template, and rejects if the setup may be incomplete. */
+  /**
+   * Runs after the user's `setup` function has filled a template database, and rejects if the setup may be incomplete.
+   */
   verify?(database: Database): Promise<void>;
-  /** Wakes a database of a pool. By default, the API starts its endpoint. */
+  /** Wakes the compute of a spare test database. By default, the API starts its endpoint. */
   warm?(database: Database): Promise<void>;
-  /** Returns instructions for connecting to a preserved database. */
+  /** Returns instructions for connecting to the preserved database of a failed test. */
   describeKept(database: Database): string;
 }

@@ -23,7 +23,10 @@ const TEMPLATE_LIFETIME_MS = 7 * 24 * HOUR_MS;
 const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
-/** Maximum number of rejected attempts to create the build branch while no other build is visible. */
+/**
+ * Maximum number of rejected attempts to create the branch in which a template is built, while no other process is seen
+ * building it.
+ */
 const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;
 
@@ -52,7 +55,7 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
         if (awaitedId === undefined && ++rejectionCount > REJECTIONS_MAX) throw error;
       });
       if (own !== undefined) {
-        // Another build may have begun and finished since the listing.
+        // Another process may have built the whole template since the branches were listed.
         if (named(await branches.list(hash), TEMPLATE_PREFIX + hash) === undefined) return { kind: 'build', ...own };
         await branches.delete(own.id);
       }
@@ -66,8 +69,8 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
 }
 
 /**
- * Publishes a build as the template. Returns the template's ID, which belongs to another build if that one finished
- * first.
+ * Renames a fully set-up branch to make it the template. Returns the template's ID, which belongs to another process's
+ * branch if that one finished first.
  */
 export async function finishTemplate(branches: TestBranches, build: Database): Promise<string> {
   const name = build.name.replace(BUILD_PREFIX, TEMPLATE_PREFIX);

@@ -11,7 +11,10 @@ import { sleep } from './clock.ts';
 import type { BrokerHost, Database } from './session.ts';
 
 export const HOUR_MS = 3_600_000;
-/** Lifetime of a held branch. It is long because a process paused in a debugger cannot renew it. */
+/**
+ * Lifetime of a test branch whose expiry this process keeps renewing. It is long because a process paused in a debugger
+ * cannot renew it.
+ */
 export const HOLD_MS = HOUR_MS;
 /**
  * The library owns a branch only if it has both a matching name and the `MARK` annotation. A user can take over a
@@ -40,9 +43,9 @@ export class TestBranches {
   readonly #api: Api;
   readonly #projectId: string;
   readonly #host: BrokerHost;
-  /** Maps each held branch's ID to its parent's ID. */
+  /** Maps the ID of each test branch whose expiry is being renewed to its parent's ID. */
   readonly #held = new Map<string, string>();
-  /** Deletions that may still be in progress, oldest first. */
+  /** Branch deletions that may still be in progress, oldest first. */
   readonly #deletions: Change[] = [];
   #catchingUp: Promise<void> | undefined;
   #renewal: Promise<void> | undefined;
@@ -65,7 +68,10 @@ export class TestBranches {
     }));
   }
 
-  /** Creates a held branch with an endpoint. Rejects with `conflict` if the name is in use. */
+  /**
+   * Creates a test branch with an endpoint, and keeps renewing its expiry. Rejects with `conflict` if the name is in
+   * use.
+   */
   async hold(parentId: string, name: string): Promise<Database> {
     await this.#keepPaceWithDeletions();
     const created = await this.#expiring(parentId, HOLD_MS, (expiry) =>
@@ -97,7 +103,7 @@ export class TestBranches {
     });
   }
 
-  /** Extends the expiry of all held branches. Never rejects, because the next renewal retries. */
+  /** Extends the expiry of all test branches that are in use. Never rejects, because the next renewal retries. */
   async renewHeld(): Promise<void> {
     for (const id of this.#held.keys()) {
       this.#renewal = this.#update(id, { expires_at: this.#after(HOLD_MS) }).catch(() => {});
@@ -109,7 +115,7 @@ export class TestBranches {
   async retain(id: string, name: string, lifetimeMs: number): Promise<void> {
     const parentId = this.#held.get(id);
     this.#held.delete(id);
-    await this.#renewal; // A renewal in flight must not overwrite the new lifetime.
+    await this.#renewal; // An expiry renewal that is in flight must not overwrite the branch's new lifetime.
     await this.#expiring(parentId, lifetimeMs, (expiry) => this.#update(id, { name, expires_at: expiry }));
   }
 
@@ -120,7 +126,7 @@ export class TestBranches {
   /** Deletes a branch permanently. The platform stops the compute and frees the space asynchronously. */
   async delete(id: string): Promise<void> {
     this.#held.delete(id);
-    // A branch that is already deleted has no response body.
+    // Deleting a branch that is already deleted returns no response body.
     const deletion: Change | undefined = await this.#api.request('DELETE /projects/:project/branches/:branch', {
       project: this.#projectId,
       branch: id,
@@ -208,8 +214,8 @@ export class TestBranches {
   }
 
   /**
-   * Sends a request that sets an expiry, which cannot be later than the parent's. That limit rarely applies, so the
-   * parent is read only after a rejection.
+   * Sends a request that sets a branch's expiry, which cannot be later than its parent's. That limit rarely applies, so
+   * the parent is read only after a rejection.
    */
   async #expiring<T>(
     parentId: string | undefined,
