@@ -18,7 +18,7 @@ export async function walEnd(client: Client): Promise<Lsn> {
 
 export interface WalPart {
   readonly version: PgVersion;
-  /** The LSN at which reading starts. It must be the start of a record. */
+  /** The LSN at which the search for commit records starts. It must be the start of a WAL record. */
   readonly startLsn: Lsn;
   readonly chunks: AsyncIterable<{ readonly lsn: Lsn; readonly bytes: Buffer }>;
 }

@@ -20,21 +20,24 @@ export interface EditedTable {
   readonly edits: readonly Edit[];
 }
 
-/** Rows are JSON, and null where there is none. */
+/** A change to a row of an extension's table. Each version of the row is JSON, or null if the row does not exist. */
 interface Edit {
   readonly key: string;
   readonly script: string | null;
   readonly theirs: string | null;
 }
 
-/** By the JSON of their keys. */
+/** The rows of an extension's table, keyed by the JSON of their key values. */
 type Rows = ReadonlyMap<string, { readonly place: string; readonly json: string }>;
 
 const EXTENSIONS = `SELECT extname, extversion, nspname FROM pg_extension e
   JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid`;
 const NOT_COMPARED = "changes to the extension's own rows are not merged: repeat them in the target branch if needed";
 
-/** The base must be writable, and `role` is its role. `tables` are those of the base and of the source. */
+/**
+ * Finds the rows of an extension's tables that a user edited in the merge's source. The merge base must be writable,
+ * and `role` is its session's role. `tables` are those of the base and of the source.
+ */
 export async function findEditedRows(
   { base, theirs }: MergedSides,
   [before, after]: readonly [readonly Table[], readonly Table[]],
@@ -59,7 +62,10 @@ export async function findEditedRows(
   return edited.filter(({ edits }) => edits.length > 0);
 }
 
-/** Call it after the scripts have run in the target. */
+/**
+ * Merges users' changes to an extension's own rows. Call it after the extension's install or update scripts have run in
+ * the target.
+ */
 export async function mergeEditedRows(
   ours: Client,
   edited: readonly EditedTable[],
@@ -76,13 +82,14 @@ export async function mergeEditedRows(
     const kind = VIOLATIONS[error.code ?? ''] ?? 'schema';
     conflicts.add({ kind, schema: table.schema, table: table.name, message: error.message });
   }
-  // The owner of such a table is a superuser, so the role stays the same. This makes it record the table.
+  // An extension's table belongs to a superuser, so this call does not switch the session's role. It only records that
+  // the merge has used the table.
   for (const table of merged) await role?.actAsOwnerOf(table);
   if (merged.length > 0) await role?.actAsMergeRole();
   return merged;
 }
 
-/** Adds the counts of `more` to those of the same tables. */
+/** Adds the per-table counts of merged rows in `more` to the existing counts for the same tables. */
 export function addCounts(tables: MergedTable[], more: readonly MergedTable[]): void {
   for (const counts of more) {
     const at = tables.findIndex(({ schema, name }) => schema === counts.schema && name === counts.name);
@@ -113,7 +120,10 @@ async function editsBetween(base: Client, theirs: Client, table: Table): Promise
     .filter(({ script, theirs }) => script !== theirs);
 }
 
-/** The rows that the extension's filter leaves out. Without a key, all columns identify a row. */
+/**
+ * The rows of an extension's configuration table that its pg_dump filter excludes as the extension's own. Without a
+ * key, all columns identify a row.
+ */
 async function readOwnRows(client: Client, table: Table): Promise<Rows> {
   const names = table.key ?? table.columns.map(({ name }) => name);
   const key = `json_build_object(${names.map((name) => `${literal(name)}, ${quoteName(name)}::text`).join(', ')})`;

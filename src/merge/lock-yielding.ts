@@ -11,31 +11,39 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client, QueryResult } from 'pg';
 import { StrataError } from '../base/errors.ts';
 
-/** How long clients may wait during the first attempt, if the request has no `max_wait_ms`. */
+/** How long clients may wait for a merge's locks during its first attempt, if the request has no `max_wait_ms`. */
 const FIRST_WAIT_MS = 100;
-/** The part of the allowed wait that is reserved for terminating the sessions or for the commit. */
+/**
+ * The part of a client's allowed wait for merge locks that is reserved for terminating the merge's sessions or
+ * committing them.
+ */
 const RESERVE_MS = 50;
-/** The polling interval of the watch. Reading `pg_locks` takes about half a millisecond. */
+/**
+ * The interval at which a merge polls for clients that wait for its locks. Reading `pg_locks` takes about half a
+ * millisecond.
+ */
 const POLL_MS = 10;
 const TRIES = 3;
 const BETWEEN_TRIES_MS = 100;
 
 export interface Watch {
   /**
-   * Starts the watch. `sessions` are all sessions in which the merge will take locks. Call it before any lock is taken.
+   * Starts watching for clients that wait for the merge's locks. `sessions` are all sessions in which the merge will
+   * take locks. Call it before any lock is taken.
    */
   begin(sessions: readonly Client[]): Promise<void>;
   /**
-   * Ends the watch before the commit. Throws if the merge has yielded. Resolves to notes about clients that had to
-   * wait.
+   * Stops watching for blocked clients before the merge commits. Throws if the merge was aborted to unblock them.
+   * Resolves to notes about clients that had to wait.
    */
   end(): Promise<readonly string[]>;
 }
 
 /**
- * Runs `merge`, and retries it after it yields. `watcher` is a superuser session, and `merge` must close the watched
- * sessions. With `maxWaitMs`, the merge is rejected if it yields in every attempt. Without it, the merge yields only
- * once, because clients that block it again are probably always there.
+ * Runs `merge`, and retries it if it yields, that is, rolls back to unblock clients that wait for its locks. `watcher`
+ * is a superuser session, and `merge` must close the watched sessions. With `maxWaitMs`, the merge is rejected if it
+ * yields in every attempt. Without it, the merge yields only once, because clients that it blocks again are probably
+ * always there.
  */
 export async function withLockYielding<T>(
   watcher: Client,
@@ -63,11 +71,11 @@ export async function withLockYielding<T>(
 class LockWatch implements Watch {
   readonly #watcher: Client;
   readonly #maxWaitMs: number;
-  /** The merge yields once a client has waited this long. */
+  /** The merge rolls back and releases its locks once a client has waited this long for them. */
   readonly #limitMs: number;
   readonly #key = randomInt(2 ** 31);
   #first: Client | undefined;
-  /** Resolves to the longest time for which a client waited. */
+  /** Resolves to the longest time for which a client waited for the merge's locks. */
   #waitedMs = Promise.resolve(0);
 
   constructor(watcher: Client, maxWaitMs: number) {
@@ -86,7 +94,8 @@ class LockWatch implements Watch {
     this.#waitedMs = this.#watcher
       .query(watching(pids, this.#key, this.#limitMs))
       .then((results) => (results as unknown as QueryResult<{ ms: number }>[]).at(-1)!.rows[0]!.ms);
-    // Avoid an unhandled rejection. An error of the watch is thrown when `#waitedMs` is awaited.
+    // Avoid an unhandled rejection. An error of the query that watches for blocked clients is thrown when `#waitedMs`
+    // is awaited.
     this.#waitedMs.catch(() => {});
   }
 
@@ -105,9 +114,9 @@ class LockWatch implements Watch {
 }
 
 /**
- * Builds the SQL of the watch. A client can wait for one lock after another, so the wait is measured for as long as any
- * waiter is seen. It starts no earlier than the previous poll, because before then the client was waiting for other
- * sessions.
+ * Builds the SQL that polls for clients blocked by the merge's locks. A client can wait for one lock after another, so
+ * the wait is measured for as long as any waiter is seen. It starts no earlier than the previous poll, because before
+ * then the client was waiting for other sessions.
  */
 function watching(pids: readonly number[], key: number, limitMs: number): string {
   return `DO $$

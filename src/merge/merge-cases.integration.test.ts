@@ -10,7 +10,7 @@ import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '
 import { mergeDatabases } from './merge-databases.ts';
 
 interface Case {
-  /** SQL for the base. By default, it creates a table `t`. */
+  /** SQL that sets up the test case's merge base. By default, it creates a table `t`. */
   readonly base?: string;
   readonly theirs?: string;
   readonly ours?: string;
@@ -22,7 +22,7 @@ interface MergedCase extends Case {
   /** A query to run after the merge. `then` has its expected rows, one per line, with `|` between columns. */
   readonly sees?: string;
   readonly then: string;
-  /** Matches the case's notes. If absent, there must be none. */
+  /** A pattern for the merge notes that the test case expects. If absent, there must be none. */
   readonly note?: RegExp;
 }
 
@@ -63,7 +63,10 @@ const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a
 const NUMBERED = `CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 0, b text);
   INSERT INTO t SELECT id, id, 'b' || id FROM generate_series(1, 5) AS id`;
 
-/** Builds two cases: the source runs the migration and the target the writes, and the reverse. */
+/**
+ * Builds two merge test cases: in one, the source runs the migration and the target writes rows; in the other, they
+ * swap.
+ */
 function bothWays<T>(name: string, migration: string, writes: string, rest: T): Record<string, T & Case> {
   return {
     [`the source ${name}`]: { base: NUMBERED, theirs: migration, ours: writes, ...rest },
@@ -1068,7 +1071,7 @@ const REFUSED_CONVERSIONS: Readonly<Record<string, RefusedCase>> = {
   ),
 };
 
-/** Values that do not fit their column. A merge reports only the first of them. */
+/** Test cases with values that do not fit their column's type. A merge reports only the first such value. */
 const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
   'dropping and recreating an attribute of a composite type is a conflict': {
     base: COMPOSITE,
@@ -1091,7 +1094,7 @@ const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
   },
 };
 
-/** Matches the next step in the message of a conflict that neither side resolves. */
+/** Matches the advice in the message of a merge conflict that choosing either side cannot resolve. */
 const NEXT_STEP = /\bfirst\b|merge again|change those values|update or delete/;
 
 const RULES: Readonly<Record<Exclude<ColumnRule, 'json'>, string>> = {

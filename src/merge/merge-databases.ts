@@ -46,10 +46,10 @@ export async function mergeDatabases(
   }
 }
 
-/** The watch for clients that wait for the merge's locks. A preview has none. */
+/** Watches for clients that wait for the merge's locks. Absent in a preview. */
 interface LiveTarget {
   readonly watch: Watch;
-  /** The session that runs the watch. It is free for other work once the watch has ended. */
+  /** The session that polls for clients blocked by the merge. It is free for other work once the polling has ended. */
   readonly admin: Client;
 }
 
@@ -85,7 +85,8 @@ async function tryMerge(
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
-      // Open the observer session in the background now, so that connecting does not delay clients later.
+      // Open the second session, which reads the pre-merge schema for warnings, in the background now, so that
+      // connecting does not prolong the merge's locks.
       const observer = open(ours, database);
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
@@ -106,7 +107,8 @@ async function tryMerge(
     }
     const idle = merged.filter(({ client }) => client !== undefined).map(({ idleRules }) => idleRules);
     const { rules = new Map<string, never>(), optionalRules = [], isOneOfSeveral } = merges[0] ?? {};
-    // Reject unused rules, unless only one of several databases is merged: the rules may be for another.
+    // Reject merge rules that match no table or column, unless only one of several databases is merged: the rules may
+    // be for another.
     if (merges.length > 1 || isOneOfSeveral !== true) {
       rejectUnmatchedRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
     }
@@ -127,7 +129,7 @@ async function tryMerge(
     const waited = await live.watch.end();
     const openOurs = (database = 'template1') => ours.open(database);
     const committed = await commit(completed, live.admin, openOurs, willCommit);
-    // Ignore errors: the next merge drops any role that cannot be dropped yet.
+    // Ignore errors: the next merge drops any of this merge's temporary roles that cannot be dropped yet.
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
   } catch (error) {

@@ -68,8 +68,8 @@ const BASE_UNSURE =
   'the merge does not detect it';
 
 /**
- * The statements of `SchemaStep.alone` that are already committed, with their notes. They persist when the merge
- * retries.
+ * The statements that had to commit before the merge's transaction (`SchemaStep.alone`) and already have, with their
+ * notes. They persist when the merge retries.
  */
 export interface DoneAlone {
   readonly statements: string[];
@@ -246,8 +246,8 @@ class Merger {
   }
 
   /**
-   * Runs the statements that follow the rows. They need the indexes that were dropped for the rows, and can make
-   * derived data stale again.
+   * Runs the schema statements that come after the rows are merged. They need the indexes that were dropped while rows
+   * were written, and can make indexes or generated columns stale again.
    */
   async #executeAfterRows(statements: readonly string[], tables: readonly MergedTable[]): Promise<void> {
     if (this.#isClean) await this.#derived.rebuild(tables);
@@ -257,7 +257,7 @@ class Merger {
     if (this.#derived.statements.length > 0) await this.#scope?.refresh();
   }
 
-  /** Returns true if a rehearsal with exactly these statements gave the expected schema on a copy of the target. */
+  /** Returns true if a trial merge with exactly these statements gave the expected schema on a copy of the target. */
   #isVerified(after: readonly string[]): boolean {
     return isDeepStrictEqual(this.#statements(after), this.#merge.verifiedStatements);
   }
@@ -269,7 +269,8 @@ class Merger {
 
   /**
    * Commits new roles and enum labels in a separate transaction, and then restarts the merge. They are harmless if the
-   * merge fails later. The statements use the aligned names, so the renames are applied around them.
+   * merge fails later. The statements use the objects' post-merge names, so the renames are applied before them and
+   * reverted afterwards.
    */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
@@ -307,8 +308,8 @@ class Merger {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
-    // Check whether the base and the source have the same schema before aligning names, which writes to the catalogs of
-    // both.
+    // Check whether the base and the source have the same schema before renaming their objects to match, which writes
+    // to the catalogs of both.
     const written = this.#scope === undefined ? writtenFiles(comparison, databaseOids) : [];
     const mayBeSame = comparison.isBase && this.#scope?.hasCatalogChanges !== true;
     const isSame = isPicked || (mayBeSame && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
@@ -325,7 +326,8 @@ class Merger {
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
-      // Align the names again, because a detached partition now has its own column names.
+      // Match up the names in the base, source and target again, because a detached partition now has its own column
+      // names.
       const own = await alignNames(sides, lineage);
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
@@ -354,7 +356,8 @@ class Merger {
       const pairs = pairTables(...tables, options).pairs.filter(
         ({ table }) => this.#merge.pick?.some((each) => isNamed(table, each.table)) !== false,
       );
-      // Fetch the changed row positions from storage now, because that is slow and the statements will lock the tables.
+      // Fetch the changed row positions from the pageserver now, because that is slow and the merge's schema statements
+      // will lock the tables.
       if (this.#step.before.length > 0)
         for (const { changed } of pairs.flatMap(({ after }) => after.parts)) await changed?.();
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
@@ -365,8 +368,8 @@ class Merger {
   }
 
   /**
-   * Runs the statements one at a time, so that each failure is reported as a conflict. With `isFirstLast`, stops at the
-   * first.
+   * Runs the merge's schema statements one at a time, so that each failure is reported as a conflict. With
+   * `isFirstLast`, stops at the first failure.
    */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
     await this.#role?.actAsMergeRoleWithoutFunctions();
@@ -382,7 +385,8 @@ class Merger {
       const cause = detail === undefined ? message : `${message}: ${detail}`;
       const why =
         kind === 'cast' ? conflictMessage('castFailed', cause, statement) : { message: `${cause}: ${statement}` };
-      // After a conflict, a missing object is probably a consequence of it and is not reported.
+      // After an earlier statement caused a conflict, an error about a missing object is probably a consequence of it
+      // and is not reported.
       if (code !== UNDEFINED_OBJECT || this.#isClean) {
         this.#conflicts.add({ kind, schema, table, ...why });
       }
@@ -392,7 +396,10 @@ class Merger {
     if (statements.length > 0) await this.#scope?.refresh();
   }
 
-  /** Runs a statement. If it needs a user function, retries it as the owner of its table or domain. */
+  /**
+   * Runs a schema statement with user functions disallowed. If it needs one, retries it as the owner of its table or
+   * domain.
+   */
   async #attempt(statement: string): Promise<DatabaseError | undefined> {
     if (isGrant(statement)) {
       await this.#role?.actAsGrantor(statement);

@@ -13,7 +13,7 @@ test(`three branches with disjoint changes merge in any order (seeds from ${SEED
 
     const { counterparts } = await mergeAll(schemas, { base: 'base', theirs: 'b', ours: await copy('a', 'merged') });
     await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'merged' });
-    // Merge `b` a second time. The base is the state of `b` that was merged the first time.
+    // Merge branch `b` a second time. The merge base is the state of `b` that was merged the first time.
     await mergeAll(
       schemas,
       { base: 'b', theirs: 'b_later', ours: 'merged' },

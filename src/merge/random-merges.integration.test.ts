@@ -19,7 +19,8 @@ test(`random changes merge the same way in both directions and can be undone (se
     for (const [side, name] of ['a', 'b'].entries())
       await make(['base', name], all, ({ changes }) => changes[side]!, true);
 
-    // A one-sided change merges unaltered, and an unchanged source has no effect.
+    // If only the source changed, the merge result equals the source. If the source is unchanged, the merge has no
+    // effect.
     await mergeAll(all, { base: 'base', theirs: 'a', ours: await copy('base', 'merged') });
     const { statements, tables } = await mergeAll(all, {
       base: 'base',
@@ -39,7 +40,7 @@ test(`random changes merge the same way in both directions and can be undone (se
     await assertSame(schemas, ['merged', 'mirrored'], 'the other way round');
     await assertSound('merged');
 
-    // Merging back makes the two sides equal.
+    // Merging the target back into the source makes the two branches equal.
     const back = {
       comparison: { changed: 'nobody knows', isBase: false },
       counterparts: { theirs: [first.outcome.counterparts!] },

@@ -68,8 +68,8 @@ async function read(database: string): Promise<Map<string, string[]>> {
 }
 
 /**
- * Masks the IDs of `links`. A new serial column numbers rows in physical order, so only the sequence being past all IDs
- * matters.
+ * Masks the IDs in the table `links` before comparing. A new serial column numbers rows in physical order, so the test
+ * checks only that the sequence is past all IDs.
  */
 function withoutLinkIds(lines: readonly string[]): string[] {
   const id = /(?<=^links \{ "id" : )\d+/;
@@ -105,7 +105,7 @@ async function check(schemas: readonly RandomSchema[], tally: Tally): Promise<vo
     of(({ base }) => base),
     (_, message) => assert.fail(message),
   );
-  // Analyze, because the catalog queries are faster with statistics.
+  // Run ANALYZE, because the merge's catalog queries are faster with statistics.
   await execute('base', 'ANALYZE');
   const first = await migrate(
     ['base', 'first'],

@@ -1,4 +1,7 @@
-/** Each case has a schema of its own in three databases of a stock Postgres. All cases are merged together. */
+/**
+ * Tests a merge's warnings. Each case has a schema of its own in the base, source and target, three databases of a
+ * stock Postgres. All cases are merged together.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';

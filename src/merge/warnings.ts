@@ -145,8 +145,8 @@ async function alteredRelations(
 }
 
 /**
- * Returns the parts that were dropped. A renamed part retains its ID. A recreated part retains its name, but loses its
- * data.
+ * Returns the columns and other parts of an object that the merge dropped. A renamed part retains its ID. A recreated
+ * part retains its name, but loses its data.
  */
 function droppedParts(before: readonly Part[], after: readonly Part[]): Part[] {
   const isRetained = ({ kind, id, name, hasData }: Part): boolean =>

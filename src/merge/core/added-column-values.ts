@@ -1,6 +1,6 @@
 /**
- * Determines the value that existing rows got when a column was added. The other side's rows get the same value, and
- * only cells that differ from it count as written.
+ * Determines the value that existing rows got when one side of a merge added a column. The other side's rows get the
+ * same value, and only cells that differ from it count as written.
  */
 import { literal } from '../../postgres/sql-text.ts';
 import type { Column, Table } from './tables.ts';
@@ -24,19 +24,19 @@ export function oldCellOf(before: Table | undefined, table: Table, column: Colum
 }
 
 /**
- * Returns the column's constant default as SQL that is valid in all three databases. Undefined if there is no default
- * or it is not constant.
+ * Returns the column's constant default as SQL that is valid in the merge's base, source and target. Undefined if there
+ * is no default or it is not constant.
  */
 export function constantDefaultOf(column: Column): string | undefined {
   const [, text, constant = text] = CONSTANT.exec(column.default ?? '') ?? [];
-  // Avoid schema-qualified types: they are user-defined, and the other databases may lack them.
+  // Avoid schema-qualified types: they are user-defined, and the merge's other databases may lack them.
   const type = [column.type, column.bareType].find((each) => !each.includes('.')) ?? 'text';
   return constant === undefined ? undefined : constant === 'NULL' ? NO_VALUE : `${constant}::${type}`;
 }
 
 /**
- * Marks the columns that an undo restores in `before`, the tables before the merge. Rows inserted since then get the
- * default in such a column.
+ * Marks the dropped columns that undoing a merge restores. `before` has the tables before that merge. Rows inserted
+ * since then get the default in such a column.
  */
 export function withColumnsBack(after: readonly Table[], before: readonly Table[]): Table[] {
   return before.map((table) => {

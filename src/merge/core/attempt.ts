@@ -5,9 +5,9 @@ import type { MergeConflictKind } from '../../api/row-comparison.ts';
 /** The SQLSTATEs lock_not_available and deadlock_detected. */
 export const LOCK_FAILURES: ReadonlySet<string> = new Set(['55P03', '40P01']);
 
-/** The kind of conflict for each SQLSTATE that rows can cause. */
+/** The kind of merge conflict for each SQLSTATE that writing a row can raise. */
 export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
-  // The first two SQLSTATEs mean that a value is too long for its type, and that a bit string has the wrong length.
+  // SQLSTATEs 22001 and 22026 mean that a value is too long for its type, and that a bit string has the wrong length.
   22001: 'check',
   22026: 'check',
   23502: 'not_null',

@@ -4,7 +4,7 @@ import { conflictMessage } from './conflict-messages.ts';
 import { Conflicts } from './conflicts.ts';
 
 const COLUMN = { kind: 'schema', schema: 'public', table: 't', column: 'a' } as const;
-/** The ID that earlier releases gave this conflict, and under which they stored its resolution. */
+/** The ID that earlier releases gave this merge conflict, and under which they stored its resolution. */
 const RELEASED_ID = '20b2c7e7c4';
 
 test('a conflict with a reworded message keeps its id, so a stored resolution still applies', () => {

@@ -14,7 +14,7 @@ export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<Confli
 export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'base' | 'theirs'>;
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
-/** Hints for a conflict that neither side resolves and whose message comes from Postgres. */
+/** Hints for a merge conflict that choosing either side cannot resolve, and whose message comes from Postgres. */
 const CHANGE_ROWS = 'update or delete the rows that cause this in their branch, then merge again';
 const CHANGE_SCHEMA =
   'make this change manually in the target branch, or revert it in the source branch, then merge again';

@@ -12,20 +12,26 @@ import { constantDefaultOf } from './added-column-values.ts';
 import { type Column, readCells } from './tables.ts';
 
 /**
- * Bounds the memory for deleted and inserted rows that are still unmatched. Beyond this limit, inserted values count as
- * new.
+ * Bounds the memory for deleted and inserted rows that are not yet paired as replacements of each other. Beyond this
+ * limit, inserted values count as new data that dropping the column would lose.
  */
 const UNMATCHED_CHARACTERS_MAX = 4 * 1024 * 1024;
 
 export class DroppedValues {
-  /** True once the column is known to have a new value, whatever changes follow. */
+  /**
+   * True once one side is known to have written a new value into the column that the other side dropped, whatever row
+   * changes follow.
+   */
   isCertain = false;
   /** Whether a row was inserted with a value other than a default. */
   isAnyInserted = false;
   readonly #at: number;
   readonly #matchedAt: readonly number[];
   readonly #defaults: Cells;
-  /** The number of inserted minus deleted rows, keyed by the cells on which rows are matched. */
+  /**
+   * The number of inserted minus deleted rows, keyed by the cell values that identify an insert as the replacement of a
+   * deleted row.
+   */
   readonly #surplus = new Map<string, number>();
   #characterCount = 0;
 
@@ -38,8 +44,8 @@ export class DroppedValues {
   }
 
   /**
-   * Creates the check for one dropped column. `column` is its definition in the merge base, or undefined if the table
-   * is new.
+   * Creates the check of whether a merge would lose values written to a dropped column. `column` is its definition in
+   * the merge base, or undefined if the table is new.
    */
   static async of(base: Client, table: ComparedTable, name: string, column?: Column): Promise<DroppedValues> {
     const constant = column && constantDefaultOf(column);

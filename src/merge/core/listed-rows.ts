@@ -18,8 +18,8 @@ export class ListedRows {
   }
 
   /**
-   * Lists one written row. `before` is undefined for an insert. `written` is undefined for a delete, and returns
-   * undefined for an unchanged cell.
+   * Adds a row that the merge writes to the preview's list. `before` is undefined for an insert. `written` is undefined
+   * for a delete, and returns undefined for an unchanged cell.
    */
   add(before: Cells | undefined, written: ((at: number) => MergedCell | undefined) | undefined): void {
     if (this.rows.length >= this.#max) return;

@@ -45,7 +45,10 @@ function read(text: string): Json {
   return parse(text, (_key, value, { source }) => (typeof value === 'number' ? rawJSON(source!) : value));
 }
 
-/** Merges the values of one key. Undefined, as an argument or result, means that the key is absent. */
+/**
+ * Three-way merges the values of one JSON object key. Undefined, as an argument or result, means that the key is
+ * absent.
+ */
 function join(
   base: Json | undefined,
   ours: Json | undefined,

@@ -1,4 +1,4 @@
-/** The three sessions of a merge, and a merge whose transaction is still open. */
+/** The sessions to a merge's base, source and target, and a merge whose transaction is still open. */
 import type { Client } from 'pg';
 import type { MergeOutcome } from '../../api/row-comparison.ts';
 
@@ -19,6 +19,6 @@ export interface OpenMerge {
   readonly emptyViews: readonly string[];
   /** The OIDs of the target's relations whose contents, or the results of whose queries, may have changed. */
   readonly staleRelations: ReadonlyMap<number, StaleReason>;
-  /** Runs the last step before the commit. It advances sequences, which a rollback cannot undo. */
+  /** Runs the merge's last step before the commit. It advances sequences, which a rollback cannot undo. */
   complete(): Promise<void>;
 }

@@ -18,12 +18,12 @@ export interface KeyedTable {
   readonly key: readonly KeyColumn[];
 }
 
-/** Cells, keyed by their index in the table's columns. */
+/** A row's cell values, keyed by their index in the table's columns. */
 export type PlacedCells = ReadonlyMap<number, MergedCell>;
 
 type Frame = Omit<RowSql, 'row'>;
 
-/** Caches the head and tail of statements, by verb and column list. */
+/** Caches the SQL text before and after the row values of a statement, by verb and column list. */
 const frames = new WeakMap<KeyedTable, Map<string, Frame>>();
 
 /** Builds an INSERT. For a table without a key, it returns the `ctid`, so that the row can be found again. */

@@ -24,7 +24,7 @@ export interface ObjectAddress {
   readonly oid: number;
 }
 
-/** The SQL condition that selects the rows in scope, by catalog. */
+/** For each system catalog, the SQL condition that selects the rows of the objects in the merge's scope. */
 const scopes = new WeakMap<Client, Readonly<Record<string, string>>>();
 
 /**
@@ -41,7 +41,9 @@ export function inScope(client: Client, sql: string): string {
   return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
 }
 
-/** Sets the objects in scope for the session. `catalogs` are the OIDs of all catalogs. */
+/**
+ * Restricts the session's catalog queries to the objects in the merge's scope. `catalogs` are the OIDs of all catalogs.
+ */
 export function setScope(client: Client, objects: readonly ObjectAddress[], catalogs: readonly number[]): void {
   const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
   const inCatalog = (catalog: number): string =>
@@ -60,7 +62,7 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
     pg_rewrite: `ev_class ${relations}`,
     pg_sequence: `seqrelid ${relations}`,
     pg_trigger: `tgrelid ${relations}`,
-    // Built-in objects are always in scope, because Postgres records no dependencies on them.
+    // Built-in objects are always in a merge's scope, because Postgres records no dependencies on them.
     pg_type: `oid < 16384 OR oid ${types}`,
     pg_proc: `oid < 16384 OR oid ${inCatalog(SCOPED_CATALOGS.pg_proc)}`,
     pg_depend: [

@@ -52,7 +52,7 @@ interface Key {
   readonly keyOperators: readonly (string | null)[];
 }
 
-/** A user table. Its inherited key fields are those of the first of `keys`. */
+/** A user table. The fields that describe its key repeat those of the first candidate key in `keys`. */
 export interface Table extends Key {
   readonly oid: number;
   readonly schema: string;
@@ -68,8 +68,8 @@ export interface Table extends Key {
   readonly keys: readonly Key[];
   readonly parts: readonly Part[];
   /**
-   * The columns in unique or exclusion constraints, and GENERATED ALWAYS identity columns. A row in which one of them
-   * changed is deleted and reinserted.
+   * The columns in unique or exclusion constraints, and GENERATED ALWAYS identity columns. A merge may have to delete
+   * and reinsert a row in which one of them changed.
    */
   readonly constrained: readonly string[];
   /** The OIDs of the other tables that this table's foreign keys reference. */
@@ -191,7 +191,7 @@ const SEQUENCES = `SELECT json_build_object(
   WHERE c.relkind = 'S' AND c.relpersistence = 'p' AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
 
-/** Selects a note for each relation whose rows are not compared, ordered by name. */
+/** Selects a note for each relation whose rows a diff or merge does not compare, ordered by name. */
 const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE
       WHEN c.relkind = 'f' THEN 'foreign table, not compared (its rows are on another server)'
       WHEN c.relkind = 'm' THEN 'materialized view, not compared (REFRESH rebuilds it)'

@@ -18,7 +18,7 @@ export interface CellConflict {
 
 export type RowAction =
   | { readonly kind: 'insert'; readonly cells: readonly MergedCell[] }
-  /** An update's `cells` are keyed by their index among the compared columns. */
+  /** The `cells` that a merge updates in a row are keyed by their index among the compared columns. */
   | { readonly kind: 'update'; readonly cells: ReadonlyMap<number, MergedCell> }
   | { readonly kind: 'delete' }
   | { readonly kind: 'none' };
@@ -45,7 +45,8 @@ export interface CellRule {
   /** For the `json` rule: the side that wins if both changed the same key. If absent, that is a conflict. */
   readonly prefer?: 'ours' | 'theirs' | undefined;
   /**
-   * For the `sum` rule: why the source's increment cannot be computed from the base. If set, the rule is not applied.
+   * For the `sum` merge rule: why the source's increment cannot be computed from the merge base. If set, the rule is
+   * not applied.
    */
   readonly whyUnsure?: ConflictMessage | undefined;
 }

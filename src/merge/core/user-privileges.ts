@@ -17,11 +17,11 @@ import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /**
- * Like `KEEP`, this stops the session from leaving its current role. The shim also rejects calls to functions that
- * users can influence.
+ * Like the setting `KEEP`, this makes the shim stop the session from leaving its current role. The shim then also
+ * rejects calls to functions that users can influence.
  */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
-/** The SQLSTATE with which the shim rejects a user function under `KEEP_ALONE`. */
+/** The SQLSTATE with which the shim rejects a call to a user function while a merge disallows them (`KEEP_ALONE`). */
 export const FUNCTION_REFUSED = '38003';
 const FREE = `LOAD 'strata: free role'`;
 const ROLE_PREFIX = 'strata_merge_';
@@ -98,8 +98,8 @@ export interface UserPrivileges {
    */
   makeRole(client: Client): Promise<string>;
   /**
-   * Drops the roles of this merge and of earlier ones that crashed. Call it after the commit, because Postgres 18 runs
-   * a deferred trigger as the role that queued it. `open` opens a superuser session.
+   * Drops the temporary roles of this merge and of earlier ones that crashed. Call it after the commit, because
+   * Postgres 18 runs a deferred trigger as the role that queued it. `open` opens a superuser session.
    */
   dropRoles(open: (database?: string) => Promise<Client>): Promise<void>;
 }
@@ -107,11 +107,11 @@ export interface UserPrivileges {
 /** Switches the role that one merge transaction acts as. */
 export interface MergeRole {
   /**
-   * Acts as the object's owner until the next call. A superuser's table belongs to an extension and has no user code,
-   * so the merge role is used for it.
+   * Switches the session to the object's owner until the next call. A superuser's table belongs to an extension and has
+   * no user code, so the merge's temporary role is used for it.
    */
   actAsOwnerOf(owned: Owned): Promise<void>;
-  /** Acts as the merge role again, with a search path that has only built-in objects. */
+  /** Switches the session back to the merge's temporary role, with a search path that has only built-in objects. */
   actAsMergeRole(): Promise<void>;
   /**
    * Like `actAsMergeRole()`, for schema changes. A statement that would run a user function fails with
@@ -119,8 +119,9 @@ export interface MergeRole {
    */
   actAsMergeRoleWithoutFunctions(): Promise<void>;
   /**
-   * For one GRANT or REVOKE. A role with all memberships would act as any role that has a grant option, and the owner
-   * could not revoke that grant. The platform's role acts as the owner, so it is used for the objects of users.
+   * Switches the session's role for one GRANT or REVOKE. The merge's temporary role is a member of all roles, so
+   * Postgres could record any role with a grant option as the grantor, and the owner could not revoke that grant. A
+   * grant by the platform's role is recorded as the owner's, so that role is used for the objects of users.
    */
   actAsGrantor(statement: string): Promise<void>;
   /**
@@ -141,7 +142,10 @@ export async function actAs(client: Client, role: string, keep = KEEP): Promise<
   await client.query(keep);
 }
 
-/** Like `UserPrivileges.asPlatform`. `rights` is undefined if the sessions act as superuser throughout. */
+/**
+ * Runs work as superuser, like `UserPrivileges.asPlatform`. `rights` is undefined if the merge's sessions act as
+ * superuser throughout.
+ */
 export function asPlatformWith<T>(
   rights: UserPrivileges | undefined,
   clients: readonly Client[],
@@ -169,11 +173,11 @@ class Acting implements MergeRole {
   /** The merge role, which has the privileges of all user roles. */
   readonly #role: string;
   readonly #ownerOfAll: (client: Client) => Promise<string>;
-  /** The table whose owner the session currently acts as. Undefined while it acts as the merge role. */
+  /** The table whose owner the session currently acts as. Undefined while it acts as the merge's temporary role. */
   #table: string | undefined;
-  /** The owners that the session has acted as so far. */
+  /** The table owners whose roles the merge's session has assumed so far. */
   readonly #owners = new Set<string>();
-  /** The extension tables that were read or written. Some may have been dropped since. */
+  /** The extension tables that the merge read or wrote. Some may have been dropped since. */
   readonly #tablesOfExtensions = new Set<string>();
   #endOfLoan: readonly string[] = [];
 
@@ -194,7 +198,8 @@ class Acting implements MergeRole {
       this.#tablesOfExtensions.add(table);
       return actAs(this.#client, this.#role);
     }
-    // A newly created table belongs to the merge role until it gets its owner, so user functions must not run on it.
+    // A table that the merge has just created belongs to the merge's privileged temporary role until it gets its owner,
+    // so user functions must not run on it.
     if (owner.name === this.#role) return actAs(this.#client, this.#role, KEEP_ALONE);
     await this.#lend(owner, table, quoteName(schema));
     this.#owners.add(quoteName(owner.name));
@@ -258,8 +263,8 @@ class Acting implements MergeRole {
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // The deferred triggers may have deferred more work, whose owner is unknown. If the merge acted as several owners,
-    // run that work without privileges.
+    // The deferred triggers may have queued further triggers, whose table owner is unknown. If the merge acted as
+    // several owners, run those as a role without privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : UNPRIVILEGED_ROLE);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }

@@ -45,8 +45,9 @@ const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name,
 const LABELS = 'SELECT enumtypid::regtype, count(*) FROM pg_enum GROUP BY 1';
 
 /**
- * Whether the source has added a label to an enum of the base. Labels are committed before the merge's transaction, so
- * the target's definitions do not show that. Call it when names are aligned.
+ * Whether the merge's source has added a label to an enum of the merge base. New labels are committed before the
+ * merge's transaction, so comparing the target's definitions does not show them. Call it once objects have the same
+ * names in all three databases.
  */
 export async function hasNewLabels({ base, theirs }: MergedSides): Promise<boolean> {
   const [before, after] = await Promise.all([base, theirs].map((client) => readCells(client, inScope(client, LABELS))));

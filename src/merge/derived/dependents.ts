@@ -36,10 +36,13 @@ export interface DatabaseObject {
 
 export interface Changes {
   readonly objects: readonly DatabaseObject[];
-  /** Names in function bodies that may now refer to a different object, or to none. */
+  /** Names in function bodies that, after the merge's schema changes, may refer to a different object or to none. */
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
-  /** An opaque function that is volatile counts only as a user of what it names. */
+  /**
+   * A function whose body does not show what it uses normally counts as depending on everything. If it is volatile, it
+   * counts as depending only on the objects that it names.
+   */
   readonly skipsVolatile?: boolean;
 }
 
@@ -47,8 +50,8 @@ const UNNAMED = 'NULL::oid, NULL::name';
 const isIn = (catalog: string, oid = 'oid'): string => `classid = '${catalog}'::regclass AND ${oid} = objid`;
 
 /**
- * Condition that a dependent calls a user function or operator. Immutable built-in functions are unaffected by a
- * renamed label or attribute.
+ * SQL condition that a dependent object calls a user function or operator. Immutable built-in functions are unaffected
+ * by a renamed enum label or type attribute.
  */
 const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid AND objid = d.objid
   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
@@ -141,7 +144,7 @@ export async function readRelations(client: Client, names: readonly string[]): P
 /** The changed objects and their dependents. */
 export class Dependents {
   readonly #objects = new Map<string, DatabaseObject>();
-  /** For each object, the objects in this set that it uses. */
+  /** For each object in this set of changed objects and their dependents, the other members that it depends on. */
   readonly #inputs = new Map<string, string[]>();
   readonly #opaque = new Set<string>();
 
@@ -170,8 +173,8 @@ export class Dependents {
   }
 
   /**
-   * Puts each of the objects after those that it is computed from, and otherwise keeps their order. Those that use an
-   * opaque function come last, because they may read any of the others.
+   * Sorts the objects so that each follows those that it is computed from, and otherwise keeps their order. Objects
+   * that use a function with unknown dependencies come last, because they may read any of the others.
    */
   sorted(objects: readonly DatabaseObject[]): DatabaseObject[] {
     const given = new Map(objects.map((object) => [keyOf(object), object]));

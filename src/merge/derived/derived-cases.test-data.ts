@@ -1,9 +1,15 @@
-/** Changes that make derived data stale. Each case has its own schema, for which `$s` stands. */
+/**
+ * Test cases in which a merge makes derived data, such as indexes and generated columns, stale. Each case has its own
+ * schema, for which `$s` stands.
+ */
 
 export interface DerivedCase {
-  /** SQL for the base, which runs after `START`. */
+  /** SQL that sets up the test case's merge base, after the shared setup `START`. */
   readonly base?: string;
-  /** The source's SQL, with one transaction per string. By default, the source replaces `key()`. */
+  /**
+   * The SQL that the merge's source runs, with one transaction per string. By default, it replaces the function
+   * `key()`.
+   */
   readonly theirs?: string | readonly string[];
   readonly ours?: string;
 }
@@ -11,7 +17,7 @@ export interface DerivedCase {
 export interface MergedCase extends DerivedCase {
   /** A query, and its rows after the merge, with `|` between columns and a space between rows. */
   readonly sees?: readonly [query: string, rows: string];
-  /** Matches the case's notes, one per line. By default, the case has no notes. */
+  /** A pattern for the merge notes that the test case expects, one per line. By default, it expects none. */
   readonly notes?: RegExp;
   /** Set if the merge must lock none of the case's tables. */
   readonly isUnaffected?: true;
@@ -336,7 +342,10 @@ const TEXT_SEARCH = `CREATE TEXT SEARCH DICTIONARY stems (TEMPLATE = simple);
   CREATE TEXT SEARCH CONFIGURATION own (COPY = simple); CREATE INDEX i ON t (to_tsvector('own', a))`;
 const NEW_MAPPING = 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i';
 
-/** A change in any schema makes an opaque function stale, so each of these cases has a merge of its own. */
+/**
+ * A function whose dependencies are unknown counts as affected by a change in any schema, so each of these cases has a
+ * merge of its own.
+ */
 export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
   'an index function reads a merged table through dynamic SQL': {
     base: `${LOOKUP}; ${COMPUTED_READ}; ${OUTER_INDEX}`,
@@ -376,7 +385,7 @@ export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
   },
 };
 
-/** Each conflict can be resolved with ours. */
+/** Test cases with a merge conflict that can be resolved in favour of the target. */
 export const NOT_MERGED: Readonly<Record<string, RejectedCase>> = {
   'a text search configuration': {
     base: TEXT_SEARCH,

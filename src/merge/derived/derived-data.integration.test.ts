@@ -73,7 +73,7 @@ async function merge(name: string, options: Partial<RowMerge> = {}): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-/** Merges the cases together, and returns a function that checks the one at an index. */
+/** Runs all test cases in one merge, and returns a function that checks the result of the case at an index. */
 async function mergeCases(database: string, cases: readonly MergedCase[]): Promise<(at: number) => Promise<void>> {
   await createSides(database, cases);
   const outcome = await merge(database);

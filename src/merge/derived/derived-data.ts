@@ -25,12 +25,18 @@ import { readStaleRows, recomputingTrigger, type RowCondition, type StaleRows } 
 export interface DerivedTarget {
   readonly client: Client;
   readonly rights: UserPrivileges | undefined;
-  /** The merge role. The session acts as this role before and after each method call. */
+  /**
+   * The merge's temporary role, which has the privileges of all user roles. The session acts as this role before and
+   * after each method call.
+   */
   readonly role: MergeRole | undefined;
   readonly conflicts: Conflicts;
 }
 
-/** The order in which stale rows are handled. Generated columns come first, because a check constraint can use them. */
+/**
+ * The order in which a merge repairs or checks rows after a definition that they depend on has changed. Generated
+ * columns come first, because a check constraint can use them.
+ */
 const ROW_CONDITIONS: readonly RowCondition[] = ['generated', 'partitionKey', 'check'];
 
 /**
@@ -48,7 +54,10 @@ const NOT_RECOMPUTED = 'its generation expression may read a table whose rows we
 export class DerivedData {
   /** The statements that rebuilt indexes. */
   readonly statements: string[] = [];
-  /** The tables in which rows were recomputed or moved. Their foreign keys are still to be checked. */
+  /**
+   * The tables in which the merge recomputed generated columns or moved rows between partitions. Their foreign keys are
+   * still to be checked.
+   */
   readonly repairedTables: Owned[] = [];
   /** The relations whose contents or query results may have changed (`OpenMerge.staleRelations`). */
   readonly staleRelations = new Map<number, StaleReason>();
@@ -67,14 +76,18 @@ export class DerivedData {
     return new DerivedData(target, await readDefinitions(target.client));
   }
 
-  /** Drops the indexes that have become stale, until `rebuild()`. Call it after statements have changed the schema. */
+  /**
+   * Drops the indexes that depend on a definition that the merge changed. `rebuild()` recreates them. Call it after the
+   * merge's schema statements.
+   */
   async invalidate(hasNewLabels = false): Promise<void> {
     const { client, rights } = this.#target;
     const before = this.#definitions;
     this.#definitions = await readDefinitions(client);
     const changes = { ...changesBetween(before, this.#definitions), hasNewLabels };
     const stale = await Dependents.find(client, changes);
-    // A check with a volatile function may have side effects, so a change to another table or type does not run it.
+    // A check constraint with a volatile function may have side effects, so a merge does not re-evaluate it for a
+    // change to another table or type.
     const skipsVolatile = !changes.hasChangedFunction && stale.oidsOf('check').length > 0;
     const checked = skipsVolatile ? await Dependents.find(client, { ...changes, skipsVolatile }) : stale;
     this.#markRelations(stale, 'definition');
@@ -90,8 +103,8 @@ export class DerivedData {
   }
 
   /**
-   * Repairs or checks the rows and recreates the indexes, after rows are merged. `tables` are the tables merged since
-   * the last call.
+   * After rows are merged, recomputes or checks the data derived from changed definitions, and recreates the dropped
+   * indexes. `tables` are the tables merged since the last call.
    */
   async rebuild(tables: readonly MergedTable[] = []): Promise<void> {
     const { client, role } = this.#target;
@@ -196,8 +209,8 @@ export class DerivedData {
   }
 
   /**
-   * Runs DDL as the merge role, because the table's owner may lack the privileges. Postgres itself switches to that
-   * owner to build an index.
+   * Runs DDL as the merge's temporary role, because the table's owner may lack the privileges. Postgres itself switches
+   * to that owner to build an index.
    */
   async #define(table: Owned, statement: string): Promise<DatabaseError | undefined> {
     const { client, role } = this.#target;

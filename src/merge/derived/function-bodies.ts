@@ -20,32 +20,47 @@ export interface StringBody {
   readonly body: string;
 }
 
-/** An extension's functions use only its own objects. */
+/**
+ * Builds a query for the function bodies that match `condition`. An extension's functions are skipped, because they use
+ * only its own objects.
+ */
 const bodiesWhere = (condition: string): string => `SELECT p.oid, proname AS name, prosrc AS body,
     (SELECT nspname FROM pg_namespace WHERE oid = pronamespace) AS schema
   FROM pg_proc p WHERE p.oid >= 16384 AND CASE WHEN EXISTS (SELECT FROM pg_depend
     WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' OFFSET 0) THEN false ELSE ${condition} END
   ORDER BY p.oid`;
 
-/** `$1`: patterns in lower case. */
+/** Selects the function bodies that match one of the lower-case patterns in `$1`. */
 const BODIES = bodiesWhere('prosqlbody IS NULL AND lower(prosrc) LIKE ANY ($1)');
 
-/** Whether the body calls a function that `condition` selects. pg_depend has no calls of built-in functions. */
+/**
+ * Whether a function's body calls another function that `condition` selects. pg_depend does not record calls of
+ * built-in functions.
+ */
 const calls = (condition: string): string => String.raw`CASE WHEN prosqlbody IS NULL
   THEN prosrc ~* (SELECT '\m(' || string_agg(DISTINCT proname, '|') || ')"?\s*\(' FROM pg_proc
     WHERE proname ~ '^\w+$' AND ${condition})
   ELSE prosqlbody::text ~ (SELECT ':funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc WHERE ${condition})
   END`;
 
-/** A built-in or extension function that runs a query from its arguments cannot be marked as parallel safe. */
+/**
+ * SQL condition that a built-in or extension function may run a query from its arguments. Such a function cannot be
+ * marked as parallel safe.
+ */
 const MAY_RUN_QUERY = `proparallel <> 's' AND provolatile <> 'i' AND (oid < 16384 OR oid = ANY (ARRAY(
   SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND refclassid = 'pg_extension'::regclass
     AND refobjid = ANY (ARRAY(SELECT oid FROM pg_extension)))))`;
-/** Dynamic SQL, catalogs, names as values, and names with escapes. */
+/**
+ * Matches constructs that hide which objects a function body uses: dynamic SQL, catalog reads, names passed as values,
+ * and names with escapes.
+ */
 const FINDS_NAMES =
   String.raw`\m(execute|information_schema|pg_(?!catalog\M)\w+|(to_)?reg(class|type|proc|procedure))\M` + '|u&"';
 
-/** No expression calls a trigger function. */
+/**
+ * Selects the function bodies whose text does not show which objects they use. Trigger functions are skipped, because
+ * no expression calls one.
+ */
 const OPAQUE_BODIES = bodiesWhere(`prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)
   AND NOT ($1 AND provolatile = 'v') AND (
   prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('sql', 'plpgsql', 'c', 'internal'))
@@ -72,12 +87,12 @@ export async function readBodies(client: Client, words: readonly string[]): Prom
   return (await client.query<StringBody>(BODIES, [[...new Set(patterns)]])).rows;
 }
 
-/** The bodies that can use an object without spelling its name. */
+/** The function bodies that can use an object without spelling its name, for example through dynamic SQL. */
 export async function readOpaqueBodies(client: Client, skipsVolatile: boolean): Promise<StringBody[]> {
   return (await client.query<StringBody>(OPAQUE_BODIES, [skipsVolatile])).rows;
 }
 
-/** The bodies whose result can change when an enum gets a new label. */
+/** The function bodies whose result can change when an enum gets a new label. */
 export async function readLabelReaders(client: Client): Promise<StringBody[]> {
   return (await client.query<StringBody>(LABEL_READERS)).rows;
 }
@@ -86,7 +101,7 @@ export function bodiesUsing(bodies: readonly StringBody[], { kind, schema, name 
   if (kind === 'operator') return bodies.filter(({ body }) => body.includes(name));
   const qualified = String.raw`${NAME_START}(?:${identifier(schema)}\s*\.\s*|(?<!\.))${identifier(name)}(?!\w)`;
   const inContext = `${kind === 'relation' ? BEFORE_TABLE : ''}${qualified}${kind === 'function' ? CALL : ''}`;
-  // `row.f` is a call of `f(row)`.
+  // Postgres accepts `row.f` as a call of `f(row)`, so that form also counts as a use of the function.
   const asAttribute = String.raw`|\.\s*${identifier(name)}(?![\w"]|${CALL})`;
   const pattern = new RegExp(inContext + (kind === 'function' ? asAttribute : ''), 'i');
   return bodies.filter(({ body }) => pattern.test(body));

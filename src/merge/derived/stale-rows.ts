@@ -15,11 +15,14 @@ export interface StaleRows {
   /** A FROM item that yields the rows to check. */
   readonly rows: string;
   /**
-   * A condition that matches stale rows. It is opaque to the planner, which therefore uses no stale index, constraint
-   * or partition bound.
+   * A SQL condition that matches rows which no longer satisfy a changed definition. It is opaque to the planner, which
+   * therefore uses no stale index, constraint or partition bound.
    */
   readonly isStale: string;
-  /** A SET clause with which an UPDATE repairs the rows. Null if there is none. */
+  /**
+   * A SET clause with which an UPDATE recomputes the rows' generated values or moves them to the right partition. Null
+   * if no UPDATE can repair them.
+   */
   readonly assignment: string | null;
 }
 
@@ -37,8 +40,8 @@ const named = (oid: string): string =>
     FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = ${oid})`;
 
 /**
- * Wraps a query for stale rows, adding each table's name and partition root. `query` must return the table, the name,
- * the condition, the assignment and the path.
+ * Wraps a query that describes how to find rows that no longer satisfy a changed definition, adding each table's name
+ * and partition root. `query` must return the table, the name, the condition, the assignment and the path.
  */
 const inTables = (query: string): string =>
   `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,
@@ -98,8 +101,8 @@ const QUERIES = { generated: GENERATED, partitionKey: PARTITIONS, check: CHECKS 
 export type RowCondition = keyof typeof QUERIES;
 
 /**
- * Returns SQL that finds the stale rows of each object. `oids` identify the objects as `DatabaseObject.oid` does
- * (dependents.ts).
+ * Returns SQL that finds the rows which no longer satisfy each generated column, partition key or check constraint.
+ * `oids` identify these objects as `DatabaseObject.oid` does (dependents.ts).
  */
 export async function readStaleRows(client: Client, kind: RowCondition, oids: readonly number[]): Promise<StaleRows[]> {
   if (oids.length === 0) return [];
@@ -107,7 +110,8 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
   return rows.map(({ condition, path, ...found }) => ({
     ...found,
     rows: (path ?? []).reduce((from, step, at) => {
-      // A domain's constraint applies to a null value, but a null container has no values to check.
+      // A domain's constraint applies to a null value, but a null array, composite or range contains no domain values
+      // to check.
       const isContainer = at > 0 && at < path!.length - 1;
       const where = isContainer ? ' WHERE value IS DISTINCT FROM NULL' : '';
       return `(SELECT ${step} AS value FROM ${from}${where}) AS step`;

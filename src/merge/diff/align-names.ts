@@ -22,7 +22,10 @@ export interface Lineage {
   /** True if the target descends from the base, so that their OIDs correspond. */
   readonly isBaseOfOurs: boolean;
   readonly counterparts: RowMerge['counterparts'];
-  /** If true, the target's names are preserved and applied to the other two databases. */
+  /**
+   * If true, the merge preserves the target's object names, and renames the objects of the base and the source to
+   * match.
+   */
   readonly keepsOurs: boolean;
 }
 
@@ -129,7 +132,10 @@ export function readNamed(client: Client): Promise<Named[]> {
   return readJson<Named>(client, inScope(client, NAMED));
 }
 
-/** Aligns the names in the three databases. An object that the two sides renamed or moved differently is a conflict. */
+/**
+ * Renames objects so that each has the same name in the merge's base, source and target. An object that the two sides
+ * renamed or moved differently is a conflict.
+ */
 export async function alignNames(
   { base, theirs, ours }: { readonly base: Client; readonly theirs: Client; readonly ours: Client },
   { isBaseOfTheirs, isBaseOfOurs, counterparts, keepsOurs }: Lineage,
@@ -143,7 +149,10 @@ export async function alignNames(
   const conflicts: FoundConflict[] = [];
   const renames: readonly Rename[][] = [[], [], []];
   const moves: readonly Rename[][] = [[], [], []];
-  /** The agreed names so far. Schemas are processed first, so their new names are known for the other objects. */
+  /**
+   * The names chosen so far for objects in the merged database. Schemas are processed first, so their new names are
+   * known for the other objects.
+   */
   const newNames = new Map<Named, string>();
   const agree = (object: Named, names: readonly (string | undefined)[], did: string): string | undefined => {
     const [before, theirName, ourName] = names;
@@ -301,8 +310,8 @@ export async function renameOne(client: Client, { object, to, fromSchema }: Rena
 }
 
 /**
- * Creates the schema unless it exists. It gets the same placeholder owner in every database, and the schema merge sets
- * the real one.
+ * Creates the schema unless it exists. It gets the same placeholder owner in the merge's base, source and target, and
+ * the schema merge sets the real one.
  */
 export async function makeSchema(client: Client, name: string): Promise<Renaming[]> {
   const { rowCount } = await client.query('SELECT FROM pg_namespace WHERE nspname = $1', [name]);

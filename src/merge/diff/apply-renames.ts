@@ -20,13 +20,19 @@ export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
 
 export interface AppliedRenames {
   readonly renamed: readonly RenamedObject[];
-  /** The schemas that were created in the first database for objects that moved into them. */
+  /**
+   * The schemas that the diff created in the first database, so that it could move objects to where the second database
+   * has them.
+   */
   readonly newSchemas: ReadonlySet<string>;
-  /** Replaces the temporary names in `value` with the original names. */
+  /**
+   * Replaces the temporary names in `value`, which objects got to free their names for renames, with the original
+   * names.
+   */
   restore<T>(value: T): T;
 }
 
-/** Matches the temporary name of an object that was renamed aside. It never needs quoting. */
+/** Matches the temporary name that an object gets when another object needs its name. It never needs quoting. */
 const ASIDE = /strata_aside_(\d+)_/g;
 
 /**
@@ -83,7 +89,10 @@ export async function applyRenames(
   return { renamed, newSchemas, restore };
 }
 
-/** Returns the object's namespace slot, which no other object can occupy. Tables and types share a namespace. */
+/**
+ * Returns a key for the object's name within its namespace, which no other object can share. Tables and types share a
+ * namespace.
+ */
 function placeOf({ kind, parent, name, args }: Named): string {
   const space = kind === 'type' ? 'relation' : kind;
   return JSON.stringify([space, parent, name, kind === 'routine' ? args : '']);

@@ -68,7 +68,10 @@ function isUntouched(
   return ![...changed.files].some((file) => file.startsWith(fileKey(oid, '')));
 }
 
-/** Compares one database. Returns true if it has the requested table. */
+/**
+ * Compares one database's rows and sequences between two clusters. Returns true if the database has the table that the
+ * caller asked for.
+ */
 async function compareDatabase(
   database: string,
   before: ComparedCluster,

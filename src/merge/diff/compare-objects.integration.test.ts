@@ -37,7 +37,10 @@ async function run(database: string, sql: string): Promise<void> {
   await client.query(sql).finally(() => client.end());
 }
 
-/** Applies the `dev` SQL to one copy and the optional `main` SQL to the other, and returns their differences. */
+/**
+ * Applies the `dev` SQL to one copy of a database and the optional `main` SQL to another, and returns their schema
+ * diff.
+ */
 async function differences(
   name: string,
   dev: string,

@@ -117,8 +117,8 @@ interface SchemaObject {
 interface SchemaObjects {
   readonly objects: ReadonlyMap<string, SchemaObject>;
   /**
-   * The objects with properties that pg-delta's facts lack. `factKey` and `wholeKey` are the keys in `objects` of the
-   * object and of its container.
+   * The objects with properties that the schema diff library pg-delta does not read. `factKey` and `wholeKey` are the
+   * keys in `objects` of the object and of its container.
    */
   readonly holders: ReadonlyMap<string, Holder & { readonly factKey: string; readonly wholeKey: string | undefined }>;
   /** pg-delta's diagnostics for the kinds of objects that are not compared. */
@@ -167,7 +167,7 @@ async function readObjects(
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);
   for (const [key, { id, whole, properties, factKey, wholeKey }] of own.holders) {
-    // Skip a part whose containing object is not compared, because that object belongs to an extension.
+    // Skip a column or other part of an object that belongs to an extension, because such objects are not compared.
     if (wholeKey !== undefined && !own.objects.has(wholeKey)) continue;
     const on = whole === null ? undefined : { kind: kindOf(whole), name: nameOf(whole) };
     const place = { kind: kindOf(id), schema_name: schemaOf(id)!, ...(on && { on }), name: nameOf(id) };
@@ -195,7 +195,7 @@ function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects
   return { ...own, objects };
 }
 
-/** Converts properties to attributes, omitting grants. */
+/** Converts an object's catalog properties to the attributes that the schema diff reports, omitting grants. */
 function attributesAmong(properties: Holder['properties']): Attributes {
   return Object.fromEntries(
     Object.entries(properties).flatMap(([name, { value }]) =>
@@ -219,7 +219,10 @@ const IMPLIED_FOR_ALL: Readonly<Record<string, readonly string[]>> = {
   ...{ function: ['EXECUTE'], procedure: ['EXECUTE'], aggregate: ['EXECUTE'], type: ['USAGE'], domain: ['USAGE'] },
 };
 
-/** Returns true if the fact belongs to an extension. Grants on an extension's objects count as the user's. */
+/**
+ * Returns true if the pg-delta fact (a schema object or a part of one) belongs to an extension. Grants on an
+ * extension's objects count as the user's.
+ */
 function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
   if (id.kind === 'acl') return false;
   if (facts.outgoingEdges(id).some(({ kind }) => kind === 'memberOfExtension')) return true;
@@ -340,11 +343,12 @@ const NAMES: Readonly<Record<string, string>> = {
   reloptions: 'options',
 };
 /**
- * The attributes to report for an object that has a definition: the definition itself, and what it does not include.
+ * The attributes that the schema diff reports for an object that has a SQL definition: the definition itself, and the
+ * properties that it omits.
  */
 const BESIDE_DEFINITION: ReadonlySet<string> = new Set(['def', 'enabled', 'valid', 'reloptions']);
 
-/** Returns a fact's attributes, omitting null ones. */
+/** Returns the non-null attributes of a pg-delta fact, which is a schema object or a part of one. */
 function attributesOf(facts: FactBase, { id, payload }: Fact): Attributes {
   const own = Object.entries(payload).flatMap(([name, value]) => {
     const isSaid = typeof payload['def'] === 'string' && !BESIDE_DEFINITION.has(name);

@@ -13,7 +13,7 @@ import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { readCells } from '../core/tables.ts';
 
-/** The bits of a key's hash that select its bucket. */
+/** The bits of a row key's hash that select the row's checksum group in a table comparison. */
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
 
@@ -30,11 +30,13 @@ export async function* compareRows(
   const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
   await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
   const isWhole = scansBefore.isWhole || scansAfter.isWhole;
-  // An integer key serves as its own hash, except in a full scan, whose buckets need evenly distributed hashes.
+  // An integer key serves as its own hash, except in a full table scan, which groups rows by hash for checksums and
+  // needs evenly distributed hashes.
   const isKeyHash = pair.isKeyInteger && !isWhole;
   const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
   let where = '';
-  // Use bucket checksums only for a full scan. If the changed positions are known, most rows read differ anyway.
+  // Compare checksums of row groups first only for a full table scan. If the changed row positions are known, most rows
+  // read differ anyway.
   if (isWhole) {
     const [sumsBefore, sumsAfter] = await Promise.all([
       sumsOf(first, pair.before, before),
@@ -115,7 +117,7 @@ function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): s
     FROM (${texts.length === 0 ? nothing : texts.join(' UNION ALL ')}) AS scanned) AS rows`;
 }
 
-/** Returns the row count and the sum of the row hashes for each bucket. */
+/** Groups a table's rows by key hash, and returns each group's row count and sum of row hashes. */
 async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<Map<string, string>> {
   const row = `hashtextextended(ROW(${columns.join(', ')})::text COLLATE "C", 0)`;
   const text = `SELECT (" hash" & ${PARTS_MASK})::text, count(*) || ' ' || sum(${row}) FROM ${rows} GROUP BY 1`;
@@ -150,7 +152,7 @@ class HashedRows {
     return this.#at < this.#end || this.#state === 'ended';
   }
 
-  /** The hash of the next row, or undefined at the end. */
+  /** The key hash of the cursor's next row, or undefined at the end. */
   get hash(): bigint | undefined {
     return this.#hashes[this.#at];
   }
@@ -177,7 +179,7 @@ class HashedRows {
     this.#state = 'ended';
   }
 
-  /** Removes and returns all rows with this hash. */
+  /** Removes and returns all of the cursor's buffered rows with this key hash. */
   take(hash: bigint): Cells[] {
     const taken: Cells[] = [];
     for (; this.hash === hash; this.#at++) taken.push(this.#rows[this.#at]!.slice(0, -1));

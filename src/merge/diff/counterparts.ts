@@ -8,14 +8,15 @@ import type { Counterparts } from '../../api/row-comparison.ts';
 import type { Named } from './named.ts';
 
 /**
- * The key that marks an object mapping in which unlisted objects have no counterpart, except as `SAME_UP_TO` says.
- * Unlisted objects occur because a base can be older than the merged state, and have objects that were dropped by then.
- * Mappings of earlier releases lack this key, and omit the objects that have the same ID on both sides.
+ * A merge records a mapping from source objects to target objects. This key marks a mapping in which unlisted objects
+ * have no counterpart, except as `SAME_UP_TO` says. Unlisted objects occur because a merge base can be older than the
+ * merged state, and have objects that were dropped by then. Mappings of earlier releases lack this key, and omit the
+ * objects that have the same ID on both sides.
  */
 const ALL_OTHERS = '*';
 /**
- * A merge with a scope lists only the objects in that scope. In its mapping, the value under this key is the OID up to
- * which unlisted objects have the same ID on both sides.
+ * A merge with a scope records the source-to-target mapping only for the objects in that scope. In such a mapping, the
+ * value under this key is the OID up to which unlisted objects have the same ID on both sides.
  */
 const SAME_UP_TO = '<=';
 
@@ -108,7 +109,8 @@ function counterpartOf(id: string | null, known: Counterparts): string | null {
   if (id === null) return null;
   if (id in known) return known[id]!;
   if (!(ALL_OTHERS in known)) return id;
-  // If a table is listed, all its columns are listed too, so an unlisted column of that table has no counterpart.
+  // If a merge's object mapping lists a table, it lists all its columns too, so an unlisted column of that table has no
+  // counterpart.
   const [catalog, oid] = id.split('/');
   return Number(oid) <= sameUpTo(known) && !(`${catalog}/${oid}` in known) ? id : null;
 }

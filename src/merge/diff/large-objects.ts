@@ -77,7 +77,10 @@ export async function findLargeObjects(
   return { table, oids };
 }
 
-/** Returns true if both sides have the same catalog files and none of them was written. */
+/**
+ * Returns true if both compared databases have the same files for the large object catalogs, and none of them was
+ * written.
+ */
 async function isUntouched(
   before: Client,
   after: Client,

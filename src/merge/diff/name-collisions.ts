@@ -4,7 +4,10 @@
  */
 import type { Named } from './named.ts';
 
-/** The name and schema that an object of the base will have in all three databases. */
+/**
+ * The name and schema that an object of the merge base will have in the base, the source and the target once renames
+ * are applied.
+ */
 export interface Place {
   readonly object: Named;
   readonly name: string;
@@ -57,8 +60,8 @@ export function freeName(name: string, word: string, taken: ReadonlySet<string>)
 }
 
 /**
- * Returns the namespace slots that an object occupies, each of which holds one object. Tables, indexes and types share
- * a namespace.
+ * Returns the names that an object occupies, each qualified by its namespace. Tables, indexes and types share a
+ * namespace.
  */
 function spotsOf({ object: { kind, parent, args }, name, schema }: Place): string[] {
   const asRelation = JSON.stringify([schema, name]);

@@ -25,7 +25,10 @@ export const PREFETCH_MIN = 16;
  * An updated row touches two pages: its old and its new position. More pages per row indicate a vacuum or a new index.
  */
 const PAGES_PER_ROW = 2;
-/** Do not prefetch ahead for more rows than this, because the merge may still be rejected as too large. */
+/**
+ * Above this number of changed rows, do not prefetch the target's pages early, because the merge may still be rejected
+ * as too large.
+ */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
 const FILES = `WITH parts (oid) AS (
@@ -43,8 +46,8 @@ export async function prefetch(client: Client, all: readonly FileBlocks[]): Prom
 }
 
 /**
- * Prefetches the table and index pages that the source wrote, because applying its `rowCount` changes here needs mostly
- * the same pages. Returns the files that were prefetched.
+ * Prefetches in the merge's target the table and index pages that the source wrote, because applying the source's
+ * `rowCount` changes needs mostly the same pages. Returns the files that were prefetched.
  */
 export async function prefetchAsChanged(
   client: Client,
@@ -61,7 +64,8 @@ export async function prefetchAsChanged(
 }
 
 /**
- * Prefetches the target's pages while the source's rows are still being read, if storage has listed their positions.
+ * Prefetches the merge target's pages while the source's changed rows are still being read, if the pageserver has
+ * listed the positions of those rows.
  */
 export async function prefetchAhead(
   client: Client,
@@ -88,7 +92,8 @@ export async function prefetchRows(client: Client, { table, key }: KeyedTable, k
     return (results as unknown as QueryResult<{ pages: number }>[])[1]!.rows[0]!.pages;
   };
   if (keys.length === 0) return;
-  // If many of the sampled rows share pages, the sample has already fetched the pages of the other rows.
+  // If many rows in the prefetched sample share pages, those pages probably hold the remaining rows too, so no further
+  // prefetch is needed.
   const sample = keys.filter((_, at) => at % SAMPLED_EACH === 0);
   if ((await fetch(sample)) > sample.length / 2) await fetch(keys);
 }

@@ -61,7 +61,8 @@ const QUERY_PATCHES: readonly (readonly [string, string])[] = [
     `THEN COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.typelem), tt.typelem)
       ELSE COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.oid), tt.oid) END`,
   ],
-  // Skip built-in objects, which are not facts. Resolving their dependencies takes longer than reading a small schema.
+  // Skip built-in objects, which pg-delta does not compare. Resolving their dependencies takes longer than reading a
+  // small schema.
   ["WHERE d.deptype IN ('n', 'a')", `WHERE d.deptype IN ('n', 'a') AND d.objid >= ${FIRST_NORMAL_OID}`],
   ["WHERE pp.prokind IN ('f','p','a','w')", `WHERE pp.oid >= ${FIRST_NORMAL_OID}`],
   ['cln.oid = cl.collnamespace', `cln.oid = cl.collnamespace AND cl.oid >= ${FIRST_NORMAL_OID}`],
@@ -72,7 +73,7 @@ export function withVirtualColumns(sql: string): string {
   return sql.replaceAll(`${VIRTUAL}) STORED`, ') VIRTUAL');
 }
 
-/** Reads the schema's facts, with placeholders for secrets. */
+/** Reads the schema as pg-delta facts (objects and their parts), with placeholders for secrets. */
 export async function readFacts(
   client: Client,
   secrets: Secrets,
@@ -92,8 +93,8 @@ export async function readFacts(
     const publish = [...(fact.payload['publish'] as readonly string[]), ALL_SEQUENCES];
     facts.set(encodeId(fact.id), { ...fact, payload: { ...fact.payload, publish } });
   }
-  // Read the options separately. pg-delta uses one placeholder for all secret values, and omits other roles' user
-  // mappings, which users cannot read.
+  // Read the options of foreign servers, tables and user mappings separately. pg-delta uses one placeholder for all
+  // secret values, and omits other roles' user mappings, which users cannot read.
   for (const { id, options } of await asPlatformWith(rights, [client], () => readJson<WithOptions>(client, OPTIONS))) {
     const fact: Fact | undefined =
       id.kind === 'userMapping'

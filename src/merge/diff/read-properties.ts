@@ -35,8 +35,8 @@ export interface Grant {
 }
 
 /**
- * Reads the properties, under keys that match across databases whose names are aligned. `condition` filters the
- * relations, which have the alias `c`.
+ * Reads the object properties that pg-delta omits, under keys that match across databases in which objects have the
+ * same names. `condition` filters the relations, which have the alias `c`.
  */
 export async function readProperties(client: Client, condition = 'true'): Promise<ReadonlyMap<string, Holder>> {
   // Disable JIT, because compiling this query takes longer than running it.
@@ -106,8 +106,8 @@ const stateOf = (trigger: string): string =>
 const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
 /**
- * Selects an identity that a table adds to an inherited column. Postgres rejects a second ADD, so changing it is a
- * conflict.
+ * Selects an identity that a table adds to an inherited column. Postgres rejects a second ADD GENERATED AS IDENTITY, so
+ * changing the identity is a merge conflict.
  */
 const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
     format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'
@@ -162,7 +162,8 @@ const OF_COLUMN = properties(
 );
 
 /**
- * Matches the relations that are not facts: an identity's sequence, a constraint's index, and a partition of an index.
+ * Matches the relations that pg-delta does not list as objects: an identity's sequence, a constraint's index, and a
+ * partition of an index.
  */
 const IS_NO_FACT = `identity IS NOT NULL OR c.relkind IN ('i', 'I') AND (c.relispartition OR EXISTS (
   SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'i'))`;
@@ -220,7 +221,7 @@ const relationId = (relation: string): string => `jsonb_build_object('kind', '{
 const partId = (kind: string, name: string, whole = 'table'): string =>
   `jsonb_build_object('kind', '${kind}', 'schema', n.nspname, '${whole}', c.relname, 'name', ${name})`;
 
-/** An identity's sequence is identified by its column, because its name is not aligned between the databases. */
+/** An identity's sequence is identified by its column, because its name can differ between the compared databases. */
 const IDENTITY = `SELECT jsonb_build_array(n.nspname, t.relname, attname) AS identity
   FROM pg_depend JOIN pg_class t ON t.oid = refobjid JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
   WHERE c.relkind = 'S' AND classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid

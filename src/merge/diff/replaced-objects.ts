@@ -37,8 +37,8 @@ export function findReplaced(
 }
 
 /**
- * Returns notes on replaced objects. The merge knows which tables the source wrote, but must assume that the target
- * wrote all of them.
+ * Returns notes on tables and columns that one side renamed and replaced with new ones of the same name. The merge
+ * knows which tables the source wrote, but must assume that the target wrote all of them.
  */
 export function notesOnReplaced(replaced: readonly Replaced[], written: readonly MergedTable[]): string[] {
   return replaced.flatMap(({ side, table, kind, formerName, name }) => {

@@ -3,7 +3,7 @@
  * the same way again. The target's copy of a merged object can therefore differ textually from the source's.
  */
 
-/** Attributes of facts whose values Postgres prints from an expression tree. */
+/** The attributes of schema objects whose values Postgres prints from an expression tree. */
 export const PRINTED_ATTRIBUTES: ReadonlySet<string> = new Set([
   ...['def', 'expr', 'default', 'generatedExpr', 'usingExpr', 'checkExpr', 'where', 'partitionKey', 'argSignature'],
 ]);

@@ -35,7 +35,7 @@ export async function isSameSchema(
     const found = await Promise.all(clients.map((client) => client.query<[string]>({ text, rowMode: 'array' })));
     return found.flatMap(({ rows }) => rows.flat());
   };
-  // Query both sides, because either may have rewritten a catalog into a new file.
+  // Query both compared databases for their catalog files, because either may have rewritten a catalog into a new file.
   const isWritten = written === undefined ? 'true' : `pg_relation_filenode(oid) = ANY ('{${written.join()}}'::oid[])`;
   const catalogs = [...new Set(await ofBoth(`${CATALOGS} AND ${isWritten}`))];
   if (catalogs.length === 0) return true;

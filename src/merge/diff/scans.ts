@@ -11,7 +11,7 @@ import type { ReadPart, Side } from './table-pairs.ts';
 export interface Scans {
   /** True if some part of the table needs a full scan, because its changed rows are unknown. */
   readonly isWhole: boolean;
-  /** SELECT statements that return the side's columns. */
+  /** SELECT statements that read the possibly changed rows from one of the two compared databases. */
   readonly texts: readonly string[];
   /** The blocks of the rows that are read by `ctid`. */
   readonly blocks: readonly FileBlocks[];

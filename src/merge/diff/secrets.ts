@@ -14,7 +14,9 @@ const MARKED = /(__OPTION_\w*?__)[0-9a-f]{32}/g;
 export const NOT_LOGGED = `SET LOCAL log_min_error_statement = panic; SET LOCAL log_min_duration_sample = -1;
   SET LOCAL pg_stat_statements.track_utility = off`;
 
-/** The placeholders for secrets. All databases in one comparison share an instance. */
+/**
+ * Maps secrets, such as user mapping passwords, to placeholders. All databases in one comparison share one such map.
+ */
 export class Secrets {
   readonly #key = randomBytes(32);
   readonly #values = new Map<string, string>();

@@ -15,10 +15,13 @@ export interface ReadPart {
   readonly filter: string | undefined;
 }
 
-/** Describes what to read from one side. Names are quoted, and in the order of `ComparedTable`. */
+/**
+ * Describes what a table comparison reads from one of its two databases. Names are quoted, and in the order of
+ * `ComparedTable`.
+ */
 export interface Side {
   readonly columns: readonly string[];
-  /** SQL expressions for the columns that this side lacks or has with a different type. */
+  /** SQL expressions for the compared columns that this database's table lacks or has with a different type. */
   readonly read?: ReadonlyMap<string, string>;
   readonly key: readonly string[];
   readonly parts: readonly ReadPart[];
@@ -65,7 +68,7 @@ const NEW_FILE = 'the table was rewritten, for example by TRUNCATE, VACUUM FULL 
 
 export interface Pairs {
   readonly pairs: readonly TablePair[];
-  /** The tables that were dropped on the second side. */
+  /** The tables that the first compared database has and the second has dropped. */
   readonly gone: readonly Table[];
 }
 
@@ -83,7 +86,7 @@ export function pairTables(before: readonly Table[], after: readonly Table[], op
   return { pairs, gone: before.filter((table) => !taken.has(table)) };
 }
 
-/** Returns the pair without its key, so that rows are compared by all their cells. */
+/** Returns the pair of compared tables without its key, so that rows are compared by all their cells. */
 export function withoutKey(pair: TablePair): TablePair {
   const { table, before, after } = pair;
   return {
@@ -99,7 +102,10 @@ function nameOf({ schema, name }: Table): string {
   return quoteName(schema, name);
 }
 
-/** Builds the pair for a new table. `target` is set if the target has created the table too. */
+/**
+ * Builds the comparison for a table that only the second database has. `target` is set if the merge's target has
+ * created the table too.
+ */
 function newTable(table: Table, target: Table | undefined): TablePair {
   const { schema, name, isPartitioned, isReferenced, columns, key, parts } = table;
   const own = ownCells(table, table, target);
@@ -125,15 +131,15 @@ function newTable(table: Table, target: Table | undefined): TablePair {
 }
 
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
-  // Match columns by number only in the same table, because a recreated table has new numbers. In a merge, names are
-  // already aligned.
+  // Match columns by attribute number only if the table has the same OID on both sides, because a recreated table has
+  // new numbers. In a merge, renamed columns already have the same name on both sides.
   const { columns, added, notes, isAnyOther } = pairColumns(
     before,
     after,
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // Detect a column that an undo restores, because it may have had values before the merge dropped it.
+  // Detect a column that is restored by undoing a merge, because it may have had values before that merge dropped it.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
@@ -152,13 +158,13 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       const name = quoteName(each[which]);
       const target = options.columnIn?.(after, each.after);
       const { type } = table.columns.find((column) => column.name === each[which])!;
-      // Avoid schema-qualified types: they are user-defined, and this side may lack them.
+      // Avoid schema-qualified types: they are user-defined, and the database being read may lack them.
       const common = [target?.type, target?.bareType].find((each) => each?.includes('.') === false);
       if (common !== undefined && target!.type !== type)
         read.set(name, asIn({ ...target!, type: common }, name, options.isCutOff));
       return name;
     });
-    // Adds a column that this side lacks, under an alias that no real column has.
+    // Adds a compared column that this database's table lacks, under an alias that no real column has.
     const addLacking = (name: string, cell: string): void => {
       names.push(quoteName(` ${name}`));
       read.set(names.at(-1)!, cell);
@@ -167,7 +173,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       if (which === 'after') names.push(quoteName(column.name));
       // If the column was generated in the base and its expression has been dropped since, read its generated values.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // If the default gave each row its own value, use a value that no row has, so that every row counts as changed.
+      // If the new column's default gave each row its own value, compare with a value that no row has, so that every
+      // row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);
@@ -197,8 +204,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
 }
 
 /**
- * Returns SQL for the initial values of the target's own columns, by name. A column without a usable value is omitted,
- * so new rows get its default.
+ * Returns SQL for the initial values of the columns that only the merge's target has, by name. A column without a
+ * usable value is omitted, so new rows get its default.
  */
 function ownCells(before: Table, after: Table, target: Table | undefined): ReadonlyMap<string, string> {
   const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
@@ -233,7 +240,7 @@ function asIn({ type, bareType }: Column, name: string, isCutOff = false): strin
 
 interface ColumnPairs {
   readonly columns: readonly { readonly before: string; readonly after: string }[];
-  /** The columns that only the second side has. */
+  /** The columns that only the second of the two compared tables has. */
   readonly added: readonly Column[];
   readonly notes: string[];
   /** True if two matched columns were created independently, so that even unwritten rows may differ in them. */
@@ -272,8 +279,9 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
 }
 
 /**
- * Returns the filter that excludes an extension's own rows if its script has run, because the script writes them in
- * each database. If no script ran, a user changed any such row that differs.
+ * Returns the filter that excludes an extension's own rows from a comparison if its install or update script has run
+ * since the databases diverged, because the script writes them in each database. If no script ran, a user changed any
+ * such row that differs.
  */
 export function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
   const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;
@@ -286,8 +294,9 @@ interface PartPairs {
 }
 
 /**
- * Chooses what to read. A differing row is either at a position that one side wrote, or in a file that the other side
- * lacks. Both sides therefore read the same positions of their shared files, and scan the other files in full.
+ * Chooses which rows a table comparison reads. A differing row is either at a position that one side wrote, or in a
+ * file that the other side lacks. Both sides therefore read the same positions of their shared files, and scan the
+ * other files in full.
  */
 function pairParts(before: Table, after: Table, { databaseOids, changed }: PairOptions): PartPairs {
   const [beforeOid, afterOid] = databaseOids;

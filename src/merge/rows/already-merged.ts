@@ -12,8 +12,8 @@ import type { TablePair } from '../diff/table-pairs.ts';
 import type { Table } from '../core/tables.ts';
 
 /**
- * Counting equal rows scans the table. If the count is needed only for a note, it is skipped for tables above this
- * size.
+ * Detecting already merged rows in a table without a key needs a full scan. If the result is needed only for a note,
+ * the scan is skipped for tables above this size.
  */
 const NOTED_BYTES_MAX = 2 * 1024 * 1024;
 const SIZE = `SELECT COALESCE(sum(pg_relation_size(relid)), pg_relation_size($1::oid))
@@ -35,7 +35,7 @@ export class AlreadyMerged {
   /** For each row, as JSON, how many more copies the target has than the base. */
   readonly #more = new Map<string, number>();
 
-  /** `translate` converts a change to the IDs that its rows have in the target. */
+  /** `translate` converts a source row change to the IDs that its rows have in the merge's target. */
   constructor(
     { base, ours }: { readonly base: Client; readonly ours: Client },
     pair: TablePair,

@@ -70,7 +70,10 @@ export class AmbiguousChanges {
   readonly #columns: ComparedColumns;
   /** The indexes of the columns that both sides added. */
   readonly #addedByBoth: readonly number[];
-  /** The examples by subject and then by column name. The name is empty for a note on whole rows. */
+  /**
+   * Example rows for the notes on ambiguous changes, by the note's subject and then by column name. The name is empty
+   * for a note on whole rows.
+   */
   readonly #found = new Map<Subject, Map<string, Examples>>();
   readonly #deletions: Deletion[] = [];
 
@@ -98,7 +101,10 @@ export class AmbiguousChanges {
     }
   }
 
-  /** Examines a change together with the target's current row. `source` is the change before renumbering. */
+  /**
+   * Checks whether merging a source row change into the target's current row needs a note about an ambiguous result.
+   * `source` is the change before its IDs were renumbered.
+   */
   seeRow(change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     if (change.kind === 'delete') {
       if (ours === undefined && this.#deletions.length < DELETIONS_MAX) this.#deletions.push(change);
@@ -115,10 +121,11 @@ export class AmbiguousChanges {
     theirs.forEach((cell, at) => {
       const [was, is, type] = [before[at]!, ours[at]!, inTarget[at]?.bareType ?? ''];
       if (cell === null || is === null || cell === was || is === was) return;
-      // Rules do not apply to a cell whose base value is unknown.
+      // Merge rules do not apply to a cell whose value in the merge base is unknown.
       const rule = was === AS_PICKED ? undefined : rules.get(at)?.rule;
       if (rule !== 'json' && (rule !== undefined || cell !== is)) return;
-      // Equal values in a column that both sides added come from a shared backfill, not from a counter.
+      // Equal values in a column that both sides added come from running the same backfill, so they need no note about
+      // a possibly lost counter increment.
       if (was === null && this.#addedByBoth.includes(at)) return;
       if (SUMMED_AS.has(type)) return this.#add('counter', before, at);
       const isNested = /^jsonb?$/.test(type)
@@ -140,8 +147,8 @@ export class AmbiguousChanges {
   }
 
   /**
-   * Returns the notes. `inserted` returns the rows that the merge inserts. With an uncertain base, identical changes
-   * are expected.
+   * Returns the notes on changes that merged without a conflict but may be wrong. `inserted` returns the rows that the
+   * merge inserts. If the merge base is uncertain, identical changes on both sides are expected.
    */
   async notes(inserted: () => readonly Cells[], isBaseUnsure: boolean): Promise<string[]> {
     const { table, key } = this.#keyed;

@@ -12,7 +12,10 @@ export const CHANGES_MAX = 500_000;
 /** Matches the SQLSTATE class data_exception. */
 export const IS_DATA_EXCEPTION = /^22/;
 
-/** Returns the selected keys as JSON, in the rows' own text format. Undefined if all rows are selected. */
+/**
+ * Returns the keys of the rows that a cherry-pick selects, as JSON, in the rows' own text format. Undefined if all rows
+ * are selected.
+ */
 export async function cherryPickedKeys(
   { base, theirs }: { readonly base: Client; readonly theirs: Client },
   pair: TablePair,

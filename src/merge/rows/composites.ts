@@ -23,7 +23,7 @@ interface Attribute {
   readonly lastNumber: number;
 }
 
-/** The attributes in each column, keyed by `quoteName()` of schema, table and column. */
+/** The composite type attributes that each column contains, keyed by `quoteName()` of schema, table and column. */
 type Attributes = ReadonlyMap<string, readonly Attribute[]>;
 
 const ATTRIBUTES = `WITH RECURSIVE used (relation, name, type) AS (
@@ -55,7 +55,8 @@ export class Composites {
   }
 
   /**
-   * Reads the attributes on all three sides. Call it after the target's schema has been changed for the incoming rows.
+   * Reads the attributes of composite types in the merge's base, source and target. Call it after the target's schema
+   * has been changed for the incoming rows.
    */
   static async read(
     { base, theirs, ours }: MergedSides,

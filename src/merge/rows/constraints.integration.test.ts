@@ -208,7 +208,7 @@ interface Merging {
   /** A client of the target, in a transaction. */
   readonly other: Client;
   readonly outcome: Promise<MergeOutcome>;
-  /** Resolves when the merge is waiting for that client, or has ended. */
+  /** Resolves when the merge is waiting for a lock of the test's client session, or has ended. */
   readonly isWaiting: Promise<void>;
 }
 
@@ -227,7 +227,7 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
   const other = await postgres.connect(`${name}_ours`);
   await other.query(`BEGIN; ${client}`);
   let hasEnded = false;
-  // Use a long `maxWaitMs`, so that the merge does not yield and retry while clients wait.
+  // Use a long `maxWaitMs`, so that the merge does not roll back and retry when clients wait for its locks.
   const outcome = mergeDatabases(side('ours'), [merged], { isPreview: false, maxWaitMs: 60_000, willCommit: () => {} })
     .then(([first]) => first!)
     .finally(() => {

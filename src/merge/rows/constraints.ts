@@ -70,7 +70,9 @@ interface Exclusion {
   readonly areNullsEqual: boolean;
 }
 
-/** Batches are large, because each one scans the table if the referencing column has no index. */
+/**
+ * Foreign keys are checked in large batches, because each batch scans the table if the referencing column has no index.
+ */
 const BATCH_ROWS = 25_000;
 const SHOWN = 100;
 /** Matches rows written by this transaction, or by others after its first write. */
@@ -182,7 +184,10 @@ export async function findViolations(
   }
 }
 
-/** Like `findViolations`, for tables whose written rows can be identified only by their transaction ID. */
+/**
+ * Finds constraint violations like `findViolations`, for tables in which the rows that the merge wrote can be
+ * identified only by their transaction ID.
+ */
 export async function findViolationsInTables(
   { client, role }: { readonly client: Client; readonly role: MergeRole | undefined },
   names: readonly Pick<Table, 'schema' | 'name'>[],

@@ -25,15 +25,15 @@ const HASH_CHARACTERS = 11;
  */
 type PickedRow = ReadonlyMap<number, string | null> | null;
 
-/** The key of the row that changed, as JSON. */
+/** The key, as JSON, of a row that changed since it was cherry-picked. */
 export function keyOfChange({ table: { key, columns } }: TablePair, change: RowChange): string {
   const row = change.kind === 'insert' ? change.after : change.before;
   return JSON.stringify(key.map((name) => row[columns.indexOf(name)]));
 }
 
 /**
- * Resolves the hashed base cells of a change since a cherry-pick. A cell whose hash matches the target's current value
- * gets that value.
+ * An earlier cherry-pick records some cells only as hashes. Replaces each such hash in a change with the target's
+ * current value, if that value has the same hash.
  */
 export function withKnownCells<T extends RowChange>(change: T, ours: Cells | undefined): T {
   if (change.kind === 'insert') return change;
@@ -57,8 +57,8 @@ export class EarlierCherryPicks {
   readonly #rows = new Map<string, PickedRow>();
 
   /**
-   * `isKeyTranslated` is true for a migration tool's table, whose cherry-picked rows may be recorded under the other
-   * branch's keys (tool-tables.ts).
+   * `isKeyTranslated` is true for a migration tool's bookkeeping table, whose cherry-picked rows may be recorded under
+   * the other branch's keys (tool-tables.ts).
    */
   constructor(
     pair: TablePair,
@@ -165,7 +165,8 @@ export class CherryPickRecorder {
   readonly #keyAt: readonly number[];
   readonly #key: readonly Column[];
   /**
-   * The copied non-key columns, each with its index among the compared columns and its attribute number in the target.
+   * The non-key columns that the cherry-pick copies, each with its index among the compared columns and its attribute
+   * number in the target.
    */
   readonly #columns: readonly { readonly at: number; readonly number: number; readonly isSummed: boolean }[];
   #rows: NonNullable<CherryPickedCells['cells']>[number][] | null = [];

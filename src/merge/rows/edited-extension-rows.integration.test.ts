@@ -1,4 +1,7 @@
-/** A user's changes to an extension's own rows are merged, even if its script ran in the same transaction. */
+/**
+ * Tests that a user's changes to an extension's own rows are merged, even if the extension's script ran in the same
+ * transaction.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -50,7 +53,10 @@ async function run(database: string, sql: string, query = 'SELECT 1'): Promise<s
   return rows[0]![0]!;
 }
 
-/** Returns a function that merges them, and gives the conflicts, the counts and the target's rows. */
+/**
+ * Returns a function that merges the source into the target, and returns the conflicts, the row counts and the target's
+ * rows.
+ */
 async function createSides(name: string, statements: Record<'base' | 'theirs' | 'ours', string>) {
   for (const [side, sql] of Object.entries(statements)) {
     await run('postgres', `CREATE DATABASE ${name}_${side} TEMPLATE ${side === 'base' ? 'template0' : `${name}_base`}`);

@@ -65,8 +65,8 @@ export class KeylessDeletes<T> {
   }
 
   /**
-   * Deletes the wanted rows among `rows`. `part` is the OID of their table or partition. If a row was changed
-   * concurrently, a later identical row may be deleted instead.
+   * Deletes those of the scanned `rows` that the merge has to delete. `part` is the OID of their table or partition. If
+   * a row was changed concurrently, a later identical row may be deleted instead.
    */
   async #deleteWanted(client: Client, withPath: WithPath, part: string, rows: readonly Cells[]): Promise<T[]> {
     const taken = new Map<string, readonly [alike: T[], row: T]>();

@@ -116,9 +116,12 @@ interface NewRows {
   readonly ids: Map<string, string>;
   /** True if this merge has the `renumber` rule for the table. */
   readonly isRuled: boolean;
-  /** True if it is unknown which of the inserted rows an earlier merge has already copied. */
+  /** True if it is unknown which of the source's inserted rows an earlier merge has already copied. */
   readonly isUnsure: boolean;
-  /** If true, rows that the target also inserted get the target's keys (same-rows.ts). */
+  /**
+   * If true, a row that both sides inserted under different keys is merged as one row, with the target's key
+   * (same-rows.ts).
+   */
   readonly pairsRows: boolean;
 }
 
@@ -153,8 +156,9 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // Record again the target's renumberings of rows that came from a later state than the source has (`isOfLater`),
-    // because the next merge base does not precede the merge that made them.
+    // Carry forward the record of rows that an earlier merge renumbered in the target, if they came from a later state
+    // than the current source has (`isOfLater`). The next merge base follows that earlier merge, so the record would
+    // otherwise be lost.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -273,8 +277,8 @@ export class ChangeMerge {
       await role?.actAsOwnerOf(merging.written.table);
       const files = await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
       const isFetched = ({ part }: ReadPart) => files.some((file) => file.endsWith(`/${part.relfilenode}`));
-      // Skip the prefetch by key: apart from rows that the target has written since, the rows are on the base's pages,
-      // which are already fetched.
+      // Skip prefetching the target's rows by key: unless the target has written them since, they are on the same pages
+      // as in the merge base, which are already fetched.
       if (merge.isTargetOfBase && pair.before.parts.every((each) => each.changed && isFetched(each))) continue;
       for (const piece of pieces) await merging.fetchPages(piece);
     }
@@ -312,7 +316,8 @@ export class ChangeMerge {
     const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
     // Avoid an unhandled rejection. An error of the prefetch is thrown when `fetched` is awaited.
     fetched?.catch(() => {});
-    // Use large batches when counting equal rows, because each batch scans the table in the base and the target.
+    // Use large batches when looking for already merged rows in a table without a key, because each batch scans the
+    // table in the base and the target.
     const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
@@ -390,8 +395,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Reads the inserted rows of all tables whose key this or an earlier merge renumbers. This precedes any `nextval`,
-   * which a rollback cannot undo.
+   * Reads the source's inserted rows in all tables whose key this or an earlier merge renumbers. This precedes any
+   * `nextval`, which a rollback cannot undo.
    */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
     const { sides, merge, role } = this.#context;
@@ -411,7 +416,8 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // In a cherry-pick, count only inserts: the selected rows are not known yet, and may reference any new row.
+        // In a cherry-pick, count only inserts towards the row limit here: the selected rows are not known yet, and may
+        // reference any new row.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message =
@@ -427,8 +433,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if identical inserted rows may be paired. This needs an explicit request, because a later reverse
-   * merge changes those rows' keys in the source.
+   * Returns true if rows that both sides inserted with equal values but different keys may be merged as one. This needs
+   * an explicit request, because a later reverse merge changes those rows' keys in the source.
    */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
@@ -459,8 +465,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Assigns the new IDs for all tables before any is written, because a referencing table may be written before the
-   * referenced one.
+   * Assigns the new IDs of renumbered rows for all tables before any is written, because a referencing table may be
+   * written before the referenced one.
    */
   async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
     const { sides, conflicts, role } = this.#context;
@@ -472,7 +478,7 @@ export class ChangeMerge {
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
-      // An ID that was assigned to another source row counts as taken, even without the `renumber` rule.
+      // An ID that a merge has assigned to another source row counts as taken, even without the `renumber` rule.
       const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
       for (const id of [...ids.values(), ...same.values()]) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
@@ -548,8 +554,8 @@ export class ChangeMerge {
 }
 
 /**
- * Maps each column that the target had before the merge (`own`), and still has, to SQL for its value in an unchanged
- * row of the base. The keys are quoted column names.
+ * For each column that the target had before the merge (`own`) and still has, returns SQL for the value that it has in
+ * a row unchanged since the merge base. The keys are quoted column names.
  */
 function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
   const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);

@@ -25,12 +25,12 @@ const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1:
  * lock until its commit.
  */
 const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
-/** Deletes the objects' metadata rows, with their owners and grants. */
+/** Deletes the large objects' metadata rows, with their owners and grants. */
 const DISOWN = `WITH objects AS (DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]))
   DELETE FROM pg_shdepend
   WHERE classid = ${CLASS} AND objid = ANY ($1)
     AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
-/** Creates the objects in `$2` with the same owner and grants as the object `$1`. */
+/** Creates the large objects in `$2` with the same owner and grants as the large object `$1`. */
 const OWN_ALIKE = `WITH objects AS (
     INSERT INTO pg_largeobject_metadata (oid, lomowner, lomacl)
     SELECT other, lomowner, lomacl FROM pg_largeobject_metadata, unnest($2::oid[]) AS other WHERE oid = $1)
@@ -41,7 +41,7 @@ const UNCOMMENT = `DELETE FROM pg_description WHERE classoid = ${CLASS} AND objo
 const COMMENT_ON = `INSERT INTO pg_description (objoid, classoid, objsubid, description)
   SELECT oid, ${CLASS}, 0, text FROM unnest($1::oid[], $2::text[]) AS comments (oid, text) WHERE text IS NOT NULL`;
 
-/** The number of chunks to copy at a time, which is 1 MB. */
+/** The number of large object chunks to copy at a time, which is 1 MB. */
 const PAGES = 512;
 const PAGE = `concat_ws(' ', loid, pageno, md5(data))`;
 const IS_BETWEEN =
@@ -78,8 +78,8 @@ export async function mergeLargeObjects(
   for (const some of oidsHere) await ours.query(HOLD, [some]);
   let isLocked = false;
   for (const some of oidsHere) {
-    // Objects that exist in the target come last, because changing them needs a lock that also blocks readers of large
-    // objects.
+    // Large objects that already exist in the target are merged last, because changing them needs a lock that also
+    // blocks readers of large objects.
     if (!isLocked) await lockTables(ours, ['pg_largeobject', 'pg_largeobject_metadata'], 'EXCLUSIVE');
     isLocked = true;
     await apply(some, await readLargeObjects(ours, some));
@@ -139,14 +139,14 @@ async function applyChanges(
   await ours.query('DELETE FROM pg_largeobject WHERE loid = ANY ($1::oid[])', [deleted]);
   const copied = withOther(CONTENT);
   await copyContent(copied, theirs, ours);
-  // Verify the written objects. No trigger can affect them, so a mismatch is a bug.
+  // Read back and verify the large objects that the merge wrote. No trigger can affect them, so a mismatch is a bug.
   const found = await readLargeObjects(ours, [...deleted, ...copied]);
   for (const oid of [...deleted, ...copied]) {
     assert(found.get(oid)?.[CONTENT] === wanted.get(oid)?.[CONTENT], `large object ${oid} is as it was written`);
   }
 }
 
-/** Decides how to apply a change, using the stored resolutions for any conflict. */
+/** Decides how to merge a change to a large object, using the stored resolutions for any conflict. */
 function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflicts): RowAction {
   const found = decide(change, ours, { rules: new Map() });
   const rules = new Map<number, CellRule>();
@@ -193,7 +193,8 @@ function describe(
 }
 
 /**
- * Returns the object's cells after the action. They are plain values, because no merge rule applies to large objects.
+ * Returns a large object's properties, as row cells, after the merge's change. They are plain values, because no merge
+ * rule applies to large objects.
  */
 function cellsAfter(action: Extract<RowAction, { kind: 'insert' | 'update' }>, present: Cells | undefined): Cells {
   if (action.kind === 'insert') return action.cells as Cells;
@@ -243,7 +244,7 @@ async function own(ours: Client, [first, ...others]: readonly string[], cells: C
   }
 }
 
-/** Copies the objects' content, writing only the chunks that differ. */
+/** Copies the large objects' content from the source to the target, writing only the chunks that differ. */
 async function copyContent(oids: readonly string[], from: Client, to: Client): Promise<void> {
   if (oids.length === 0) return;
   await from.query(`DECLARE pages NO SCROLL CURSOR FOR

@@ -11,9 +11,12 @@ interface Case {
   readonly type: string;
   readonly migration: string;
   readonly other: string;
-  /** The expected next value, whichever side ran the migration. */
+  /** The sequence's expected next value after the merge, whichever side ran the migration. */
   readonly next: number;
-  /** The expected next value if the source ran the migration and the target's sequences are one step ahead. */
+  /**
+   * The sequence's expected next value if the source ran the migration, and the target uses the next disjoint range of
+   * sequence values.
+   */
   readonly apart?: number;
 }
 

@@ -17,7 +17,10 @@ import type { MergeRole } from '../core/user-privileges.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface SequenceMerge {
-  /** The statements for the target. They must run last, because a rollback does not undo `setval`. */
+  /**
+   * The statements that set the target's sequence values. They must run last in the merge, because a rollback does not
+   * undo `setval`.
+   */
   readonly statements: readonly string[];
   readonly notes: readonly string[];
 }
@@ -220,8 +223,8 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
 }
 
 /**
- * Returns SQL that advances a sequence to the given state, but never moves it back. It advances `steps` ranges further
- * if the bounds allow that.
+ * Returns SQL that advances a sequence to the given state, but never moves it back. For disjoint sequences, it also
+ * skips `steps` per-branch value ranges if the bounds allow that.
  */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;

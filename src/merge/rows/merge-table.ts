@@ -57,8 +57,8 @@ import { updateUntouched } from './untouched-rows.ts';
 
 const BATCH_ROWS = 500;
 /**
- * Updates with the same changed columns are written as a group. A group with less than this fraction (1/n) of the batch
- * takes the general path.
+ * Updates with the same changed columns are written in one statement, without reading the rows first. A group with less
+ * than this fraction (1/n) of the batch is read and merged row by row instead.
  */
 const GROUPS_MAX = 16;
 
@@ -78,9 +78,9 @@ const NO_SUM = conflictMessage('sumMayBeApplied');
 const CONVERTED = conflictMessage('sumOfConvertedValues');
 const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
-/** A row change, with its IDs translated to the target's. */
+/** A row change from the merge's source, with renumbered IDs translated to the target's. */
 export type MergedChange = RowChange & {
-  /** The change with the source's own IDs, if they differ from the target's. */
+  /** The row change with the source's original IDs, if the merge renumbered them for the target. */
   readonly source?: RowChange;
   /** True if the change is relative to an earlier cherry-pick rather than to the base (earlier-cherry-picks.ts). */
   readonly isPicked?: boolean;
@@ -89,13 +89,16 @@ export type MergedChange = RowChange & {
 export interface TableMergeOptions {
   /** The merge rule of each compared column. */
   readonly rules: readonly (MergeRule | undefined)[];
-  /** True if the merge base is uncertain (`RowMerge.isBaseUnsure`). */
+  /** True if the branches may share changes beyond the merge base (`RowMerge.isBaseUnsure`). */
   readonly isBaseUnsure: boolean;
   /** The columns that the schema merge adds, as `columnKey()` values. */
   readonly newColumns: ReadonlySet<string>;
-  /** The columns whose values both sides converted (`RetypedColumns.converted`). */
+  /** The columns whose values both sides converted to a new type (`RetypedColumns.converted`). */
   readonly converted: ReadonlySet<string>;
-  /** A migration tool's hint for conflicts in this table (`ToolTable.conflictAdvice`). */
+  /**
+   * The hint for merge conflicts in this table, if it is a migration tool's bookkeeping table
+   * (`ToolTable.conflictAdvice`).
+   */
   readonly conflictAdvice: string | undefined;
   /** How many of the written rows to list in the result (`RowMerge.listedRows`). */
   readonly listedRows: number | undefined;
@@ -132,7 +135,10 @@ export class TableMerge {
   readonly #secondDiff: RowVerifier;
   readonly #listed: ListedRows;
   readonly #told: TableConflicts;
-  /** Collects notes on ambiguous changes. Undefined for a migration tool's table, which has its own hints. */
+  /**
+   * Collects notes on changes that merge without a conflict but may be wrong. Undefined for a migration tool's
+   * bookkeeping table, which has its own hints.
+   */
   readonly #ambiguous: AmbiguousChanges | undefined;
   readonly #backfills: Backfills;
   /** Sets the owner's search path for statements that can run the table's user code. */
@@ -207,7 +213,10 @@ export class TableMerge {
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
-  /** Writes the deferred rows and adds the notes. Call it after all changes are applied. */
+  /**
+   * Finishes merging the table: writes the postponed inserts and updates of unique values, and adds the notes. Call it
+   * after all changes are applied.
+   */
   async finish(): Promise<void> {
     this.#missing.report(this.#conflicts);
     await this.#deleteWhole();
@@ -263,7 +272,8 @@ export class TableMerge {
       }));
       let found: ReadonlySet<number> = new Set();
       await this.#client.query('SAVEPOINT merged');
-      // If the fast update violates a constraint, its rows take the general path, which identifies the offending row.
+      // If the bulk update violates a constraint, its rows are merged individually instead, which identifies the
+      // offending row.
       await this.#tryToEnd(async () => {
         found = await this.#withPath(() => updateUntouched(this.#client, { ...this.#keyed, columns, rows }));
         await this.#client.query('RELEASE merged');
@@ -323,8 +333,8 @@ export class TableMerge {
   }
 
   /**
-   * Returns true if the update only fills columns that an undo restores, or new columns whose default gave each row its
-   * own value.
+   * Returns true if the update only fills columns that are restored by undoing a merge, or new columns whose default
+   * gave each row its own value.
    */
   #isOnlyFilled(change: RowChange): boolean {
     const { table, beforeTable, afterTable } = this.#pair;
@@ -341,7 +351,9 @@ export class TableMerge {
     return { ...withKnownCells(change, ours), source: withKnownCells(change.source!, ours) };
   }
 
-  /** Decides how to apply a change, using the merge rules and then the stored resolutions. */
+  /**
+   * Decides how to merge a source row change into the target, using the merge rules and then the stored resolutions.
+   */
   #decide(
     change: MergedChange,
     ours: Cells | undefined,
@@ -373,7 +385,8 @@ export class TableMerge {
       this.#told.recordResolvedValue(conflict, this.#columnAt(column)!, settlement.value);
       return this.#ruleFor(column, settlement);
     }
-    // With the `json` rule, a general preference decides only the keys that both sides changed, not the whole value.
+    // With the `json` merge rule, `--ours` or `--theirs` decides only the JSON keys that both sides changed, not the
+    // whole value.
     const rule = this.#rules.get(column);
     const isByKey = rule?.rule === 'json' && !this.#conflicts.isResolvedIndividually(conflict);
     return isByKey ? { ...rule, prefer: settlement.take } : this.#ruleFor(column, settlement);
@@ -416,8 +429,8 @@ export class TableMerge {
       rows = rows.filter((row) => !refused.has(row));
       if (this.#conflicts.all.length > 0 || ![...refused].some(({ left }) => left !== undefined)) break;
       await this.#client.query('ROLLBACK TO placed; RELEASE placed');
-      // Sort the rows, alternating the direction, so that if all values shifted up or down, each row follows the one
-      // whose value it takes.
+      // Sort the rows by their unique values, ascending and descending in alternate attempts. If all values shifted up
+      // or down, one of the orders writes each row after the row whose old value it takes.
       const placeOf = ({ left }: Statement): string => left?.place ?? '';
       rows = rows.toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
     }
@@ -481,7 +494,10 @@ export class TableMerge {
     return this.#target.columns.map((_, place) => cells.get(place) ?? null);
   }
 
-  /** Re-keys cells by their index in the target's columns. */
+  /**
+   * Converts a row's cells from being keyed by compared column to being keyed by their index in the target table's
+   * columns.
+   */
   #inTarget(cells: ReadonlyMap<number, MergedCell>): ReadonlyMap<number, MergedCell> {
     const found = new Map<number, MergedCell>();
     for (const [at, cell] of cells) {
@@ -605,8 +621,8 @@ export class TableMerge {
   }
 
   /**
-   * Reports a change that cannot be applied, unless it is resolved in favour of the target. Returns the conflict's
-   * index.
+   * Reports a source row change that cannot be applied as a conflict, unless it is resolved in favour of the target.
+   * Returns the conflict's index.
    */
   #refuse(
     kind: MergeConflictKind,

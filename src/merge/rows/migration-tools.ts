@@ -10,7 +10,7 @@ import type { Table } from '../core/tables.ts';
 /** The cells of a row, by column name. */
 export type NamedCells = Readonly<Record<string, string | null>>;
 
-/** The rows that only one branch has added since the merge base. */
+/** The rows of a migration tool's table that only one branch has added since the merge base. */
 export interface AddedRows {
   readonly theirs: readonly NamedCells[];
   readonly ours: readonly NamedCells[];
@@ -24,15 +24,18 @@ export interface ToolTable {
   readonly name?: RegExp;
   /** The table's columns, of which the first is the primary key. */
   readonly columns: readonly [string, ...string[]];
-  /** Returns the values by which the tool looks up a row. */
+  /** Returns the values by which the migration tool looks up a row of its bookkeeping table. */
   readonly identity: (row: NamedCells) => Cells;
   /** The column that names a migration. Absent if the rows are not migrations. */
   readonly migration?: string;
   /** Columns that differ between two runs of one migration. The target keeps its values. */
   readonly incidental?: readonly string[];
-  /** The column that numbers the runs of the tool. The source's runs follow the target's. */
+  /**
+   * The column that numbers the migration tool's invocations. A merge numbers the source's invocations after the
+   * target's.
+   */
   readonly batch?: string;
-  /** Set if the table has a single row, with the columns `version` and `dirty`. */
+  /** Set if the migration tool's table has a single row, with the columns `version` and `dirty`. */
   readonly isCurrentVersion?: true;
   /** The hint for a conflict in which both branches recorded the same migration differently. */
   readonly conflictAdvice?: string;

@@ -11,7 +11,10 @@ import { lineOf } from '../core/row-statements.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { readCells, type Table } from '../core/tables.ts';
 
-/** Maximum number of target rows to search. No index can find rows by their non-key cells. */
+/**
+ * Maximum number of target rows to search for a row whose key has changed. No index can find rows by their non-key
+ * cells.
+ */
 const SEARCHED_ROWS_MAX = 100_000;
 const FOUND_ROWS_MAX = 5000;
 

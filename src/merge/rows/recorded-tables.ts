@@ -11,7 +11,10 @@ export function namesOf({ schema, name, columns }: Table): NonNullable<Remembere
   return { schema, name, columns: Object.fromEntries(columns.map((each) => [each.number, each.name])) };
 }
 
-/** Returns the records with current OIDs and attribute numbers, omitting those of dropped tables. */
+/**
+ * Returns what earlier merges recorded about tables, translated to current OIDs and attribute numbers. Records of
+ * dropped tables are omitted.
+ */
 export async function asOfNow(
   earlier: readonly EarlierTable[],
   tables: Readonly<Record<MergeSide | 'base', readonly Table[]>>,

@@ -20,7 +20,7 @@ import type { MergeRole } from '../core/user-privileges.ts';
 /** Maps a row's ID in one branch to the ID that it was given in the other. */
 export type Ids = ReadonlyMap<string, string>;
 
-/** A table of the target, its key column, and the IDs that change. */
+/** A table of the merge's target, its key column, and the row IDs that the merge renumbers. */
 export type RenumberedTable = readonly [Table, Column, Ids];
 
 interface ColumnName {
@@ -44,7 +44,10 @@ const REFERENCES = `SELECT json_build_object(
   FROM pg_constraint, unnest(conkey, confkey) AS k (child, parent) WHERE contype = 'f' AND conparentid = 0`;
 
 const BATCH = 5000;
-/** Maximum number of rounds of `nextval` calls. Each round takes twice as many values as the previous one. */
+/**
+ * Maximum number of rounds of `nextval` calls to find unused IDs for renumbered rows. Each round takes twice as many
+ * values as the previous one.
+ */
 const DRAWS_MAX = 20;
 
 /** The columns that contain renumbered IDs: keys, and the foreign keys that reference them. */
@@ -198,8 +201,8 @@ export class RenumberedKey {
 }
 
 /**
- * Returns a checksum of the rows that have one of the old IDs, to detect whether any was written. `cells` are SQL
- * expressions for the cells to include.
+ * Returns a checksum of the rows that have an ID from before renumbering, to detect whether any was written. `cells`
+ * are SQL expressions for the cells to include.
  */
 export async function sumOfRenumbered(
   client: Client,

@@ -29,22 +29,25 @@ export interface RetypedSides extends Readonly<Record<Place, Client>> {
   readonly isTargetOfBase: boolean;
 }
 
-/** Sets of retyped columns, as `columnKey()` values. */
+/** Sets of columns whose type one side of the merge changed, as `columnKey()` values. */
 export interface RetypedColumns {
   /** Columns whose base values cannot be cast to the new type. They are compared in each side's own type. */
   readonly withoutCast: ReadonlySet<string>;
-  /** Columns whose values both sides converted, so a side's increment cannot be computed from the base. */
+  /**
+   * Columns whose values both sides converted to a new type, so the `sum` rule cannot compute a side's increment from
+   * the merge base.
+   */
   readonly converted: ReadonlySet<string>;
   /**
-   * Columns that only the source converted and the target has not written. `table` means that the column identifies
-   * rows, and the target wrote no row at all.
+   * Columns whose type only the source changed and that the target has not written. `table` means that the column
+   * identifies rows, and the target wrote no row at all.
    */
   readonly unwritten: ReadonlyMap<string, 'column' | 'table'>;
 }
 
 type Place = 'base' | MergeSide;
 
-/** One retyped column in the base, the source and the target. */
+/** A column whose type one side changed, as the merge's base, source and target define it. */
 interface Retyped {
   readonly tables: Readonly<Record<Place, Table>>;
   readonly columns: Readonly<Record<Place, Column>>;
@@ -167,7 +170,8 @@ class RetypedCheck implements RetypedColumns {
         await this.#notePlainCast(side, other, retyped);
         continue;
       }
-      // Block writes between this check and the ALTER TABLE.
+      // Lock the table, so that no client writes to it between the check for new values and the ALTER TABLE that
+      // changes the column's type.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
       const onUpdates = conversions && (await this.#noteOnUpdates(retyped, side, conversions.size));
@@ -184,8 +188,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Adds a note if the side rewrote the table, as a `USING` does. Its values show no conversion, but they may be too
-   * few or too simple to show one.
+   * Adds a note if the side that changed a column's type rewrote the table, as a `USING` clause does. Its values equal
+   * a plain cast, but they may be too few or too simple to reveal another conversion.
    */
   async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
@@ -203,7 +207,10 @@ class RetypedCheck implements RetypedColumns {
     return isOfBase(this.#sides, side) && filesOf(tables[side]) === filesOf(tables.base);
   }
 
-  /** Decides `RetypedColumns.unwritten` for a column. The table stays locked, so that the result remains true. */
+  /**
+   * Determines whether the target has left unwritten a column whose type the source changed
+   * (`RetypedColumns.unwritten`). The table stays locked, so that the result remains true.
+   */
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
     const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
@@ -215,8 +222,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Returns a note if the side's differences from a plain cast count as updates. That requires most of its values to be
-   * unchanged.
+   * After a column's type change, returns a note if the values that differ from a plain cast are treated as ordinary
+   * updates. That requires most of the column's values to be unchanged.
    */
   async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
     const { columns, remadeIn } = retyped;
@@ -229,15 +236,16 @@ class RetypedCheck implements RetypedColumns {
     return (await this.#areInWrittenRows(retyped, side, differenceCount)) ? IN_WRITTEN_ROWS : undefined;
   }
 
-  /** Whether the base has more than `count` values in the column. */
+  /** Whether the merge base has more than `count` values in the column. */
   async #hasMoreValues({ tables, name }: Retyped, count: number): Promise<boolean> {
     const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${count} LIMIT 1`;
     return (await this.#sides.base.query(values)).rowCount === 1;
   }
 
   /**
-   * Returns true if every differing value is in a row that also differs in a column of unchanged type, and if even more
-   * rows were not written at all. A `USING` clause changes no other column, so such differences are updates.
+   * After a column's type change, returns true if every value that differs from a plain cast is in a row that also
+   * differs in a column of unchanged type, and if even more rows were not written at all. A `USING` clause changes no
+   * other column, so such differences are updates.
    */
   async #areInWrittenRows(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
     const { tables, columns, name } = retyped;
@@ -287,8 +295,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Returns a sample of the side's values that are not the plain cast of the base's. Undefined if the base's values
-   * cannot be cast.
+   * For a column whose type one side changed, returns a sample of that side's values that are not the plain cast of the
+   * merge base's. Undefined if the base's values cannot be cast.
    */
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;
@@ -298,7 +306,7 @@ class RetypedCheck implements RetypedColumns {
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);
     const at = pair.table.columns.indexOf(name);
-    // If the column identifies rows, a converted row appears as a delete and an insert.
+    // If the column whose type changed identifies rows, a row with a converted value appears as a delete and an insert.
     const isIdentity = pair.table.key.length === 0 || pair.table.key.includes(name);
     const found = new Set<string>();
     let isAnyGone = false;
@@ -314,8 +322,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Returns true if the side wrote the column, or any row if the column identifies rows. Undefined if a value cannot be
-   * cast to the type of `as`.
+   * Returns true if the given side of the merge wrote the column, or any row if the column identifies rows. Undefined
+   * if a value cannot be cast to the type of `as`.
    */
   #hasWritten(
     side: MergeSide,
@@ -350,7 +358,10 @@ class RetypedCheck implements RetypedColumns {
     return pairTables([was], [is], { ...options, columnIn, isCutOff: true }).pairs[0]!;
   }
 
-  /** Returns true if any change from the base to the side satisfies `isOne`. Undefined if a cast failed. */
+  /**
+   * Returns true if any row change between the merge base and the given side satisfies the predicate `isOne`. Undefined
+   * if a cast failed.
+   */
   async #some(side: MergeSide, pair: TablePair, isOne: (change: RowChange) => boolean): Promise<boolean | undefined> {
     const clients = [this.#sides.base, this.#sides[side]] as const;
     const inBoth = (text: string) => Promise.all(clients.map((client) => client.query(text)));

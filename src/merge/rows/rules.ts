@@ -17,7 +17,7 @@ export function ruleOf(rules: Rules, table: Named, column?: string): MergeRule |
   return undefined;
 }
 
-/** Returns the names of the rules that match nothing in the tables. */
+/** Returns the names of the merge rules that match none of the tables or their columns. */
 export function unmatchedRules(rules: Rules, tables: readonly Table[]): string[] {
   return [...rules]
     .filter(([given, rule]) => {

@@ -12,7 +12,7 @@ import { findCollidingRows, type RefusedRow } from './unique-collisions.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
 
-/** Maximum number of conflicts of each kind to explain. */
+/** Maximum number of merge conflicts of each kind for which the cause is looked up. */
 const EXPLAINED_MAX = 1000;
 
 /** Message prefixes for conflicts that show whole rows. The names of the differing columns follow. */
@@ -27,7 +27,7 @@ export class TableConflicts {
   readonly #pair: TablePair;
   readonly #keyed: KeyedTable;
   readonly #conflicts: Conflicts;
-  /** The conflicts that await an explanation, keyed by conflict index. */
+  /** The merge conflicts whose cause is still to be looked up and added to their message, keyed by conflict index. */
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
   readonly #advice: string | undefined;
@@ -114,8 +114,8 @@ export class TableConflicts {
   }
 
   /**
-   * Adds the differing columns to a conflict. Its ID is based on the source's own IDs, under which the two sides can
-   * look equal.
+   * Adds the names of the differing columns to a row conflict's message. The conflict's ID is based on the source's row
+   * IDs before renumbering, under which the two sides can look equal.
    */
   explainRow(index: number, change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     const { columns, key } = this.#pair.table;
@@ -156,7 +156,10 @@ export class TableConflicts {
     [...this.#gone.keys()].forEach((index, at) => this.#conflicts.explain(index, moves[at]));
   }
 
-  /** Explains the unique violations. Call it after all rows are written. */
+  /**
+   * Adds the colliding rows to the messages of conflicts that a unique index caused. Call it after all rows are
+   * written.
+   */
   async explainNotUnique(): Promise<void> {
     if (this.#notUnique.size === 0) return;
     const others = await findCollidingRows(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);

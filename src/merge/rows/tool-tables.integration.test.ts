@@ -212,7 +212,9 @@ const MERGED: Readonly<Record<string, Case>> = {
   },
 };
 
-/** Cases with a conflict. `merged` is the result with `--theirs`, and `note` matches the conflict's message. */
+/**
+ * Test cases with a merge conflict. `merged` is the result with `--theirs`, and `note` matches the conflict's message.
+ */
 const CONFLICTS: Readonly<Record<string, Case>> = {
   'two Flyway migrations with the same version conflict': {
     base: FLYWAY,

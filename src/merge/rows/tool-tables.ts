@@ -29,7 +29,7 @@ interface Context {
 
 type Versions = Readonly<Record<keyof MergedSides, readonly NamedCells[]>>;
 
-/** Rows, keyed by their ID in the target. */
+/** The rows of a migration tool's table, keyed by their ID in the merge's target. */
 type RowsById = ReadonlyMap<string, NamedCells>;
 
 interface MatchedTable {
@@ -46,12 +46,12 @@ export const SHARED_MIGRATION =
 
 export class ToolTables {
   readonly #context: Context;
-  /** The matched tool tables, keyed by the source's table. */
+  /** The migration tools' tables whose rows have been matched across branches, keyed by the source's table. */
   readonly #matched = new Map<Table, MatchedTable>();
   readonly #keys: RenumberedTable[] = [];
   /**
-   * For each tool table, the translation of the base's IDs to the target's, keyed by the translation of the source's
-   * IDs.
+   * For each migration tool's table, the mapping from the merge base's row IDs to the target's. It is keyed by the
+   * corresponding mapping for the source's IDs.
    */
   readonly #baseIds = new Map<Ids, Ids>();
   #numbering = new Numbering();
@@ -61,8 +61,8 @@ export class ToolTables {
   }
 
   /**
-   * Reads the tool tables that changed or that a changed table references. Returns the pairs, translated to the
-   * target's IDs.
+   * Reads the migration tools' tables that changed or that a changed table references. Returns the table pairs to
+   * compare, with row IDs translated to the target's.
    */
   async translate(pairs: readonly TablePair[], targetOf: (table: Table) => Table | undefined): Promise<TablePair[]> {
     const { sides, merge, role } = this.#context;
@@ -101,8 +101,8 @@ export class ToolTables {
   }
 
   /**
-   * Returns the changes of a tool's table, in place of the normal row comparison. Also adds the notes, and advances the
-   * sequence past the new IDs.
+   * Returns the row changes of a migration tool's table, in place of the normal row comparison. Also adds the merge
+   * notes, and advances the sequence past the new IDs.
    */
   async changesOf(pair: TablePair): Promise<RowChange[]> {
     const { merge, conflicts } = this.#context;
@@ -146,8 +146,8 @@ export class ToolTables {
   }
 
   /**
-   * Returns true if the source's version wins. If both branches migrated upwards, the higher version covers the
-   * migrations of both.
+   * Returns true if the source's migration version number wins the merge. If both branches migrated upwards, the higher
+   * version covers the migrations of both.
    */
   #takesTheirVersion({ target, rows }: MatchedTable): boolean {
     const { conflicts } = this.#context;
@@ -218,8 +218,8 @@ function withIds(side: Side, table: Table | undefined, columns: readonly (readon
 }
 
 /**
- * Reads the table on all three sides, ordered by key. The target's rows have only the compared columns that the target
- * has.
+ * Reads a migration tool's table in the base, the source and the target, ordered by key. The target's rows have only
+ * the compared columns that the target has.
  */
 async function readVersions(sides: MergedSides, pair: TablePair, target: Table): Promise<Versions> {
   const { columns, key } = pair.table;
@@ -251,7 +251,10 @@ interface IdOptions {
   readonly isReferenced: boolean;
 }
 
-/** Computes `MatchedTable.ids`. The result depends only on the rows, so conflict IDs are the same in each attempt. */
+/**
+ * Assigns each row of a migration tool's table its ID in the target (`MatchedTable.ids`). The result depends only on
+ * the rows, so conflict IDs are the same in each merge attempt.
+ */
 function assignIds(tool: ToolTable, { base, theirs, ours }: Versions, options: IdOptions): Map<NamedCells, string> {
   const [key] = tool.columns;
   const idOf = (row: NamedCells): string => row[key]!;
@@ -273,7 +276,8 @@ function assignIds(tool: ToolTable, { base, theirs, ours }: Versions, options: I
   const free = ours.filter((row) => !taken.has(idOf(row)));
   for (const [row, same] of match(withoutId(theirs), free, criteria(false))) ids.set(row, idOf(same));
 
-  // If any ID is taken, all new rows get new IDs, so that their order is preserved.
+  // If the target already uses the ID of any new source row, all new rows get new IDs, so that their order is
+  // preserved.
   const used = new Set(ours.map(idOf));
   const append = (rows: readonly NamedCells[]): void => {
     const isTaken = options.isCounted && rows.some((row) => used.has(idOf(row)));
@@ -309,8 +313,8 @@ function match(
 }
 
 /**
- * Copies the incidental cells from another version of each row. A null is preserved, because it marks an unfinished
- * migration.
+ * Copies the cells that differ between two runs of one migration, such as timestamps, from another version of each row.
+ * A null is preserved, because it marks an unfinished migration.
  */
 function withIncidental(tool: ToolTable, rows: RowsById, otherOf: (id: string) => NamedCells | undefined): RowsById {
   return new Map(

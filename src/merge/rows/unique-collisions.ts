@@ -33,7 +33,10 @@ const uniqueIndexes = (oid: number): string => `
   FROM pg_index JOIN pg_class i ON i.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) AS place
   WHERE indrelid = ${oid} AND indisunique AND NOT indisexclusion GROUP BY indexrelid, i.relname ORDER BY i.relname`;
 
-/** Returns an explanation for each of `rows`, in the same order. Must run as the table's owner. */
+/**
+ * Returns, for each of `rows` in order, an explanation of which unique indexes and existing rows it collides with. Must
+ * run as the table's owner.
+ */
 export async function findCollidingRows(
   client: Client,
   keyed: KeyedTable,

@@ -13,7 +13,7 @@ export interface CellUpdates {
   readonly columns: readonly Column[];
   readonly rows: readonly {
     readonly key: readonly (string | null)[];
-    /** The row's values of `columns` in the base. `after` has its values in the source. */
+    /** The row's values of `columns` in the merge base. `after` has its values in the source. */
     readonly before: readonly (string | null)[];
     readonly after: readonly (string | null)[];
   }[];

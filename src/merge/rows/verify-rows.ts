@@ -18,12 +18,15 @@ export interface ExpectedRow {
 }
 
 const BATCH_ROWS = 5000;
-/** If the buffered rows exceed this size, they are verified at once instead of after all tables are written. */
+/**
+ * If the expected rows held in memory exceed this size, the merge reads them back and verifies them at once, instead of
+ * after all tables are written.
+ */
 const BUFFERED_CHARACTERS_MAX = 16 * 1024 * 1024;
 
 /**
- * Builds the expected row. Cells that a merge rule computes in SQL are omitted, because only Postgres knows their
- * values.
+ * Builds the values that a merged row must have when it is read back. Cells that a merge rule computes in SQL are
+ * omitted, because only Postgres knows their values.
  */
 export function expectedRow(key: Cells, cells: PlacedCells | undefined): ExpectedRow {
   const known = [...(cells ?? [])].filter(([, cell]) => cell === null || typeof cell === 'string');
@@ -31,12 +34,12 @@ export function expectedRow(key: Cells, cells: PlacedCells | undefined): Expecte
 }
 
 export class RowVerifier {
-  /** The number of differing rows, and the key of one of them. */
+  /** The number of merged rows that differ from their expected values, and the key of one of them. */
   remaining = 0;
   example: Cells = [];
   readonly #client: Client;
   readonly #keyed: KeyedTable;
-  /** The expected rows, grouped by their list of columns. */
+  /** The values that merged rows must have when they are read back, grouped by their list of columns. */
   readonly #rows = new Map<string | undefined, ExpectedRow[]>();
   #characters = 0;
   /** The `ctid`s of the rows inserted into a table without a key. */
@@ -66,7 +69,10 @@ export class RowVerifier {
     this.#ctids.push(ctid);
   }
 
-  /** Verifies the buffered rows. Must run as the table's owner. */
+  /**
+   * Reads back the rows that the merge has written, and compares them with the expected values held in memory. Must run
+   * as the table's owner.
+   */
   async compare(): Promise<void> {
     const { key } = this.#keyed;
     const size = key.length === 0 ? Infinity : BATCH_ROWS;
@@ -85,7 +91,10 @@ export class RowVerifier {
     this.#characters = 0;
   }
 
-  /** Returns the rows that differ from the table. All `rows` must have the same `places`. */
+  /**
+   * Returns the expected rows that differ from the table's actual rows. All `rows` must have the same columns
+   * (`places`).
+   */
   async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
     const { table, key } = this.#keyed;
     const { places } = rows[0]!;

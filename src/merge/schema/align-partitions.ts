@@ -15,13 +15,14 @@ import { hasChangedTable } from './dropped-data.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface AlignedPartitions {
-  /** The statements that already ran in the target. */
+  /** The partition attach and detach statements that already ran in the merge's target. */
   readonly detached: readonly string[];
   /**
-   * The statements to run in the target after the rows are merged. Postgres then checks that the rows fit the bounds.
+   * The statements that attach partitions in the target after the rows are merged. Postgres then checks that the rows
+   * fit the partition bounds.
    */
   readonly attaching: readonly string[];
-  /** True if a table was attached or detached in any of the three databases. */
+  /** True if a partition was attached or detached in the merge's base, source or target. */
   readonly isAnyMoved: boolean;
 }
 
@@ -52,7 +53,10 @@ const TABLES = `SELECT json_build_object(
       WHERE c.relispartition AND inhrelid = c.oid))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'f') AND c.oid >= 16384 AND c.relpersistence <> 't' ORDER BY c.oid`;
-/** The SQLSTATEs for a change that rows, definitions or privileges prevent, or that would run a user function. */
+/**
+ * The SQLSTATEs with which attaching or detaching a partition fails because of rows, definitions or privileges, or
+ * because it would run a user function.
+ */
 const REFUSED = /^(?:0A|2[23B]|38|42|55000)/;
 const CHECK_VIOLATION = '23514';
 
@@ -171,7 +175,7 @@ function isSame(a: Partition, b: Partition): boolean {
   return parentOf(a) === parentOf(b) && a.of?.bound === b.of?.bound;
 }
 
-/** Runs all steps or none. Returns false if Postgres rejected one. */
+/** Runs all of the partition statements or none. Returns false if Postgres rejected one. */
 async function tryAll(steps: readonly Step[], roles: readonly (MergeRole | undefined)[]): Promise<boolean> {
   const clients = [...new Set(steps.map(([client]) => client))];
   const inAll = (text: string) => Promise.all(clients.map((client) => client.query(text)));

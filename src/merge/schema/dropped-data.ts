@@ -31,8 +31,8 @@ const INHERITING_TABLES = `WITH RECURSIVE heirs (heir) AS (
   WHERE relkind = 'r'`;
 
 /**
- * Returns the encoded IDs of the affected tables and columns. The target's tables are read as their owners.
- * `theirTables` must have the aligned names.
+ * Returns the encoded IDs of the tables and columns that the source dropped and the target has written to. The target's
+ * tables are read as their owners. `theirTables` must have their post-merge names.
  */
 export async function droppedWithNewValues(
   core: Core,
@@ -93,7 +93,7 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   await role?.actAsOwnerOf(of);
   const [[before], [now]] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
   if (now === undefined || (column !== undefined && withoutOthers(now, column) === undefined)) return false;
-  // Block writes between this check and the DROP.
+  // Lock the table, so that no client writes to it between the check for new values and the merge's DROP.
   await lockTables(ours, [ownRows(now)], 'SHARE');
   const pairOf = (was: Table | undefined, is: Table) =>
     pairTables(was === undefined ? [] : [was], [is], WHOLE).pairs[0]!;

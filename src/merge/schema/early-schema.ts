@@ -9,8 +9,8 @@ import { NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 const DEFERRED_KINDS: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
 
 /**
- * Returns `merged` without its new constraints, indexes and materialized views, which follow the rows. New columns get
- * a temporary default that gives old rows the same value as in the source.
+ * Returns the merged schema without its new constraints, indexes and materialized views, which are created after the
+ * rows are merged. New columns get a temporary default that gives old rows the same value as in the source.
  */
 export function schemaDuringRowMerge(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
   const { encodeId } = core;
@@ -111,7 +111,10 @@ function isNested(merged: FactBase, domain: StableId): boolean {
   });
 }
 
-/** Retains an enum's removed labels, because the target's rows use them until the source's rows replace them. */
+/**
+ * Retains an enum's removed labels while rows are merged, because the target's rows use them until the source's rows
+ * replace them.
+ */
 function withLostLabels(type: Fact, was: Fact): Fact {
   const [labels, before] = [type, was].map(({ payload }) => payload['values'] as string[] | undefined);
   if (!Array.isArray(labels) || !Array.isArray(before) || before.every((label) => labels.includes(label))) return type;
@@ -137,7 +140,7 @@ function foreignKeysInTheWay(ours: FactBase, merged: FactBase): Fact[] {
     .filter(({ id, payload }) => id.kind === 'constraint' && payload['type'] === 'f');
 }
 
-/** Returns the encoded IDs of `facts`, of their parts, and of everything that depends on them. */
+/** Returns the encoded IDs of the schema objects in `facts`, of their parts, and of everything that depends on them. */
 export function withDependents({ encodeId }: Core, all: FactBase, facts: readonly Fact[]): Set<string> {
   const found = new Set<string>();
   const add = ({ id }: Fact): void => {
@@ -151,8 +154,8 @@ export function withDependents({ encodeId }: Core, all: FactBase, facts: readonl
 }
 
 /**
- * Returns true if the fact is the table's existing key under a new name, as in a copied table. The merge needs it to
- * look up rows.
+ * Returns true if the constraint or index is the table's existing key under a new name, as in a copied table. The merge
+ * needs it to look up rows.
  */
 function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): boolean {
   if (parent?.kind !== 'table' || !('name' in id)) return false;
@@ -180,7 +183,8 @@ export function withCollatedTypes(core: Core, all: FactBase): FactBase {
  */
 export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): FactBase {
   const placeOf = ({ payload }: Fact): number => Number(payload['_position']);
-  // A generated column can precede the columns that it is computed from, so it is left out of the ordering.
+  // A generated column can precede the columns that it is computed from, so it is exempt from being created in the
+  // source's column order.
   const needsLater = (fact: Fact): boolean =>
     early.outgoingEdges(fact.id).some(({ to }) => to.kind === 'column' && placeOf(early.get(to)!) > placeOf(fact));
   const added = early.facts().filter((fact) => placeOf(fact) > 0 && !ours.has(fact.id) && !needsLater(fact));

@@ -23,7 +23,7 @@ const REDECLARED = `SELECT attname AS name, attnotnull AS "isNotNull", pg_get_ex
   WHERE attrelid = to_regclass($1) AND attislocal AND attinhcount > 0 AND attgenerated = '' AND attidentity = ''
   ORDER BY attnum`;
 
-/** Maps planned statements to the ones to run instead. */
+/** Maps statements that pg-delta planned for new inheriting tables to the corrected ones to run instead. */
 export async function inheritingStatements(theirs: Client, planned: readonly string[]): Promise<Map<string, string>> {
   const statements = new Map<string, string>();
   for (const sql of planned) {
@@ -39,8 +39,8 @@ export async function inheritingStatements(theirs: Client, planned: readonly str
       const start = `ALTER TABLE ${table} ADD COLUMN ${name} `;
       const adding = planned.find((each) => each.startsWith(start));
       if (adding === undefined) continue;
-      // Set the default here only if the planned statement did. Otherwise a later statement sets it, after the objects
-      // that it needs.
+      // Set the inherited column's default here only if pg-delta's original statement did. Otherwise a later statement
+      // sets it, after creating the objects that it needs.
       const hasDefault = column.default !== null && adding.includes(' DEFAULT ', start.length);
       const changes = [hasDefault ? `SET DEFAULT ${column.default}` : 'DROP DEFAULT'];
       if (column.isNotNull) changes.push('SET NOT NULL');

@@ -8,7 +8,7 @@ import { readDatabaseProperties } from '../diff/read-database.ts';
 
 export interface DatabaseStep {
   readonly statements: string[];
-  /** The roles that the statements need. */
+  /** The roles that the statements for the database's settings and privileges refer to. */
   readonly grantees: string[];
   readonly notes: string[];
 }

@@ -20,10 +20,13 @@ export interface Sides {
 }
 
 /**
- * Kinds that are not merged. Roles and memberships belong to the cluster, and subscriptions are disabled in branches.
+ * Kinds of schema objects that are not merged. Roles and memberships belong to the cluster, and subscriptions are
+ * disabled in branches.
  */
 const NOT_MERGED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
-/** Kinds of facts that are dropped together with the object that they describe. */
+/**
+ * Kinds of schema entries, such as comments and grants, that are dropped together with the object that they describe.
+ */
 const SATELLITES: ReadonlySet<string> = new Set(['acl', 'comment', 'default', 'securityLabel']);
 
 /** Returns the merged schema. `isWritten` returns true if the target has new values in the given table or column. */
@@ -43,7 +46,7 @@ class FactMerge {
   readonly #isWritten: (id: StableId) => boolean;
   readonly #facts: Map<string, Fact>;
   readonly #edges: Map<string, DependencyEdge>;
-  /** The facts for which the target's version is retained although the source changed them. */
+  /** The schema objects for which the merge retains the target's version although the source changed them. */
   readonly #retained = new Set<string>();
 
   constructor(core: Core, sides: Sides, conflicts: Conflicts, isWritten: (id: StableId) => boolean) {
@@ -65,13 +68,15 @@ class FactMerge {
         const { id } = delta.fact;
         if (id.kind === 'role' ? !this.#sides.ours.has(id) : !NOT_MERGED.has(id.kind)) this.#add(delta.fact);
       } else if (delta.verb === 'remove' && !NOT_MERGED.has(delta.fact.id.kind)) {
-        // A fact that moved to another parent is not removed, because its `add` delta handles it.
+        // Do not remove a schema object that only moved to another parent, because pg-delta's `add` change for it
+        // handles the move.
         if (!this.#sides.theirs.has(delta.fact.id)) removed.push(delta.fact);
       } else if (delta.verb === 'set' && !NOT_MERGED.has(delta.id.kind)) {
         this.#set(delta.id, delta.attr, delta.from ?? null, delta.to ?? null);
       }
     }
-    // Remove parents before their parts, so that the parts of a retained object are retained too.
+    // Process dropped objects before their parts, such as columns, so that if the merge retains an object, it retains
+    // the parts too.
     const depthOf = ({ parent }: Fact): number =>
       parent === undefined ? 0 : 1 + depthOf(this.#sides.base.get(parent)!);
     for (const { fact } of removed
@@ -147,7 +152,7 @@ class FactMerge {
     if (isSameValue(attribute, is, from)) return take();
     if (id.kind === 'type' && attribute === 'values' && [from, to, is].every((each) => Array.isArray(each))) {
       const [was, there, here] = [from, to, is] as [string[], string[], string[]];
-      // Merge the labels only if neither side reordered them, because reordering creates a different type.
+      // Merge an enum's labels only if neither side reordered them, because reordering creates a different type.
       if (
         [there, here].every((labels) =>
           areAmong(
@@ -163,8 +168,8 @@ class FactMerge {
   }
 
   /**
-   * Merges a grant that both sides have. Returns false if the fact is not a grant, or if its privileges cannot be
-   * merged.
+   * Merges a grant that both sides have. Returns false if the schema entry is not a grant, or if its privileges cannot
+   * be merged.
    */
   #mergePrivileges(id: StableId): boolean {
     const { base, theirs, ours } = this.#sides;
@@ -176,8 +181,8 @@ class FactMerge {
   }
 
   /**
-   * Applies the conflict's resolution, or reports it. `take` applies the source's version, and is undefined if that is
-   * impossible.
+   * Applies a schema conflict's resolution, or reports the conflict if it has none. `take` applies the source's
+   * version, and is undefined if that is impossible.
    */
   #decide(
     id: StableId,
@@ -215,13 +220,13 @@ class FactMerge {
   }
 
   /**
-   * Returns the objects without which the fact cannot exist. For a partition or an inheriting table, that includes the
-   * parent table.
+   * Returns the objects without which the given schema object cannot exist. For a partition or an inheriting table,
+   * that includes the parent table.
    */
   #partOf({ parent, payload }: Fact): StableId[] {
     const of = payload['parentTable'] as { readonly schema: string; readonly name: string } | null | undefined;
     const table: StableId[] = of ? [{ kind: 'table', ...of }] : [];
-    // Skip a parent table that belongs to an extension, because pg-delta has no fact for it.
+    // Skip a parent table that belongs to an extension, because pg-delta does not list an extension's objects.
     const known = table.filter((id) => this.#sides.ours.has(id) || this.#sides.theirs.has(id));
     return [...(parent === undefined ? [] : [parent]), ...known];
   }

@@ -24,7 +24,7 @@ export interface MergedProperties {
 
 interface Wanted {
   readonly isInherited: boolean;
-  /** The properties by name, each with the `sqlName` that its statements use. */
+  /** An object's properties by name, each with the object name (`sqlName`) that its SQL statements use. */
   readonly properties: ReadonlyMap<string, Property & Pick<Holder, 'sqlName'>>;
 }
 
@@ -34,7 +34,7 @@ const IS_ALTERED = `c.oid IN (
   WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
 /** Matches a REVOKE on a relation. It takes no lock, and also revokes the privileges on the relation's columns. */
 const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FROM /;
-/** The properties that pg-delta covers as facts unless the column is inherited. The same is true of grants. */
+/** The column properties that pg-delta itself handles, unless the column is inherited. The same is true of grants. */
 const OF_OWN_COLUMNS: ReadonlySet<string> = new Set(['comment', 'default', 'not_null']);
 
 export async function mergeProperties(

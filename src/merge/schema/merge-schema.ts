@@ -90,8 +90,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     try {
       return between(plain.ours, withColumnOrder(core, plain.ours, early));
     } catch {
-      // Plan without the source's column order. That order is impossible if a column depends on a later one through a
-      // function.
+      // Plan the schema changes again without enforcing the source's column order. That order is impossible if a column
+      // depends on a later one through a function.
       return between(plain.ours, early);
     }
   };
@@ -180,7 +180,7 @@ function newColumns(ours: FactBase, merged: FactBase): ColumnName[] {
 }
 
 /**
- * Returns those of `columns` that the target already has by inheritance. Inherited columns are not facts, and
+ * Returns those of `columns` that the target already has by inheritance. pg-delta does not list inherited columns, and
  * recreating them would lose their values.
  */
 async function inheritedInOurs(ours: Client, columns: readonly ColumnName[]): Promise<ColumnName[]> {

@@ -7,17 +7,20 @@ import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { Sides } from './merge-facts.ts';
 
-/** Before Postgres 16, `admin` is the only option, and the grantor has no effect. */
+/** Before Postgres 16, `admin` is the only option of a role membership, and its grantor has no effect. */
 interface Membership {
   readonly member: string;
-  /** Null for the platform's role. */
+  /** The name of the role that granted the membership. Null if that is the platform's role. */
   readonly grantor: string | null;
   readonly admin: boolean;
   readonly inherit: boolean | null;
   readonly set: boolean | null;
 }
 
-/** `$2`: the roles of the target. If it lacks the role's creator, that one's creator gets ADMIN instead. */
+/**
+ * `$2` lists the roles of the merge's target. If the target lacks the role that created the new role, the creator's own
+ * creator gets ADMIN on it instead.
+ */
 const MEMBERSHIPS = `WITH RECURSIVE memberships AS (
     SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member, admin_option AS admin, inherit, set,
         CASE WHEN grantor <> 10 AND set IS NOT NULL THEN pg_get_userbyid(grantor) END AS grantor
@@ -60,13 +63,13 @@ export async function creationOf(theirs: Client, role: string, present: readonly
 }
 
 /**
- * REVOKE removes only the memberships of one grantor, so each keeps its grantor, and follows the one that gives that
- * role ADMIN. The role's creator replaces a grantor that the target lacks.
+ * REVOKE removes only the role memberships of one grantor, so each membership is recreated with its original grantor,
+ * after the membership that gives that grantor ADMIN. The new role's creator replaces a grantor that the target lacks.
  */
 function inGrantOrder(memberships: readonly Membership[]): Membership[] {
   const ordered = new Set(memberships.filter(({ grantor }) => grantor === null));
   const creator = [...ordered].find(({ admin }) => admin)?.member ?? null;
-  // The iteration includes the elements that it adds.
+  // This loop also visits the elements that are added to the collection while it runs.
   for (const { member, admin } of ordered) {
     for (const each of memberships) if (admin && each.grantor === member) ordered.add(each);
   }

@@ -17,14 +17,20 @@ const renaming = (from: string, to: string): string =>
   `format('ALTER TYPE %s RENAME VALUE %L TO %L', ${TYPE_NAME}, ${from}, ${to})`;
 
 const PENDING = `SELECT ${TYPE_NAME}, enumlabel FROM ${WITH_TYPES} WHERE starts_with(enumlabel::text, '${PREFIX}')`;
-/** Selects the source's labels that correspond to pending labels. `$1` has the types, and `$2` the pending names. */
+/**
+ * Selects the source's enum labels that the target has under temporary names. `$1` has the types, and `$2` the
+ * temporary names.
+ */
 const WANTED = `SELECT ${TYPE_NAME}, enumlabel, ${renaming(PENDING_NAME, 'enumlabel')},
   ${renaming('enumlabel', PENDING_NAME)}
   FROM ${WITH_TYPES} WHERE (${TYPE_NAME}, ${PENDING_NAME}) IN (SELECT * FROM unnest($1::text[], $2::text[]))`;
 const IS_TAKEN = `SELECT FROM ${WITH_TYPES} WHERE ${TYPE_NAME} = $1 AND enumlabel = $2`;
 const LABELS = `SELECT e.oid, enumtypid || ' ' || enumlabel, ${renaming('enumlabel', PENDING_NAME)} FROM ${WITH_TYPES}`;
 
-/** Gives the target's pending labels the names that they have in the source. Call it after the names are aligned. */
+/**
+ * Renames the enum labels that were committed in the target under temporary names to their names in the source. Call it
+ * after the merge has applied its other renames.
+ */
 export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<Renaming[]> {
   const pending = await readCells(ours, PENDING);
   if (pending.length === 0) return [];
@@ -39,8 +45,8 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
 }
 
 /**
- * Runs `work`, which renames and adds enum labels. Then gives each new label that reuses another label's name its
- * pending name.
+ * Runs `work`, which renames and adds enum labels. Then gives a temporary name to each new label that reuses another
+ * label's former name.
  */
 export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));

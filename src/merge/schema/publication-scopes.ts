@@ -28,7 +28,8 @@ export async function withPublicationScopes(target: Client, merged: FactBase, ph
       if (sql.startsWith(`${alter}ADD TABLE `) || sql.startsWith(`${alter}DROP TABLE `)) return [];
       return [isChange(sql) ? sql.replace(SEQUENCES_OPTION, "$1'") : sql];
     };
-    // Set the scope as early as possible, so that the merged rows of an excluded table are not published.
+    // Set the publication's table list as early as possible, so that the merged rows of an excluded table are not
+    // published.
     const isCreatedLate = after.some((sql) => sql.startsWith(create));
     before = before.flatMap(rewrite).concat(isCreatedLate ? [] : `${alter}SET ${scope}`);
     after = after.flatMap(rewrite).concat(isCreatedLate ? `${alter}SET ${scope}` : []);

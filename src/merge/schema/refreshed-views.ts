@@ -96,7 +96,8 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
       before.isReadable &&
       (typeof changed === 'string' || changed.files.has(fileKey(databaseOid, file)))
     ) {
-      // Compare the rows' `xmin` values, because VACUUM also writes the file but preserves them.
+      // Detect a view refresh by comparing the rows' `xmin` values, because VACUUM also writes the view's file but
+      // preserves them.
       const text = writersOf(name);
       const [first, second] = await Promise.all(
         [base, theirs].map((client) => client.query<{ writers: string }>(text)),

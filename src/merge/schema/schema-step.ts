@@ -23,9 +23,9 @@ export interface SchemaStep {
   readonly before: readonly string[];
   /** The statements to run after all rows are merged. */
   readonly after: readonly string[];
-  /** The properties to set after all other statements. */
+  /** The object properties that pg-delta does not handle, to be set after all other schema statements. */
   readonly properties?: MergedProperties;
-  /** The target's facts before and after all statements (verify-schema.ts). */
+  /** The target's schema, as pg-delta reads it, before and after all of the merge's statements (verify-schema.ts). */
   readonly verification?: { readonly before: FactBase; readonly expected: FactBase; readAgain(): Promise<FactBase> };
   /**
    * The statements to commit in a separate transaction first. Postgres requires that for enum labels, and the merge's

@@ -24,8 +24,8 @@ const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
 const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
 
 /**
- * Returns the sequence of schemas to plan between, from `from` to `to`. pg-delta does not order a column's dependents
- * after its type change, so an intermediate schema omits them.
+ * Returns the series of schemas, starting with `from` and ending with `to`, between which pg-delta plans statements.
+ * pg-delta does not order a column's dependents after its type change, so an intermediate schema omits them.
  */
 export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): FactBase[] {
   const isRetyped = ({ id, payload }: Fact): boolean =>

@@ -43,8 +43,8 @@ export interface Scope {
   /** Whether the source may have changed the schema. */
   readonly hasCatalogChanges: boolean;
   /**
-   * Adds the objects that the session has created since the scope was computed. They are found by the names that they
-   * have in another database.
+   * Adds to the merge's scope the objects that the session has created since the scope was computed. They are found by
+   * the names that they have in another database.
    */
   refresh(client: Client): Promise<void>;
 }
@@ -63,7 +63,7 @@ const MAY_BE_AFFECTED: ReadonlySet<number> = new Set([
   PG_NAMESPACE,
   PG_STATISTIC_EXT,
 ]);
-/** The letter of each catalog in `Named.id`. */
+/** The letter that stands for each system catalog in an object's ID (`Named.id`). */
 const LETTERS = new Map([
   [SCOPED_CATALOGS.pg_class, 'c'],
   [SCOPED_CATALOGS.pg_type, 't'],
@@ -156,7 +156,10 @@ function translated({ catalog, oid, isAffected }: Root, translate: (id: string) 
   return id === null ? undefined : { catalog, oid: Number(id.split('/')[1]), isAffected };
 }
 
-/** The objects from which the search starts in each database. Root names are shared by all databases. */
+/**
+ * The objects from which the search for a merge's scope starts in each database. Starting points given by name apply to
+ * all databases.
+ */
 class GrowingRoots {
   readonly #objects: readonly Map<string, Root>[];
   readonly #names = new Map<string, boolean>();
@@ -178,14 +181,17 @@ class GrowingRoots {
   }
 
   addName({ name, schema, isAffected }: RelatedObject): void {
-    // TOAST relation names contain OIDs, which the branches assign independently.
+    // Do not match TOAST relations by name: their names contain OIDs, which the branches assign independently.
     if (schema === 'pg_toast') return;
     if (this.#grows(this.#names.get(name!), isAffected)) this.#names.set(name!, isAffected);
     this.#hasGrown ||= !this.#schemas.has(schema!);
     this.#schemas.add(schema!);
   }
 
-  /** Returns true if any object, name or schema was added to the roots since the last call. */
+  /**
+   * Returns true if any object, name or schema was added to the starting points of the scope search since the last
+   * call.
+   */
   takeGrowth(): boolean {
     const hasGrown = this.#hasGrown;
     this.#hasGrown = false;

@@ -43,7 +43,7 @@ export const LINKED_SCHEMA: readonly string[] = [
   'CREATE TABLE audited (id int PRIMARY KEY, permission int REFERENCES granted)',
 ];
 
-/** Returns a random statement, which may fail because it does not fit the earlier ones. */
+/** Returns a random SQL statement, which may fail because earlier statements changed the objects that it uses. */
 export function linkedChange(dice: Dice): string {
   const [t, u] = [`t${dice.roll(TABLE_COUNT)}`, `t${dice.roll(TABLE_COUNT)}`];
   // Use few names, so that both sides often choose the same one.

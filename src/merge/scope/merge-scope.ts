@@ -11,7 +11,10 @@ import { findScope, type Scope } from './find-scope.ts';
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
   /** Adds the objects that the merge has created in the target to the scope. */
   refresh(): Promise<void>;
-  /** Returns a function that adds the objects outside the scope to the counterparts of those inside. */
+  /**
+   * Returns a function that completes the merge's source-to-target object mapping with the objects outside the merge's
+   * scope.
+   */
   readUnchanged(): Promise<(counterparts: Counterparts) => Counterparts>;
 }
 
@@ -36,8 +39,8 @@ export async function findMergeScope(
 ): Promise<MergeScope | undefined> {
   const { comparison, counterparts, earlier = [], pick = [] } = merge;
   const inOurs = merge.isTargetOfBase ? 'past' : counterparts?.ours;
-  // Use no scope if there is no earlier object mapping, because this merge must record a complete one. Also use none
-  // after cherry-picks or renumbering, which concern unchanged tables.
+  // Read the whole schema if no earlier merge recorded a source-to-target object mapping, because this merge must
+  // record a complete one. Also do so after cherry-picks or renumbering, which concern unchanged tables.
   if (inOurs === undefined || earlier.length > 0) return undefined;
   const scope = await findScope({
     base,

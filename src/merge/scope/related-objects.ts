@@ -27,8 +27,8 @@ export interface RelatedObject extends Root {
 export interface Roots {
   readonly objects: readonly Root[];
   /**
-   * Names to start from. Each selects the schema of that name, and the objects of that name in `schemas`. The value
-   * says whether those objects are affected or only context.
+   * Names from which the search for related objects starts. Each selects the schema of that name, and the objects of
+   * that name in `schemas`. The value says whether the merge may alter those objects or only reads them.
    */
   readonly names: ReadonlyMap<string, boolean>;
   readonly schemas: ReadonlySet<string>;
@@ -92,14 +92,17 @@ const REFERENCING_KEYS = `SELECT DISTINCT objid AS oid FROM pg_depend
   WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY ($1) AND deptype = 'n'
     AND ${isForeignKey('classid', 'objid')}`;
 
-/** The OIDs of the foreign keys that reference an affected table. */
+/** The OIDs of the foreign keys that reference a table that the merge may alter. */
 export async function readReferencingKeys(client: Client, objects: readonly Root[]): Promise<number[]> {
   const tables = objects.filter(({ catalog, isAffected }) => isAffected && catalog === SCOPED_CATALOGS.pg_class);
   const { rows } = await client.query<{ oid: number }>(REFERENCING_KEYS, [tables.map(({ oid }) => oid)]);
   return rows.map(({ oid }) => oid);
 }
 
-/** Returns the roots and their related objects. An object can appear twice, as affected and as context. */
+/**
+ * Returns the starting objects and all objects that a merge must read with them. An object can appear twice: as one
+ * that the merge may alter, and as one that it only reads.
+ */
 export async function readRelated(
   client: Client,
   { objects, names, schemas }: Roots,

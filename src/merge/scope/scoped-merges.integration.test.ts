@@ -76,7 +76,7 @@ async function merge({ database, prefer }: History, { base, theirs, ours }: Side
   return { outcome: outcome!, contents: await contentsOf(client).finally(() => client.end()) };
 }
 
-/** Returns the user-visible outcome, sorted because independent steps may come in any order. */
+/** Returns the merge's user-visible outcome, sorted because independent steps may come in any order. */
 function visible({ statements, tables, conflicts, notes, warnings = [] }: MergeOutcome): string[] {
   const written = tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
   return [...statements, ...written, ...conflicts, ...notes, ...warnings].map((each) => JSON.stringify(each)).sort();
@@ -113,7 +113,10 @@ async function mergeBothWays(
   return first && second && ([first, second] as const);
 }
 
-/** Returns, for each first merge without a conflict, the share of the objects that were in its scope. */
+/**
+ * Returns, for each scenario whose first merge had no conflict, the fraction of the schema's objects that were in that
+ * merge's scope.
+ */
 async function compareMerges(all: readonly History[]): Promise<number[]> {
   const shares: number[] = [];
   for (let start = 0; start < all.length; start += AT_ONCE) {

@@ -8,9 +8,12 @@
 import { Dice, KEYS, type RandomSchema, TYPES } from './random-schemas.test-data.ts';
 
 export interface DisjointSchema extends RandomSchema {
-  /** The second side's statements after its first merge. */
+  /** The statements that the second branch runs after it has been merged once. */
   readonly later: readonly string[];
-  /** The statements of all sides and of `later`, to run in one database. */
+  /**
+   * The statements of all branches, including those run after the first merge (`later`). Running them in one database
+   * gives the expected merge result.
+   */
   readonly all: readonly string[];
 }
 
@@ -21,7 +24,10 @@ interface ApartTable {
   readonly types: readonly string[];
   readonly isPartitioned: boolean;
   readonly parent: string | undefined;
-  /** The only side that may rename the table, drop its column `spare` and change the type of `narrow`. */
+  /**
+   * The only one of the generated branches that may rename the table, drop its column `spare` and change the type of
+   * its column `narrow`.
+   */
   readonly keeper: number;
 }
 
@@ -101,7 +107,7 @@ function hasKey({ key }: ApartTable): boolean {
 }
 
 class Side {
-  /** The side's statements, written with the original names. */
+  /** This branch's statements, written with the table and column names from before any rename. */
   readonly done: string[] = [];
   readonly renames: string[] = [];
   readonly #dice: Dice;
@@ -118,7 +124,10 @@ class Side {
     this.#next = 100 * (side + 1);
   }
 
-  /** Returns random statements, written with the names that this side uses at that point. */
+  /**
+   * Returns random statements for one branch, written with the table and column names that it has after its renames so
+   * far.
+   */
   change(count: number): string[] {
     const named = (sql: string): string => sql.replaceAll(/\w+/g, (word) => this.#names.get(word) ?? word);
     return Array.from({ length: count }, () => {

@@ -10,7 +10,7 @@ export interface Migrations {
   readonly base: readonly string[];
   /** Successive rounds of schema and row changes. */
   readonly rounds: readonly (readonly string[])[];
-  /** Statements that change no row, except through a type change. */
+  /** Random schema statements that change no row, except through a column type change. */
   readonly schemaOnly: readonly string[];
   readonly rowsOnly: readonly string[];
 }

@@ -4,7 +4,7 @@
 export interface RandomSchema {
   readonly name: string;
   readonly base: readonly string[];
-  /** The statements of each side. */
+  /** The SQL statements that each side of the merge runs. */
   readonly changes: readonly (readonly string[])[];
 }
 
@@ -73,7 +73,10 @@ export class Dice {
   }
 }
 
-/** Generates a case with two sides. Some of their statements fail, as users' statements do. */
+/**
+ * Generates a merge test case with random changes on two branches. Some of their statements fail, as users' statements
+ * do.
+ */
 export function randomSchema(seed: number): RandomSchema {
   const dice = new Dice(seed);
   const name = `s${seed}`;

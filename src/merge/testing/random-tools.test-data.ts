@@ -261,7 +261,7 @@ const COMMON: Migrations = {
   drafts: ['DROP TABLE drafts CASCADE'],
 };
 
-/** The first side's schema changes. They leave the second side's statements valid. */
+/** The schema changes of the merge's first branch. They leave the second branch's migrations valid. */
 const ADDITIONS = [
   `ALTER TABLE users ADD COLUMN locale text NOT NULL DEFAULT 'en'`,
   'ALTER TABLE posts ADD COLUMN views integer; UPDATE posts SET views = 7 WHERE id = 1',
@@ -330,7 +330,7 @@ function applicationOf({ id, foreignKey, linkKey }: Tool): string[] {
   ];
 }
 
-/** Returns a side's row changes. Each side writes different rows. */
+/** Returns the row changes of one side of the merge. Each side writes different rows. */
 function writesOf(side: number): string[] {
   const [own, added, other] = [`'${1 + side}'`, `'${100 + side}'`, `'${3 + side}'`];
   return [

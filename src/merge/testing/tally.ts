@@ -17,14 +17,17 @@ export type Verdict = 'wrong' | 'noted' | 'rejected' | 'required' | 'incompatibl
 export interface FailedRound {
   readonly verdict: Verdict;
   readonly name: string;
-  /** The failure's description. Rounds are counted by its first line. */
+  /** The description of a random merge test's failure. Failures with the same first line are counted together. */
   readonly why: string;
   /** The statements that reproduce the failure. */
   readonly script: string;
 }
 
 const VERDICTS: readonly Verdict[] = ['wrong', 'noted', 'rejected', 'required', 'incompatible'];
-/** The limit on rejected merges is a rate, so it is checked only in runs with at least this many rounds. */
+/**
+ * The test limits the fraction of random merges that may be rejected. That limit is checked only if at least this many
+ * rounds ran.
+ */
 const BOUNDED_FROM_ROUNDS = 200;
 const REJECTED_SHARE_MAX = 0.02;
 
@@ -36,14 +39,20 @@ export class Tally {
     this.#rounds = rounds;
   }
 
-  /** A round counts once. A wrong result replaces an earlier rejection, and any verdict replaces `required`. */
+  /**
+   * Each round of a random merge test counts once. A wrong result replaces an earlier rejection, and any outcome
+   * replaces `required`, a justified conflict.
+   */
   add(round: FailedRound): void {
     const earlier = this.#failed.get(round.name)?.verdict;
     if (earlier === undefined || earlier === 'required' || (earlier === 'rejected' && round.verdict === 'wrong'))
       this.#failed.set(round.name, round);
   }
 
-  /** Prints the counts, with the scripts if STRATA_TEST_SCRIPTS is set, and fails on any wrong result. */
+  /**
+   * Prints how many random merges had each outcome, with their SQL if STRATA_TEST_SCRIPTS is set, and fails on any
+   * wrong result.
+   */
   report(print: (line: string) => void): void {
     const counts = VERDICTS.map((verdict) => `${this.#of(verdict).length} ${verdict} (${this.#percent(verdict)} %)`);
     print(`${this.#rounds} rounds: ${counts.join(', ')}`);

@@ -1,9 +1,12 @@
 /** Migrations as Django, Rails, Prisma, Knex, Drizzle and Alembic write them. Each runs in a schema of its own. */
 export interface ToolMigration {
-  /** SQL for the base, which runs after `TABLES`. */
+  /** SQL that sets up the test case's merge base, after the shared setup `TABLES`. */
   readonly base?: string;
   readonly theirs: string;
-  /** The target's changes, by default `OURS`. The oracle runs them before `theirs`. */
+  /**
+   * The target's changes, by default `OURS`. The reference database, which gives the expected merge result, runs them
+   * before `theirs`.
+   */
   readonly ours?: string;
   /** A table that the merge rewrites although the migration does not. */
   readonly rewrites?: string;

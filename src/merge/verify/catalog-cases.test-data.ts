@@ -4,7 +4,10 @@
  */
 
 export interface CatalogCase {
-  /** SQL for the base, which runs after `TABLE`. `$s` stands for the name of the case's schema. */
+  /**
+   * SQL that sets up the test case's merge base, after the shared setup `TABLE`. `$s` stands for the name of the case's
+   * schema.
+   */
   readonly base?: string;
   readonly change: string;
   /** The oldest Postgres major version that supports these statements. */
@@ -22,7 +25,7 @@ const VIEW = 'CREATE MATERIALIZED VIEW m AS SELECT id, a FROM t';
 const internal = (name: string, signature: string, source: string): string =>
   `CREATE FUNCTION ${name} ${signature} LANGUAGE internal IMMUTABLE STRICT AS '${source}'`;
 
-/** Cases after whose merge the target equals the oracle, without a note. */
+/** Test cases whose change is merged without a note, so that the target's catalogs equal the source's. */
 export const MERGED: Readonly<Record<string, CatalogCase>> = {
   'column storage': {
     change:
@@ -237,7 +240,7 @@ export const MERGED: Readonly<Record<string, CatalogCase>> = {
   },
 };
 
-/** Cases that are not merged, and produce a note that matches `note`. */
+/** Test cases whose change is not merged, and produces a merge note that matches `note`. */
 export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: string }>> = {
   cast: {
     base: `CREATE TYPE e AS ENUM ('a')`,
@@ -405,7 +408,7 @@ export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: st
     note: 'index $s.i was created',
   },
   'security label': {
-    // Insert the label directly, because no label provider is installed.
+    // Insert the security label directly into the catalog, because no label provider is installed.
     change:
       `INSERT INTO pg_seclabel VALUES ((SELECT oid FROM pg_language WHERE lanname = 'plpgsql'), ` +
       `'pg_language'::regclass, 0, 'p', 'l')`,

@@ -1,6 +1,6 @@
 /**
- * Tests that the classification of the system catalogs is complete and correct on each major version. The target has no
- * changes, so the source itself is the oracle.
+ * Tests that each system catalog column is correctly classified as merged, reported in a note or irrelevant, on each
+ * major version. The target has no changes, so the source itself is the expected merge result.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -66,7 +66,8 @@ async function merge(
   };
   const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
   assert.deepEqual(outcome!.conflicts, []);
-  // A changed text search object is a conflict, and has its note once that is resolved.
+  // A changed text search object is a merge conflict. The merge adds the note about it only once that conflict is
+  // resolved.
   assert.deepEqual(
     outcome!.resolved!.filter(({ message }) => !/^the \w+ of text search /.test(message!)),
     [],

@@ -15,24 +15,33 @@ export interface Catalog {
   readonly isShared?: true;
   readonly merged?: string;
   readonly reported?: readonly Reported[];
-  /** The columns that the merge of the database's own properties reports (merge-database.ts, merge-databases.ts). */
+  /**
+   * The catalog columns whose changes are reported by the code that merges the database's own properties
+   * (merge-database.ts, merge-databases.ts).
+   */
   readonly reportedWithDatabase?: string;
-  /** Lists of irrelevant columns, keyed by the reason. */
+  /** Lists of the catalog columns that are irrelevant to a merge, keyed by the reason. */
   readonly irrelevant?: Readonly<Record<string, string>>;
 }
 
 export interface Reported {
   readonly columns: string;
   /**
-   * The condition that selects the reported rows. The row is `t`, and its object is `o (class, id, part)`. It may also
-   * select rows that are merged.
+   * The SQL condition that selects the catalog rows whose changes a merge reports in a note. The row is `t`, and its
+   * object is `o (class, id, part)`. It may also select rows that are merged.
    */
   readonly where: string;
-  /** The user-facing name of what the columns describe. Absent if the whole object is not merged. */
+  /**
+   * The name, for merge notes, of the property that these catalog columns describe. Absent if the whole object is not
+   * merged.
+   */
   readonly aspect?: string;
   /** Set if the merge does apply a change that resets the value, so that the catalog row no longer matches `where`. */
   readonly isResetMerged?: true;
-  /** Stored data is computed with it, so a change that the target lacks is a conflict. */
+  /**
+   * Set if stored data, such as an index, is computed with this kind of object. A source change that the target lacks
+   * is then a merge conflict.
+   */
   readonly isConflict?: true;
 }
 

@@ -26,12 +26,15 @@ const REJECTED = Symbol('rejected');
 const SYNTAX_ERROR = '42601';
 const QUERY = /^\s*(?:SELECT|WITH|VALUES)\b/;
 const RELATIONS: ReadonlySet<string> = new Set(['table', 'foreignTable', 'view', 'materializedView']);
-/** Deadlocks, lock timeouts and cancellations, which say nothing about the expression. */
+/**
+ * The SQLSTATEs of deadlocks, lock timeouts and cancellations, which do not show whether the expression being parsed is
+ * valid.
+ */
 const INTERRUPTED = /^(?:40|5)/;
 
 /**
- * Compares two definitions by parsing their expressions in the target. `definitions` are two texts of one attribute of
- * `fact`, which is among the target's `facts`.
+ * Compares two definitions by parsing their expressions in the merge's target. `definitions` are two texts of one
+ * attribute of the schema object `fact`, which is among the target's `facts`.
  */
 export async function compareParsed(
   target: VerifiedTarget,
@@ -62,7 +65,7 @@ export async function compareParsed(
   return compare(...definitions);
 }
 
-/** Returns a FROM clause that provides the columns that the expressions of `fact` can use. */
+/** Returns a FROM clause that provides the columns that the expressions of the schema object `fact` can use. */
 function fromClauseOf(facts: FactBase, fact: Fact): string {
   if (fact.id.kind === 'view' || fact.id.kind === 'materializedView') return '';
   if (fact.id.kind === 'publicationRel') return `FROM ${quoteName(fact.id.schema, fact.id.table)}`;

@@ -33,7 +33,7 @@ const columnsOf = (
     LEFT JOIN pg_get_catalog_foreign_keys() ON fktable = attrelid AND fkcols[cardinality(fkcols)] = attname::text
   WHERE attrelid = ANY ('{${catalogs.join()}}'::regclass[]) AND attnum > 0 GROUP BY attrelid, attname, atttypid`;
 
-/** SQL for the columns whose type does not determine how to read them. */
+/** SQL that reads a catalog column in comparable form, for the columns whose type does not determine how to do that. */
 const EXPRESSIONS: Readonly<Record<string, string>> = {
   adbin: 'pg_get_expr(adbin, adrelid)',
   attoptions: `ARRAY(SELECT item FROM unnest(attoptions) AS item WHERE item !~ '^pg_attver=' ORDER BY 1)`,
@@ -71,7 +71,10 @@ export function readCatalogColumns(client: Client, selections: readonly Selectio
   return readJson<CatalogColumn>(client, columnsOf([...new Set(selections.map(({ catalog }) => catalog))]));
 }
 
-/** Returns one result for each selection, using a single query. Some catalogs require a superuser. */
+/**
+ * Reads the selected catalog columns in a single query, and returns one result per selection. Some catalogs require a
+ * superuser.
+ */
 export async function readCatalogs(
   client: Client,
   known: readonly CatalogColumn[],

@@ -13,7 +13,10 @@ import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } 
 export interface UnmergedChanges {
   /** The notes for a merge that stopped at a conflict, which an unmerged object may have caused. */
   readonly notesAfterConflict: readonly string[];
-  /** Returns the final notes, and may add conflicts. Call it after all `statements` have run in the target. */
+  /**
+   * Returns the final notes on the source changes that were not merged, and may add conflicts. Call it after all
+   * `statements` have run in the target.
+   */
   notesAfter(statements: readonly string[], conflicts: Conflicts): Promise<string[]>;
 }
 
@@ -35,8 +38,8 @@ const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
 );
 
 /**
- * Compares the catalog columns that a merge only reports. Call it after the names are aligned and before the first
- * statement. `isSameSchema` says whether the base and the source have the same schema.
+ * Compares the catalog columns whose changes a merge reports but does not apply. Call it after renames are applied and
+ * before the merge's first schema statement. `isSameSchema` says whether the base and the source have the same schema.
  */
 export async function readUnmergedChanges(
   sides: MergedSides,
@@ -69,7 +72,7 @@ function isShared({ catalog }: Selection): boolean {
   return CATALOGS[catalog]!.isShared === true;
 }
 
-/** An object that one of the branches lacks has only a note. */
+/** If one of the branches lacks the unmerged object, it gets only a note and no conflict. */
 function addConflicts({ rule, base, theirs }: Compared, result: CatalogValues, conflicts: Conflicts): void {
   for (const [object, there] of theirs) {
     if (there === base.get(object) || there === (result.get(object) ?? there)) continue;

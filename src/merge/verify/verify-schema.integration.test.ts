@@ -15,7 +15,7 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** Returns the cells of the last statement. */
+/** Runs SQL, and returns the result values of its last statement. */
 async function run(database: string, text: string): Promise<unknown[]> {
   const client = await postgres.connect(database);
   const results = await client.query<unknown[]>({ text, rowMode: 'array' }).finally(() => client.end());
@@ -62,7 +62,8 @@ test('an unexpected merged schema is rolled back unless each difference is accep
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const state = `SELECT to_regclass('i'), to_regclass('u'), count(*)::int FROM t`;
-  // The merge still verifies its schema, because the rehearsed statements (`verifiedStatements`) differ from its own.
+  // The merge still verifies its schema, because the statements verified in a trial merge (`verifiedStatements`) differ
+  // from its own.
   const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours', verifiedStatements: ['SELECT 1'] });
   assert.deepEqual(
     conflicts.map(({ message }) => /^schema verification failed: (.*?): .*merge again/.exec(message!)![1]!).sort(),

@@ -87,13 +87,17 @@ export async function verifySchema(
         'branch first, or resolve this conflict individually with ours to accept the result',
       idText: `schema verification ${core.encodeId(id)}`,
     };
-    // Only an individual resolution accepts the mismatch. `--ours` does not cover a result that neither branch has.
+    // Only a resolution of this specific conflict accepts a merged schema that differs from the expected one. `--ours`
+    // does not cover a result that neither branch has.
     if (conflicts.isResolvedIndividually(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
     else conflicts.add(conflict, ['ours']);
   }
 }
 
-/** Returns the mismatches, omitting the parts of an object that is itself missing or unexpected. */
+/**
+ * Returns the differences between the target's schema and the expected merge result, omitting the parts of an object
+ * that is itself missing or unexpected.
+ */
 function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: FactBase): Mismatch[] {
   const show = ({ payload }: Fact): string =>
     typeof payload['def'] === 'string' ? payload['def'] : core.canonicalize(payload);
@@ -119,8 +123,8 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
     const mismatch = { id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) };
     if (similar.length < attributes.length) return [mismatch];
     const inCasts = similar.length > 0 ? [{ ...mismatch, similar }] : [];
-    // Skip the owner check if the facts name no owner, as for an object of a predefined role. catalogs.ts reports such
-    // an owner.
+    // Skip the owner check if the expected schema names no owner, as for an object of a predefined role. catalogs.ts
+    // reports such an owner.
     if (owners.length === 0 || owners.join() === actualOwners.join()) return inCasts;
     return [...inCasts, { id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
   });

@@ -10,7 +10,10 @@ import { readCells, type Table } from '../../core/tables.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 import type { ComparedColumns } from '../ambiguous-changes.ts';
 
-/** The number of target rows to sample, because the target's table is not read in full. */
+/**
+ * The number of target rows to sample to see whether a new column was backfilled, because the merge does not read the
+ * target's table in full.
+ */
 const SAMPLED_ROWS = 1000;
 
 /** A column that the source added. */
@@ -25,7 +28,7 @@ export class Backfills {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #ofSource: SourceColumn[] = [];
-  /** The indexes of the target's new columns that have not been sampled yet. */
+  /** The positions of the columns that the target added and that have not yet been sampled for backfilled values. */
   readonly #ofTarget: number[] = [];
   readonly #notes: string[] = [];
   #deletedCount = 0;
@@ -70,7 +73,10 @@ export class Backfills {
     }
   }
 
-  /** Returns the notes. Call it after all changes are written. `inserted` returns the rows that the merge inserted. */
+  /**
+   * Returns notes on new columns whose backfill missed the other side's rows. Call it after all changes are written.
+   * `inserted` returns the rows that the merge inserted.
+   */
   async notes(inserted: () => readonly Cells[]): Promise<string[]> {
     for (const { at, initial = null, filledCount } of this.#ofSource) {
       if (filledCount === 0) continue;

@@ -23,7 +23,10 @@ type Attempt = (statement: string) => Promise<DatabaseError | undefined>;
 
 interface Target {
   readonly client: Client;
-  /** The merge role. The session acts as this role, with user functions disallowed. */
+  /**
+   * The merge's temporary role, which has the privileges of all user roles. The session acts as this role, with user
+   * functions disallowed.
+   */
   readonly role: MergeRole | undefined;
   readonly attempt: Attempt;
   readonly retyped: RetypedColumns;
@@ -47,11 +50,13 @@ const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned
 export class Conversions {
   /** The statements to run after the rows are merged. */
   readonly restoring: string[] = [];
-  /** The conversion that was used for each column, by `columnKey()`. */
+  /**
+   * The fallback conversion that was used for each column whose plain cast to its new type failed, by `columnKey()`.
+   */
   readonly #used = new Map<string, Conversion>();
   readonly #replaced = new Map<string, readonly string[]>();
 
-  /** Tries the fallback conversions for a failed statement. Returns true if one succeeded. */
+  /** Retries a failed ALTER COLUMN TYPE with other ways to convert the values. Returns true if one succeeded. */
   async retry(
     { statement, error }: { readonly statement: string; readonly error: DatabaseError },
     target: Target,
@@ -78,21 +83,23 @@ export class Conversions {
     return false;
   }
 
-  /** Returns the statements that actually ran in place of the planned ones. */
+  /**
+   * Returns the type change statements that the merge actually ran, in place of the planned ones whose casts failed.
+   */
   executed(planned: readonly string[]): string[] {
     return planned.flatMap((statement) => this.#replaced.get(statement) ?? statement);
   }
 
   /**
-   * Returns the table pair, changed to read the base's rows as the target has them after the fallback conversions. The
-   * source has rewritten every row.
+   * Adjusts a table comparison so that it reads the merge base's rows as the target has them after a column's failed
+   * cast was replaced by another conversion. The source has rewritten every row.
    */
   applyTo(pair: TablePair): TablePair {
     const { schema, name: table, columns } = pair.afterTable;
     let { before } = pair;
     for (const { name, type } of columns) {
       const conversion = this.#used.get(quoteName(schema, table, name));
-      // Avoid schema-qualified types: they are user-defined, and the base may lack them.
+      // Avoid schema-qualified types: they are user-defined, and the merge base may lack them.
       if (conversion === undefined || (conversion === 'text' && type.includes('.'))) continue;
       const cell = conversion === 'text' ? `${quoteName(name)}::text::${type}` : NO_VALUE;
       const read = new Map([...(before.read ?? []), [quoteName(name), cell]]);

@@ -8,7 +8,7 @@ import type { Column, Table } from '../../core/tables.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 
 export class MissingColumns {
-  /** The compared columns for which the merge has omitted a value. */
+  /** The columns for which the merge has omitted a source value, because the target lacks the column. */
   readonly skipped = new Set<string>();
   readonly #base: Client;
   readonly #pair: TablePair;

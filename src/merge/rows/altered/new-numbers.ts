@@ -40,7 +40,10 @@ export async function readNewNumbers(
   return found;
 }
 
-/** Renumbers the target's colliding rows. Call it after all rows are merged. */
+/**
+ * Renumbers the target's rows whose value in a new serial or identity column collides with a source row's. Call it
+ * after all rows are merged.
+ */
 export async function separateNewNumbers(
   { theirs, ours }: MergedSides,
   all: readonly NewNumbers[],

@@ -29,7 +29,8 @@ export class SharedKeys {
   }
 
   /**
-   * Returns the three tables with a common key. Undefined if the pair's own key works, or if there is no common key.
+   * Returns the table's base, source and target definitions with a key that all three share. Undefined if the key
+   * already chosen works, or if there is no common key.
    */
   async find(pair: TablePair, target: Table): Promise<Record<keyof MergedSides, Table> | undefined> {
     const { beforeTable, afterTable } = pair;
