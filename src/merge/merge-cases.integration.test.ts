@@ -1199,7 +1199,7 @@ for (const [group, refused] of Object.entries({
   values: REFUSED_VALUES,
   writes: REFUSED_WRITES,
 })) {
-  describe(`conflicts involving ${group}`, () => {
+  describe(`merge conflicts involving ${group}`, () => {
     const cases = Object.entries(refused);
     let outcome: MergeOutcome;
     before(async () => {
@@ -1223,7 +1223,7 @@ for (const [group, refused] of Object.entries({
   });
 }
 
-test('narrowing a type in the source never truncates longer values in the target', async () => {
+test('merging a narrowed column type never truncates longer values in the target', async () => {
   const types = {
     'varchar(9)': 'varchar(3)',
     text: 'char(3)',
@@ -1246,7 +1246,7 @@ test('narrowing a type in the source never truncates longer values in the target
   }
 });
 
-test('verification finds rows that a trigger altered, which block the merge until resolved', async () => {
+test('merged rows that a trigger altered are detected, and block the merge until resolved', async () => {
   const meddling = (table: string, when: string, does: string): string =>
     `CREATE FUNCTION ${table}_meddle() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
        IF current_setting('session_replication_role') = 'replica' THEN ${does}; END IF; RETURN NEW; END $$;
@@ -1277,7 +1277,7 @@ test('verification finds rows that a trigger altered, which block the merge unti
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
 });
 
-describe('index lookups of rows and their parents, by key type', () => {
+describe("a merge's index lookups of rows and their referenced rows, for each key type", () => {
   const keys = [
     { name: 'rows are found by a text key that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
     {
@@ -1437,7 +1437,7 @@ test('the json rule merges changes to different keys and preserves the text of n
   );
 });
 
-describe('a row-inserting migration that ran on both sides', () => {
+describe('merging after both sides ran the same migration that inserts rows', () => {
   const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE,
     created timestamptz DEFAULT clock_timestamp());
     CREATE TABLE perm (id serial PRIMARY KEY, kind int NOT NULL REFERENCES kind, code text, UNIQUE (kind, code));
@@ -1471,7 +1471,7 @@ describe('a row-inserting migration that ran on both sides', () => {
     });
   }
 
-  test('a row that differs in another cell, or that exists in the base, is not deduplicated', async () => {
+  test('a merge deduplicates no row that differs in another cell or is in the base', async () => {
     const table = 'CREATE TABLE t (id serial PRIMARY KEY, email text UNIQUE, name text)';
     await merge('apart', [
       { base: table, ours: `INSERT INTO t VALUES (1, 'a', 'Ann')`, theirs: `INSERT INTO t VALUES (2, 'a', 'Al')` },
@@ -1482,7 +1482,7 @@ describe('a row-inserting migration that ran on both sides', () => {
   });
 });
 
-test('each row conflict is resolved by one of its sides or by the step in its message', async () => {
+test("each row conflict is resolved by choosing a side or by following its message's advice", async () => {
   const keyless = {
     base: "CREATE TABLE t (a text UNIQUE, b text); INSERT INTO t VALUES ('old')",
     theirs: "UPDATE t SET a = 'x', b = 'theirs'",
@@ -1502,7 +1502,7 @@ test('each row conflict is resolved by one of its sides or by the step in its me
   assert.deepEqual((await mergeAgain('ways', { prefer: 'ours' })).conflicts, []);
 });
 
-test('resolving colliding IDs by side, or using an uncertain base, adds a note on the table', async () => {
+test('a merge adds a note if a side wins an ID collision or the merge base is uncertain', async () => {
   const insert = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { base: SERIAL, theirs: insert, ours: insert.replace("'x'", "'y'") },
@@ -1544,7 +1544,7 @@ test('a merge adds a note for a table without a key whose rows were cherry-picke
   assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
 });
 
-test('a merge notes the columns that reference a large object that either side unlinked', async () => {
+test('a merge warns of columns that reference a large object that either side unlinked', async () => {
   const { notes } = await merge('unlinked', [
     {
       base:
@@ -1563,7 +1563,7 @@ test('a merge notes the columns that reference a large object that either side u
   );
 });
 
-test("a conflict shows a row's renumbered parent without changing the conflict's ID", async () => {
+test('a merge conflict shows a renumbered foreign key value, yet keeps its conflict ID', async () => {
   const add = `INSERT INTO t (a) VALUES (current_database()); INSERT INTO child (parent) VALUES (currval('t_id_seq'))`;
   const base = `${SERIAL}; CREATE TABLE child (id serial PRIMARY KEY, parent int REFERENCES t)`;
   const [conflict] = (await merge('shown', [{ base, theirs: add, ours: add }], { 't.id': 'renumber' })).conflicts;

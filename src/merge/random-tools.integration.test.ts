@@ -135,7 +135,7 @@ async function check(schemas: readonly RandomSchema[], tally: Tally): Promise<vo
   }
 }
 
-test(`tool migrations merge as if run after the other side's changes (seeds from ${SEED})`, async (t) => {
+test(`merging a tool's migrations equals running them on the target (seeds from ${SEED})`, async (t) => {
   const tally = new Tally(ROUNDS);
   for (let start = 0; start < ROUNDS; start += AT_ONCE) {
     const seeds = Array.from({ length: Math.min(AT_ONCE, ROUNDS - start) }, (_, at) => SEED + start + at);

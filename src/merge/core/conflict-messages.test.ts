@@ -16,7 +16,7 @@ test('a conflict with a reworded message keeps its id, so a stored resolution st
   assert.deepEqual(conflicts.all, [{ id: RELEASED_ID, sides: [], ...COLUMN, message }]);
 });
 
-test("values that look like placeholders are inserted literally into a conflict's ID text", () => {
+test("values like {0} are inserted literally into the text hashed for a conflict's ID", () => {
   const { idText } = conflictMessage('statementFailed', '{1} $&', 'SELECT {0}');
   assert(idText.startsWith('{1} $&: ') && idText.endsWith(': SELECT {0}'), idText);
 });

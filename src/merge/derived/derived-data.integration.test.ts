@@ -108,7 +108,7 @@ test('amcheck reports each stale index, and no other', async () => {
   assert.deepEqual(new Set(names), new Set(['s0.expression', 's0.partial']));
 });
 
-describe('derived data after a merge', () => {
+describe('consistency of indexes, generated columns and other derived data after a merge', () => {
   let check: (at: number) => Promise<void>;
   before(async () => (check = await mergeCases('merged', Object.values(MERGED))));
 
@@ -116,10 +116,10 @@ describe('derived data after a merge', () => {
 });
 
 for (const [at, [name, each]] of Object.entries(MERGED_ALONE).entries()) {
-  test(`a merge leaves nothing stale: ${name}`, async () => (await mergeCases(`alone${at}`, [each]))(0));
+  test(`a merge leaves no derived data stale: ${name}`, async () => (await mergeCases(`alone${at}`, [each]))(0));
 }
 
-test('a changed text search configuration or dictionary is a conflict, which ours resolves with a note', async () => {
+test('merging a changed text search object is a conflict, which --ours resolves with a note', async () => {
   const cases = Object.values(NOT_MERGED);
   await createSides('search', cases);
   const { conflicts } = await merge('search', { prefer: 'theirs' });

@@ -68,7 +68,7 @@ const inShort = (objects: readonly ObjectDifference[]) =>
     ].join(' '),
   );
 
-test('each added, removed, changed or renamed object is reported', async () => {
+test('a schema diff reports each added, removed, changed or renamed object', async () => {
   const objects = await differences(
     'all_of_it',
     `ALTER TABLE orders RENAME cost TO price;
@@ -114,7 +114,7 @@ test('each added, removed, changed or renamed object is reported', async () => {
   ]);
 });
 
-test('an object that moved to another schema is reported as renamed, with its other changes', async () => {
+test('a diff reports an object moved to another schema as renamed, with its other changes', async () => {
   const objects = await differences(
     'moved',
     `CREATE SCHEMA shop; ALTER TABLE customers SET SCHEMA shop; ALTER TABLE shop.customers RENAME TO people;
@@ -139,7 +139,7 @@ test('an object that moved to another schema is reported as renamed, with its ot
   ]);
 });
 
-test('properties that pg-delta does not cover are reported too', async () => {
+test('a schema diff also reports properties that the pg-delta library does not cover', async () => {
   const both = `CREATE TABLE parts (n int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (n); CREATE TABLE part
     PARTITION OF parts DEFAULT;
     CREATE TRIGGER noted BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION noted();
@@ -169,12 +169,12 @@ test('properties that pg-delta does not cover are reported too', async () => {
   ]);
 });
 
-test('an object that was recreated with the same definition is not reported', async () => {
+test('a schema diff omits an object that was recreated with the same definition', async () => {
   const again = 'DROP VIEW totals; CREATE VIEW totals AS SELECT customer, sum(cost) FROM orders GROUP BY customer';
   assert.deepEqual(await differences('again', again), []);
 });
 
-test("swapped names and the reuse of a dropped object's name are reported as renames", async () => {
+test("a schema diff reports swapped names and reuse of a dropped object's name as renames", async () => {
   const objects = await differences(
     'swapped',
     `ALTER TABLE orders RENAME id TO other; ALTER TABLE orders RENAME customer TO id;
@@ -194,7 +194,7 @@ test("swapped names and the reuse of a dropped object's name are reported as ren
   ]);
 });
 
-test('objects created on both sides are matched by name, even if their OIDs are equal', async () => {
+test('a diff matches objects created on both sides by name, even if their OIDs are equal', async () => {
   const objects = await differences('both', 'CREATE TABLE ours (n int); ALTER TABLE orders RENAME TO sales', {
     main: 'CREATE TABLE theirs (n int)',
   });
@@ -207,12 +207,12 @@ test('objects created on both sides are matched by name, even if their OIDs are 
   ]);
 });
 
-test('without a common origin, a rename is reported as a removal and an addition', async () => {
+test('without a common ancestor, a diff reports a rename as a removal and an addition', async () => {
   const objects = await differences('by_name', 'ALTER VIEW totals RENAME TO sums', { byName: true });
   assert.deepEqual(inShort(objects), ['added view public.sums', 'removed view public.totals']);
 });
 
-test('a changed user mapping password is reported without showing either value', async () => {
+test('a diff reports a changed user mapping password without showing either value', async () => {
   const mapping = (password: string): string =>
     `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
      CREATE USER MAPPING FOR reader SERVER far OPTIONS (user 'ann', password '${password}')`;

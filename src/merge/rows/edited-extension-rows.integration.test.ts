@@ -76,18 +76,18 @@ async function createSides(name: string, statements: Record<'base' | 'theirs' | 
   };
 }
 
-test('edits arrive with an extension that the source created', async () => {
+test('a merge copies user edits to the rows of an extension that the source created', async () => {
   const merge = await createSides('created', { base: '', theirs: `${CREATE}; ${EDITS}`, ours: '' });
   assert.deepEqual(await merge(), ['+2 ~1 -1', '1edited 3c 9own 100new']);
 });
 
-test("edits arrive with an update of the extension, and the target's edits stay", async () => {
+test("merging an extension update keeps both sides' edits to the extension's rows", async () => {
   const ours = `UPDATE s.units SET name = 'ours' WHERE id = 3`;
   const merge = await createSides('updated', { base: CREATE, theirs: `${UPDATE}; ${EDITS}`, ours });
   assert.deepEqual(await merge(), ['+2 ~1 -1', '1edited 3OURS 4d 9own 100new']);
 });
 
-test('different edits of one row are a conflict', async () => {
+test("different edits to one row of an extension's table are a merge conflict", async () => {
   const ours = `${CREATE}; UPDATE s.units SET name = 'ours'; INSERT INTO s.units VALUES (9, 'ours')`;
   const merge = await createSides('both', { base: '', theirs: `${CREATE}; ${EDITS}`, ours });
   assert.deepEqual(await merge(), ['update_update 1', 'delete_update 2', 'insert_exists 9']);

@@ -314,7 +314,7 @@ describe('migration tables that merge without options, in both directions, and c
   }
 });
 
-describe('migration tables with a conflict that a side resolves', () => {
+describe("migration tools' tables with a merge conflict that choosing a side resolves", () => {
   let refused: MergeOutcome;
   before(async () => {
     await createSides('c', Object.values(CONFLICTS));

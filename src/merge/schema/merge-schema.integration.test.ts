@@ -129,7 +129,7 @@ test("the source's schema changes of many kinds are merged together with its row
   assert.deepEqual(await run('all_of_it_ours', OBJECTS), await run('all_of_it_theirs', OBJECTS));
 });
 
-test("writes follow a column that the target renamed, and a new table's sequence continues", async () => {
+test("merged rows follow the target's column rename, and a new table's sequence continues", async () => {
   await sidesOf(
     'renamed',
     `UPDATE customers SET name = 'theirs' WHERE id = 20; CREATE TABLE tags (n serial PRIMARY KEY, tag text); ` +
@@ -141,7 +141,7 @@ test("writes follow a column that the target renamed, and a new table's sequence
   assert.deepEqual(await run('renamed_ours', "INSERT INTO tags (tag) VALUES ('second') RETURNING n"), [{ n: 2 }]);
 });
 
-test("renaming a part of a type or table preserves the target's changes to that part", async () => {
+test("merging a rename of a part of a type or table keeps the target's changes to that part", async () => {
   const base = `CREATE TYPE place AS (street text, town text); CREATE TABLE places (place place); INSERT INTO places
     VALUES ('(Main Street,Rome)');
     CREATE DOMAIN share AS numeric CONSTRAINT positive CHECK (VALUE >= 0);
@@ -210,7 +210,7 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
   assert.deepEqual(await run('both_ours', OBJECTS), await run('both_theirs', OBJECTS));
 });
 
-test('preferring the target retains its written objects and leaves its dropped ones dropped', async () => {
+test('a merge with --ours keeps objects the target wrote, and restores none that it dropped', async () => {
   await sidesOf(
     'kept',
     `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; ` +
@@ -233,7 +233,7 @@ test('preferring the target retains its written objects and leaves its dropped o
   assert.deepEqual(await run('kept_ours', 'SELECT old FROM customers WHERE id = 1'), [{ old: 'mine' }]);
 });
 
-test("every new source constraint that the target's rows violate is reported", async () => {
+test("a merge reports every new source constraint that the target's rows violate", async () => {
   await sidesOf(
     'rules',
     `ALTER TABLE customers ADD phone text; UPDATE customers SET phone = id; ALTER TABLE customers ALTER phone
@@ -253,7 +253,7 @@ test("every new source constraint that the target's rows violate is reported", a
   assert.deepEqual(await run('rules_ours', OBJECTS), await run('rules_theirs', OBJECTS));
 });
 
-test('a row update that violates a constraint is skipped if resolved for the target', async () => {
+test('a merge skips a row update that violates a constraint if resolved for the target', async () => {
   await sidesOf(
     'stays',
     `UPDATE customers SET email = CASE id WHEN 3 THEN 'new@example.com' WHEN 4 THEN '3@example.com'
@@ -367,7 +367,7 @@ for (const [name, theirs, ours, side] of [
   });
 }
 
-test('a USING type change merges if the column is unwritten, and a plain cast always does', async () => {
+test('a USING type change merges if the other side left the column alone; a cast always does', async () => {
   await sidesOf(
     'cast',
     `ALTER TABLE written ALTER price TYPE int USING price * 100; ALTER TABLE added ALTER price TYPE int;
@@ -389,7 +389,7 @@ test('source writes to a column that the target dropped are a column_missing con
   assert.deepEqual(kinds(await merge('missing')), ['column_missing written.price ours']);
 });
 
-test("later merges still follow the target's renames", async () => {
+test('repeated merges still match the objects that the target renamed earlier', async () => {
   await sidesOf(
     'later',
     'CREATE TABLE tags (id int PRIMARY KEY, gone int, tag text); ALTER TABLE tags DROP gone',
@@ -409,7 +409,7 @@ test("later merges still follow the target's renames", async () => {
   assert.deepEqual(await run('later_ours', written), [{ title: 'theirs', total: 0, label: 'new' }]);
 });
 
-test("a table that moved to another schema still gets the other side's rows", async () => {
+test("a table moved to another schema still gets the other side's rows in a merge", async () => {
   const move = (table: string, schema: string): string =>
     `CREATE SCHEMA ${schema} AUTHORIZATION postgres; ALTER TABLE ${table} SET SCHEMA ${schema}`;
   await sidesOf(
@@ -444,7 +444,7 @@ for (const [name, theirs, ours] of [
   ['theirs', REPARTITIONED, IN_PARTITIONS],
   ['ours', IN_PARTITIONS, REPARTITIONED],
 ] as const) {
-  test(`rows follow the partitions that the "${name}" side attached and detached`, async () => {
+  test(`merged rows follow the partitions that the "${name}" side attached and detached`, async () => {
     await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
     assert.deepEqual(told(await merge(`partitions_${name}`)), []);
     assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
@@ -452,7 +452,7 @@ for (const [name, theirs, ours] of [
   });
 }
 
-test('attaching a partition conflicts with a target row outside its bounds', async () => {
+test("merging a partition attach conflicts with a target row outside the partition's bounds", async () => {
   await sidesOf('bounds', REPARTITIONED, 'INSERT INTO high VALUES (99)', PARTS);
   assert.deepEqual(kinds(await merge('bounds')), ['check high.']);
   assert.equal(await rowsOf('bounds_ours', 't'), '(1,,) (11,,) (12,,) (31,,)');
@@ -492,7 +492,7 @@ test('temporary tables are neither merged nor modified', async () => {
   await Promise.all([theirs!.end(), ours!.end()]);
 });
 
-test('an extension with no update path between the two versions is a conflict', async () => {
+test('merging an extension with no update path between its two versions is a conflict', async () => {
   const base = "CREATE EXTENSION pg_trgm VERSION '1.5'";
   const unknown = "UPDATE pg_extension SET extversion = '0.1' WHERE extname = 'pg_trgm'";
   await sidesOf('versions', "ALTER EXTENSION pg_trgm UPDATE TO '1.6'", unknown, base);
@@ -503,7 +503,7 @@ test('an extension with no update path between the two versions is a conflict', 
   );
 });
 
-test('a materialized view is refreshed if the source refreshed it, or else noted as stale', async () => {
+test('a merge refreshes a materialized view if the source did, or else reports it as stale', async () => {
   await sidesOf(
     'views',
     'UPDATE t SET a = 2; REFRESH MATERIALIZED VIEW CONCURRENTLY fresh; REFRESH MATERIALIZED VIEW late',
@@ -547,7 +547,7 @@ for (const [name, theirs, ours] of [
   ['theirs', ADDING, WRITING],
   ['ours', WRITING, ADDING],
 ] as const) {
-  test(`columns added by "${name}" give the other side's rows the same value as old rows`, async () => {
+  test(`in a merge, columns added by "${name}" get their initial value in the other side's rows`, async () => {
     await sidesOf(`added_${name}`, theirs, ours, OLDER);
     assert.deepEqual(told(await merge(`added_${name}`)), []);
     assert.deepEqual(await Promise.all(Object.keys(YOUNGER).map((table) => rowsOf(`added_${name}_ours`, table))), [
@@ -557,7 +557,7 @@ for (const [name, theirs, ours] of [
   });
 }
 
-test("old rows retain a new column's original default, even if the default changed later", async () => {
+test("after a merge, old rows keep a new column's original default, even if it changed later", async () => {
   const adding = (table: string, type = 'int', also = 'DROP DEFAULT'): string =>
     `ALTER TABLE ${table} ADD c ${type} DEFAULT 5; ALTER TABLE ${table} ALTER c ${also}`;
   const changes = {
@@ -594,7 +594,7 @@ test("old rows retain a new column's original default, even if the default chang
   assert.deepEqual(await run('dropped_default_ours', OBJECTS), await run('dropped_default_theirs', OBJECTS));
 });
 
-test('deleting a row conflicts with a target write to a newly added column', async () => {
+test("merging a row's deletion conflicts with a target write to a newly added column", async () => {
   const ours = 'ALTER TABLE written ADD c int DEFAULT 1; UPDATE written SET c = 2 WHERE id = 2';
   await sidesOf('younger', 'DELETE FROM written', ours, PRICES);
   assert.deepEqual(kinds(await merge('younger')), ['delete_update written. ours,theirs']);
@@ -613,7 +613,7 @@ test('resolving an insert conflict for the source preserves a target-only column
   assert.equal(await rowsOf('own_ours', 't'), '(7,theirs,40)');
 });
 
-test('a renamed partitioned table is recognized as the same table', async () => {
+test('a merge recognizes a renamed partitioned table as the same table', async () => {
   await sidesOf(
     'root',
     'ALTER TABLE t RENAME TO events',

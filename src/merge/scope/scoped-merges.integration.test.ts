@@ -181,7 +181,7 @@ test(`scoped and full merges agree over repeated and reverse merges (seeds from 
   await compareMerges(Array.from({ length: RUNS }, (_, at) => historyOf(SEED + at)));
 });
 
-test('a foreign key is in scope if it is new in the target, and other referencing tables are not', async () => {
+test("a merge's scope has the target's new foreign keys, but no other referencing tables", async () => {
   const referencing = Array.from(
     { length: 50 },
     (_, at) => `CREATE TABLE r${at} (id int PRIMARY KEY, t int REFERENCES t7)`,

@@ -132,7 +132,7 @@ async function readLines(
   );
 }
 
-test('every system catalog column is classified, and every classified column exists', async () => {
+test('merge handling is defined for every system catalog column, and for no unknown column', async () => {
   const existing = new Set<string>();
   for (const postgres of servers.values()) {
     const { rows } = await (
@@ -164,7 +164,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`catalog changes on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`merging system catalog changes on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
     test('a change to a catalog column classified as merged reaches the target without a note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
@@ -192,7 +192,7 @@ for (const [version, postgres] of servers) {
       );
     });
 
-    test('a change to a catalog column classified as reported has a note that names the object', async () => {
+    test('a catalog change that a merge only reports gets a note that names the object', async () => {
       const cases = supported(REPORTED);
       await createSides(postgres, 'reported', cases);
       const { notes } = await merge((side) => open(postgres, `reported_${side}`));
@@ -206,7 +206,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('each catalog change is merged or noted by a scoped merge', { skip: unlessAll }, async () => {
+test('a merge limited to its scope applies or reports each catalog change', { skip: unlessAll }, async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,
@@ -240,7 +240,7 @@ test('each catalog change is merged or noted by a scoped merge', { skip: unlessA
   }
 });
 
-test('changes to roles, tablespaces and subscriptions have notes without values', async () => {
+test('a merge reports role, tablespace and subscription changes without their values', async () => {
   await using source = new VanillaPostgres(17);
   await start(source);
   await run(source, 'postgres', [

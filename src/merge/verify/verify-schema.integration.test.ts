@@ -83,7 +83,7 @@ test('an unexpected merged schema is rolled back unless each difference is accep
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
 });
 
-test('a cast that changes the meaning is a conflict, but one that a new type needs is not', async () => {
+test("a cast that alters a merged definition's meaning conflicts, unlike one a new type needs", async () => {
   const objects = (half: (value: string) => string): string =>
     `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
      CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t
@@ -159,7 +159,7 @@ test('a definition that prints differently in the target is not a change in late
   assert.deepEqual(await run('target', definitions), []);
 });
 
-test('the stable form of a definition is what Postgres prints after parsing it again', async () => {
+test('a normalized SQL definition equals what Postgres prints after parsing it again', async () => {
   const conditions = [
     `s IN ('a, b', 'it''s (', NULL)`,
     `s NOT IN ('a', 'b') OR s = ANY (ARRAY[s, "x)"])`,
