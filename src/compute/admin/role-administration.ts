@@ -91,7 +91,7 @@ export async function letOwnersManageRoles(client: Client): Promise<void> {
  */
 export async function repairGrantors(client: Client): Promise<void> {
   for (const membership of await readPlatformGrants(client)) {
-    // Postgres itself makes the creator of a role a member of that role, with the bootstrap superuser as the grantor.
+    // Skip a membership with neither INHERIT nor SET, because Postgres itself grants that to the creator of a role.
     if (!membership.inherit && !membership.set) continue;
     const { rows } = await client.query<{ name: string }>(ADMINS, [escapeIdentifier(membership.role)]);
     if (rows.length === 0) continue;

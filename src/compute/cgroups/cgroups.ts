@@ -53,7 +53,8 @@ export class Cgroups {
       isInPod ? ((await findContainerV1()) ?? findContainerV2()) : ((await findPlaceV1(name)) ?? findPlaceV2(name));
     this.#limitsDir = join(runDir, 'memory-limits');
     this.#log = log;
-    rmSync(this.#limitsDir, { recursive: true, force: true }); // Remove what a killed platform left behind.
+    // Remove the memory limit files that a killed platform left behind.
+    rmSync(this.#limitsDir, { recursive: true, force: true });
   }
 
   /**
@@ -96,7 +97,7 @@ export class Cgroups {
     return this.#groups.get(group) !== undefined;
   }
 
-  /** Returns undefined if the named compute has no cgroup. */
+  /** Returns the resource usage of a compute's cgroup, or undefined if there is no such cgroup. */
   async usage(group: string): Promise<GroupUsage | undefined> {
     return this.#groups.get(group)?.place.usage(group);
   }
