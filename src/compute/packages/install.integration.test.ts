@@ -32,7 +32,7 @@ const build = findBuild('vector', 17)!;
 const VECTOR = ['vector', '--pg-version', '17'];
 const quiet = (): void => {};
 
-describe('installation of extension packages from a conda channel', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
+describe('package installation', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
   let archive: Buffer;
   let home: string;
   let directory: string;
