@@ -33,8 +33,8 @@
 #define SMALL_PROCESS_BYTES (8 * MEGABYTE)
 #define TRIM_STEP_BYTES (32 * MEGABYTE)
 /*
- * Fractions that are held back: one of the memory limit, for the kernel and the page cache, and one of a process's own
- * size, for smaller processes.
+ * Under a memory limit, 1/16 of the limit is left to the kernel and the page cache, and each process leaves 1/16 of its
+ * own size free for smaller processes.
  */
 #define RESERVE_PARTS 16
 

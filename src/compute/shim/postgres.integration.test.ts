@@ -195,7 +195,8 @@ test('dense random reads fetch their whole chunk, unless the cache is nearly ful
       assert.equal(Math.floor((Number(aid) - 1) / 61), block);
       return server.pageCount - before;
     };
-    // Each session first loads the catalog pages that it needs. Descending block numbers never look like a scan.
+    // Each session first loads the catalog pages that it needs. Blocks are read in descending order, so that the shim
+    // does not read ahead as for a scan.
     for (const client of [running.client, other]) await pagesFetchedFor(client, 900);
     for (const block of [380, 360, 340]) assert.equal(await pagesFetchedFor(running.client, block), 1);
     for (const block of [320, 300, 280]) assert.equal(await pagesFetchedFor(other, block), 1);

@@ -47,7 +47,11 @@ struct shim_config {
 	char data_dir[PATH_MAX];
 	char data_dir_real[PATH_MAX];
 	char control_file[PATH_MAX];
-	char wal_socket[108]; /* The socket that serves earlier WAL. Empty if this server does no logical decoding. */
+	/*
+	 * The socket on which the agent serves WAL from before this server's start. Empty if this server does no logical
+	 * decoding.
+	 */
+	char wal_socket[108];
 	dev_t data_dir_dev;
 	ino_t data_dir_ino;
 	pid_t postmaster; /* PID of the server's first process, or 0 */
@@ -131,17 +135,23 @@ void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* --- memory.c --- */
 
 void memory_load(void);
-/* True once for the descriptor of a shared memory segment that was just created. */
+/* Returns true, only at the first call, if the descriptor is that of a shared memory segment that was just created. */
 bool memory_is_new_segment(int fd);
 
 /* --- memory-limit.c --- */
 
 void memory_limit_load(void);
-/* Like posix_fallocate, for a new shared memory segment. ENOMEM if the segment exceeds the limit. */
+/*
+ * Like posix_fallocate, for a new shared memory segment. Fails with ENOMEM if the segment would exceed the compute's
+ * memory limit.
+ */
 int memory_limit_allocate_segment(int fd, off_t length);
-/* This process is about to wait. Between transactions, it returns its free memory to the other processes. */
+/*
+ * Call before this process waits. Between transactions, it releases the process's free heap memory to the kernel, so
+ * that other processes can use it.
+ */
 void memory_limit_sleep(void);
-/* The hint for an out-of-memory error. False if the limit did not cause the error. */
+/* Builds the hint for an out-of-memory error. Returns false if the compute's memory limit did not cause the error. */
 bool memory_limit_hint(char *hint, size_t size);
 
 /* --- probe.c --- */

@@ -88,7 +88,10 @@ static void forget(int fd)
 	}
 }
 
-/* Starts tracking the descriptor and returns it. Closes it and returns -1 with EMFILE if its number is too high. */
+/*
+ * Starts tracking a relation file's descriptor in the shim, and returns it. Closes it and returns -1 with EMFILE if its
+ * number is too high.
+ */
 static int remember(int fd, const struct map_entry *entry, struct file_key key, int flags, bool may_get_entry)
 {
 	if (fd >= MAX_TRACKED_FD) {

@@ -14,8 +14,8 @@
 	"ALTER PUBLICATION ... ADD TABLE."
 
 /*
- * The first matching entry applies. `beginning` matches the start of the message, translated or not, and `part` matches
- * anywhere in the message.
+ * A table of replacement hints for errors, in which the first matching entry applies. `beginning` matches the start of
+ * the error message, translated or not, and `part` matches anywhere in it.
  */
 static const struct {
 	const char *beginning, *part, *hint;

@@ -13,7 +13,8 @@
 #define MAX_CONTROL_BYTES 16384
 
 static char trusted[4096];  /* extension names, each enclosed in colons */
-static char refusals[4096]; /* lines of name=reason; the last line has no name and is the default */
+/* why extensions are rejected, as lines of name=reason; the last line has no name and is the default */
+static char refusals[4096];
 
 static void take(const char *name, char *to, size_t size)
 {

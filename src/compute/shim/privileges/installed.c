@@ -20,7 +20,7 @@
 #include "privileges.h"
 
 #define MAX_PACKAGES 16
-#define MAX_LISTINGS 8 /* Postgres has at most two listings open at once. */
+#define MAX_LISTINGS 8 /* Postgres has at most two listings of the extension directory open at once. */
 #define CONTROL_DIRECTORY "share/extension"
 
 static const char *root;
@@ -29,7 +29,7 @@ static int package_count;
 static char extension_directory[MAXPGPATH + sizeof "/extension"];
 
 static struct listing {
-	DIR *own;   /* the handle that Postgres holds; NULL in a free slot */
+	DIR *own;   /* the directory handle that Postgres holds; NULL if this listing slot is free */
 	DIR *added; /* the extension directory of the package that is being listed */
 	int next_package;
 } listings[MAX_LISTINGS];
@@ -74,7 +74,10 @@ static bool is_in_build(const char *name, const char *suffix)
 	return exists(path);
 }
 
-/* Returns whether the package has the file, and stores the file's path in `path`, which has PATH_MAX bytes. */
+/*
+ * Returns whether the installed extension package has the file, and stores the file's path in `path`, which has
+ * PATH_MAX bytes.
+ */
 static bool find_in_package(const char *package, const char *directory, const char *name, char *path)
 {
 	return snprintf(path, PATH_MAX, "%s/%s/%s/%s", root, package, directory, name) < PATH_MAX && exists(path) &&
@@ -178,11 +181,11 @@ EXPORT int closedir(DIR *directory)
 	return real.closedir(directory);
 }
 
-/* --- hints --- */
+/* --- error hints for missing packages --- */
 
 /*
- * Returns the index of the package that the message's first quoted name belongs to, or -1. Examples of such names are
- * "vector", "postgis_raster" and "$libdir/postgis-3".
+ * Returns the index of the extension package that the first quoted name in an error message belongs to, or -1. Examples
+ * of such names are "vector", "postgis_raster" and "$libdir/postgis-3".
  */
 static int package_named_in(const char *message)
 {
@@ -200,7 +203,10 @@ static int package_named_in(const char *message)
 	return -1;
 }
 
-/* Returns the package whose name the message's first quoted name misspells, such as "pgvector" or "PostGIS". */
+/*
+ * Returns the extension package whose name is misspelled by the first quoted name in an error message, such as
+ * "pgvector" or "PostGIS".
+ */
 static const char *package_meant_in(const char *message)
 {
 	const char *name = strchr(message, '"');

@@ -118,7 +118,10 @@ static const char *const opened[] = {"amcheck",       "pg_cron", "pg_stat_statem
 	"pg_catalog.array_append(coalesce(" acl ", pg_catalog.acldefault('" kind "', " owner "))," \
 	" pg_catalog.makeaclitem(%1$u, " owner ", '" right "', " may_grant "))"
 
-/* A printf format. Its arguments are the OIDs of the owners' group and of the extension. */
+/*
+ * A printf format for the SQL that grants privileges on an extension. Its arguments are the OIDs of the owners' group
+ * and of the extension.
+ */
 static const char grant_to_owners[] =
 	"WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false")
 	" WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE')"
@@ -167,8 +170,8 @@ static void open_extension(const char *name)
 }
 
 /*
- * Returns whether the list names a schema and has no WHERE clause. Analyzing a WHERE clause can run user functions, for
- * example for an array constant of a domain with checks.
+ * Returns whether a publication's object list names a schema and has no WHERE clause. Analyzing a WHERE clause can run
+ * user functions, for example for an array constant of a domain with checks.
  */
 static bool names_schemas(const List *objects)
 {
@@ -256,7 +259,10 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 	return true;
 }
 
-/* For a superuser. As ALTER ... OWNER does, it replaces the old owner in the privileges too. */
+/*
+ * Transfers a role's foreign-data wrappers to `owner`. Must run as a superuser. Like ALTER ... OWNER, it also replaces
+ * the old owner in their privileges.
+ */
 static void reassign_wrappers(Oid role, Oid owner)
 {
 	char query[2048];

@@ -20,13 +20,17 @@
 #include "privileges.h"
 
 #define PREFIX "strata-question/"
-#define LOOK_MS 100 /* poll interval, because a signal can arrive just before the wait begins */
+/*
+ * how often the wait for the platform's response checks for a cancel, because a signal can arrive just before the wait
+ * begins
+ */
+#define LOOK_MS 100
 
 static struct sockaddr_un address = {.sun_family = AF_UNIX};
 
 /*
- * The descriptors of the current request. A Postgres error can longjmp out of the wait, so the next request closes any
- * that are still open.
+ * The descriptors of the current request from SQL to the platform. A Postgres error can longjmp out of the wait, so the
+ * next request closes any that are still open.
  */
 static struct {
 	int platform, answer;

@@ -66,8 +66,8 @@ static void keep_functions_from(Oid role)
 }
 
 /*
- * Unlocks the role when the transaction ends. The commit event fires after the commit. The pre-prepare event fires
- * after all user code, and before Postgres records the prepared transaction's owner.
+ * Lets the session change its role again when the transaction ends. The commit event fires after the commit. The
+ * pre-prepare event fires after all user code, and before Postgres records the prepared transaction's owner.
  */
 static void on_transaction(int event, void *argument)
 {

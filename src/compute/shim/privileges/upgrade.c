@@ -75,7 +75,10 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
-/* Returns the rest of the relation's line in this database's column versions file, or NULL. */
+/*
+ * Returns the rest of the relation's line in the file that lists this database's column versions for pg_upgrade, or
+ * NULL.
+ */
 static const char *column_versions_of(Oid relation)
 {
 	static char *lines;

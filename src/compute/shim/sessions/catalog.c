@@ -55,7 +55,7 @@ static void claim(const char *name)
 	}
 }
 
-/* Returns the option's value, or NULL if the option is missing or DEFAULT. */
+/* Returns the value of a DDL statement's option, or NULL if the option is missing or DEFAULT. */
 static const char *option_of(const CreatedbStmt *statement, const char *name)
 {
 	for (int i = 0; statement->options != NULL && i < statement->options->length; i++) {
@@ -71,7 +71,7 @@ static bool is_like(const void *statement, const char *example)
 	return ((const Node *)parse_example(example))->type == ((const Node *)statement)->type;
 }
 
-/* Returns the database that the statement needs without other sessions, or NULL. */
+/* Returns the database that must have no other sessions while the statement runs, as for DROP DATABASE, or NULL. */
 static const char *needed_database(int tag, void *planned)
 {
 	if (tag != tags.create_database && tag != tags.alter_database && tag != tags.drop_database)
@@ -131,14 +131,17 @@ static void on_redo(void *record)
 }
 
 /*
- * Maps the catalog signals file. Without that file, the pool caches no logins and closes idle sessions only after its
- * timeout.
+ * Maps the file through which backends tell the connection pool about catalog changes. Without that file, the pool
+ * caches no logins and closes idle sessions only after its timeout.
  */
 static void on_start(void)
 {
 	if (next_start != NULL)
 		next_start();
-	/* The file is already mapped if Postgres has restarted after a crash. Its claims are then stale. */
+	/*
+	 * The file shared with the connection pool is already mapped if Postgres has restarted after a crash. Its requests
+	 * for exclusive use of databases are then stale.
+	 */
 	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);
 	if (signals != NULL || !IsPostmasterEnvironment || Unix_socket_directories[0] != '/')

@@ -97,7 +97,7 @@ static int put_message(char type, const char *body, size_t length)
 	return postgres_output->putmessage(type, body, length);
 }
 
-/* The size of the message that begins at `at`, or 0 if its header is incomplete. */
+/* The size of the protocol message that begins at offset `at` of the input buffer, or 0 if its header is incomplete. */
 static size_t message_size(size_t at)
 {
 	uint32_t length;
@@ -121,7 +121,10 @@ static ssize_t fill_input(int fd, int flags)
 	return got;
 }
 
-/* Copies buffered input for Postgres. A private message is executed only when Postgres asks for what follows it. */
+/*
+ * Copies buffered socket input to Postgres. A message from the connection pool to the shim is executed only when
+ * Postgres asks for the bytes that follow it.
+ */
 static size_t drain_input(char *to, size_t room)
 {
 	size_t given = 0;

@@ -14,19 +14,25 @@ struct bytes {
 void bytes_add(struct bytes *to, const void *data, size_t length);
 bool bytes_equal(const struct bytes *bytes, const void *data, size_t length);
 
-/* Whether this backend belongs to the pool, even before its session has begun. */
+/* Whether the connection pool opened this backend's connection. Valid even before the session has begun. */
 bool channel_is_pooled(void);
 /* Whether this backend belongs to the pool. */
 bool channel_is_open(void);
-/* Queues a report for the pool, in order with Postgres' own output. Does nothing in a backend that is not pooled. */
+/*
+ * Queues a message from the shim to the connection pool, in order with Postgres' own output. Does nothing in a backend
+ * that is not pooled.
+ */
 void channel_send(char kind, const void *payload, size_t length);
 void channel_flush(void);
-/* Drops the client's messages up to the next private message. */
+/* Drops the client's messages up to the next message from the connection pool to the shim. */
 void channel_discard(void);
-/* Sends an empty report, and waits for the pool's message of the same kind. The wait can be canceled. */
+/* Sends an empty message of this kind to the connection pool, and waits for its response. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
-/* For the recv() wrapper: one function tests whether the channel handles `fd`, and the other performs the read. */
+/*
+ * For the recv() wrapper: one function tests whether `fd` is this backend's connection to the pool, and the other reads
+ * from it and filters out the pool's messages to the shim.
+ */
 bool channel_reads(int fd, bool is_handed_off);
 ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 
@@ -36,7 +42,7 @@ ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 void session_open(void);
 /* Called before each message that Postgres sends after `session_open`. */
 void session_before_message(char type, const char *body);
-/* Called for a message of the pool, after Postgres has processed everything before it. */
+/* Handles a message from the connection pool to the shim, after Postgres has processed all input before it. */
 void session_receive(char kind, const char *payload, size_t length);
 
 #endif

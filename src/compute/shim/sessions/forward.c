@@ -43,7 +43,10 @@ static struct {
 	int begin, start, commit, rollback, savepoint, release, set, reset, set_constraints, show;
 } tags;
 
-/* The standby-only error that has not reached the client yet. `code` is 0 if there is none. */
+/*
+ * The last error that only a standby raises, such as for a write, if it has not reached the client yet. `code` is 0 if
+ * there is none.
+ */
 static struct {
 	int code;
 	char message[256];
@@ -53,8 +56,9 @@ static bool expects_refusal;
 static bool has_outside_effects;
 
 /*
- * A standby makes every transaction read-only, so Postgres does not record whether the user asked for that. The mode is
- * unknown after a function has set it, because a function's SET clause reverts it without calling a hook.
+ * Whether the user asked for a read-only transaction. A standby makes every transaction read-only, so Postgres does not
+ * record that. It is unknown after a function has set the mode, because a function's SET clause reverts it without
+ * calling a hook.
  */
 struct transaction {
 	bool is_started, is_immovable, is_mode_unknown;
@@ -122,7 +126,7 @@ static void note_refusal(void)
 	FreeErrorData(error);
 }
 
-/* Postgres calls this for every message that it raises, before any handler sees it. */
+/* Postgres calls this hook for every error or notice that it raises, before any exception handler sees it. */
 static void on_message(void *argument)
 {
 	(void)argument;
@@ -136,8 +140,8 @@ static void on_message(void *argument)
 	}
 	expects_refusal = false;
 	/*
-	 * Cancel any exception handler before its first statement. If no handler catches the error, Postgres drops the
-	 * cancel.
+	 * Request a query cancel, so that no exception handler can recover from an error that only a standby raises. If no
+	 * handler catches the error, Postgres drops the cancel.
 	 */
 	if (refusal.code != 0 && geterrcode() == refusal.code)
 		InterruptPending = QueryCancelPending = true;
@@ -173,7 +177,7 @@ static void on_transaction(int event, void *argument)
 		end_transaction();
 }
 
-/* The end of a subtransaction restores the mode that its parent had. */
+/* The end of a subtransaction restores the read-only mode that its parent had. */
 static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
 {
 	(void)id, (void)parent, (void)argument;
@@ -258,7 +262,10 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 static void report_position(void)
 {
 	uint64_t lsn = is_standby ? GetXLogReplayRecPtr(NULL) : GetFlushRecPtr(NULL);
-	/* Include the session's last commit, which is not flushed yet if it was asynchronous. */
+	/*
+	 * The LSN reported to the pool must cover the session's last commit, which is not flushed yet if it was
+	 * asynchronous.
+	 */
 	if (XactLastCommitEnd > lsn)
 		lsn = XactLastCommitEnd;
 	channel_send(POSITION, &lsn, sizeof lsn);
@@ -266,7 +273,10 @@ static void report_position(void)
 
 static void report_begun(bool is_failed)
 {
-	/* The transaction cannot move if an earlier one left unreported session state, which the primary would lack. */
+	/*
+	 * The transaction cannot be restarted on the primary if an earlier transaction left session state that the pool
+	 * does not know, because the primary would lack that state.
+	 */
 	transaction.is_immovable |= is_failed || (has_ended && session_has_unreported_state());
 	has_ended &= transaction.is_immovable;
 	channel_send(BEGUN, statements.data, transaction.is_immovable ? 0 : statements.length);
@@ -291,7 +301,10 @@ void forward_before_message(char type, const char *body)
 		is_setting = false;
 		chained = (struct transaction){0};
 	} else if (type == 'V') {
-		/* A fast-path function call bypasses the executor hooks, so mark its transaction as immovable here. */
+		/*
+		 * A fast-path function call bypasses the executor hooks, so record here that its transaction can no longer be
+		 * restarted on the primary.
+		 */
 		start_transaction();
 		transaction.is_immovable = true;
 	} else if (type == 'Z' && body[0] == 'I') {
@@ -302,7 +315,9 @@ void forward_before_message(char type, const char *body)
 	}
 	if (type == 'Z')
 		has_outside_effects = false;
-	/* Reinstall the callback, because Postgres empties the error context stack after each error. */
+	/*
+	 * Reinstall the shim's error context callback, because Postgres empties the error context stack after each error.
+	 */
 	if (type == 'Z' && is_standby)
 		error_context_stack = &callback;
 }

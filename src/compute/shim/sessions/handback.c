@@ -50,11 +50,17 @@ struct buffer {
 	unsigned char bytes[16384];
 };
 
-/* Holds the client's first packet until it is complete. In a tunnel, buffers everything that the client sends. */
+/*
+ * Holds a TLS client's first packet until it is complete. If this process relays the client back to the proxy, it
+ * buffers everything that the client sends.
+ */
 static struct buffer from_client;
 static bool is_inspected;
 
-/* An extension can link another version of OpenSSL than Postgres does, so each caller gets the one that it links. */
+/*
+ * An extension can link a different OpenSSL version than Postgres does, so the shim forwards each call to the version
+ * that its caller links.
+ */
 static ssl_read_function *ssl_read_of(void *caller)
 {
 	static __thread struct {
@@ -107,8 +113,8 @@ static bool packet_has(const char *text)
 }
 
 /*
- * The proxy parses the packet properly. If the matched text is not really an option, the proxy relays the client back
- * to this Postgres.
+ * This is only a text search of the startup packet; the proxy parses it properly. If the matched text is not really an
+ * option, the proxy relays the client back to this Postgres.
  */
 static bool is_for_proxy(void)
 {

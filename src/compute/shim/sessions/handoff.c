@@ -151,7 +151,7 @@ static int take_client(int proxy)
 	return client;
 }
 
-/* Like getpeername, but returns the origin from the handoff message if there is one. */
+/* Like getpeername, but returns the client address that came with the socket handoff, if there is one. */
 static int client_address(int client, struct sockaddr *address, socklen_t *length)
 {
 	if (!handed.has_origin)
@@ -247,8 +247,8 @@ static bool is_own_endpoint(const char *name)
 }
 
 /*
- * If the argument is a proxy option that names this endpoint, returns a harmless custom setting to replace it.
- * Otherwise returns NULL.
+ * If the startup option is one that names this endpoint for the proxy, such as `endpoint=ep-…`, returns a harmless
+ * custom setting to replace it. Otherwise returns NULL.
  */
 static const char *known_name(const char *argument, const char *before)
 {
@@ -263,7 +263,10 @@ static const char *known_name(const char *argument, const char *before)
 	return known;
 }
 
-/* From 19 on, Postgres does not call getopt, so the text of the options is changed before Postgres parses it. */
+/*
+ * From 19 on, Postgres does not call getopt, so the shim rewrites the client's startup options before Postgres parses
+ * them.
+ */
 static void rewrite_options(char **options)
 {
 	if (*options == NULL)

@@ -30,9 +30,9 @@ void catalog_load(void);
 
 /* --- forward.c --- */
 
-/* Whether the pool forwards this backend's writes. */
+/* Whether the connection pool forwards the writes of this backend's client from a read replica to the primary. */
 bool forward_is_open(void);
-/* Whether the current statement must fail because it belongs on the primary. */
+/* Whether the current statement must fail on this replica, so that the pool can run it on the primary. */
 bool forward_is_refusing(void);
 /*
  * Call when Postgres or one of its libraries connects this socket or sends on it. The shim's own connections do not

@@ -13,11 +13,19 @@
 #define SCHEMAS_MAX 64
 
 static enum {
-	/* The caches were made by the current client, under the recorded conditions. */
+	/*
+	 * The backend's cached plans and compiled functions were made by the current client, under the recorded settings.
+	 */
 	OWN,
-	/* Some cache entries were made by earlier clients, all under the recorded conditions. */
+	/*
+	 * Some of the backend's cached plans and compiled functions were made by earlier clients, all under the recorded
+	 * settings.
+	 */
 	INHERITED,
-	/* The current client has made cache entries under several conditions, so no other client may use them. */
+	/*
+	 * The current client has cached plans or compiled functions under differing settings, so no other client may use
+	 * them.
+	 */
 	MIXED
 } state;
 /* True if the planner has replaced a call of a user's function with its result, which can depend on any setting. */
@@ -25,8 +33,8 @@ static bool has_folded_function;
 /* An immutable function of a user has run, perhaps to fold the cached expression of an index or a domain. */
 static bool may_have_folded_expression;
 /*
- * After an error that a function catches, this counter is too high until the next ReadyForQuery. The only effect is
- * that caches are discarded more often.
+ * After an error that a function catches, this nesting counter is too high until the next ReadyForQuery. The only
+ * effect is that cached plans are discarded more often.
  */
 static int planner_depth;
 
@@ -35,8 +43,8 @@ static planner_hook_type next_planner;
 static object_access_hook_type next_access;
 
 /*
- * Each function below returns false if its condition does not currently apply. `is_making` is true while Postgres makes
- * a plan.
+ * Each function below describes one input of planning, such as the settings or the search path, and returns false if
+ * that input does not currently apply. `is_making` is true while Postgres makes a plan.
  */
 static bool describe_settings(struct bytes *to, bool is_making)
 {
@@ -63,7 +71,8 @@ static bool describe_search_path(struct bytes *to, bool is_making)
 }
 
 /*
- * The effective schemas also depend on the role. Postgres analyzes each statement again after the schemas have changed.
+ * The effective search path also depends on the role. Postgres analyzes each cached statement again after that path has
+ * changed.
  */
 static bool describe_schemas(struct bytes *to, bool is_making)
 {
@@ -75,7 +84,10 @@ static bool describe_schemas(struct bytes *to, bool is_making)
 	return true;
 }
 
-/* A reload changes the defaults of settings. Postgres applies a pending one after the change of clients. */
+/*
+ * A configuration reload changes the defaults of settings. Postgres applies a pending reload after the pooled backend
+ * has switched clients.
+ */
 static bool describe_reload(struct bytes *to, bool is_making)
 {
 	(void)is_making;
@@ -95,7 +107,10 @@ static struct condition {
                   {.describe = describe_reload}};
 #define CONDITIONS_END (conditions + sizeof conditions / sizeof *conditions)
 
-/* With `is_making`, this also records the conditions that have no record yet. */
+/*
+ * Compares the current settings with those under which the cached plans were made. With `is_making`, also records those
+ * that have no record yet.
+ */
 static bool have_conditions_changed(bool is_making)
 {
 	static struct bytes current;
@@ -134,7 +149,7 @@ static void discard_expressions(void)
 	may_have_folded_expression = false;
 }
 
-/* Discarding only marks cache entries as invalid, as concurrent DDL does, so it is safe while a statement runs. */
+/* Discarding cached plans only marks them as invalid, as concurrent DDL does, so it is safe while a statement runs. */
 static void discard(void)
 {
 	ResetPlanCache();
@@ -158,7 +173,10 @@ static void note_making(void)
 		return;
 	if (state == INHERITED)
 		discard();
-	/* Mark the caches as mixed, because an enclosing statement may still be making its plan under the old settings. */
+	/*
+	 * Mark the cached plans as unusable by other clients, because an enclosing statement may still be making its plan
+	 * under the old settings.
+	 */
 	state = MIXED;
 }
 

@@ -38,7 +38,7 @@ static const char *const stateful_libraries[] = {
     "pl", "dblink", "hypopg", "orafce", "pg_variables", "pg_session_jwt", "pgtt", "session_variable", "set_user"};
 
 static unsigned pins, reported_pins;
-/* The reasons for pinning that must be checked again. */
+/* The kinds of session state that may tie the client to this backend and must be checked again. */
 static unsigned stale;
 static void *locks, *portals;
 static size_t libraries_size;
@@ -109,7 +109,10 @@ static void check_libraries(void)
 		const char *slash = strrchr(path, '/'), *name = slash == NULL ? path : slash + 1;
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
-		/* From Postgres 18 on, the weak input mode of the isn extension is an ordinary setting. */
+		/*
+		 * From Postgres 18 on, the weak input mode of the isn extension is an ordinary setting, which can move with a
+		 * pooled client.
+		 */
 		if (starts_with(name, "isn.") && server_major() < 18)
 			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);
 		for (size_t i = 0; i < sizeof stateful_libraries / sizeof *stateful_libraries; i++) {
@@ -144,7 +147,10 @@ static void check(void)
 		pins_set(PIN_PREPARE, statements_exist_from_sql());
 	if (stale & BIT(PIN_LISTEN))
 		pins_set(PIN_LISTEN, has_rows("SELECT FROM pg_catalog.pg_listening_channels()"));
-	/* Always check a pin for temporary replication slots again, because any error drops them without calling a hook. */
+	/*
+	 * If temporary replication slots tie the client to this backend, always check them again, because any error drops
+	 * them without calling a hook.
+	 */
 	if ((stale | pins) & BIT(PIN_SLOTS))
 		pins_set(PIN_SLOTS, has_rows("SELECT FROM pg_catalog.pg_get_replication_slots() WHERE temporary"
 		                             " AND active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()"));
@@ -182,7 +188,7 @@ bool pins_clear(void)
 	if (!was_pinned && disconnect_foreign_servers == NULL)
 		return false;
 	begin_own_transaction();
-	/* postgres_fdw reconnects when it needs to, so its connections do not pin the client. */
+	/* postgres_fdw reconnects when it needs to, so its connections do not tie a pooled client to this backend. */
 	if (disconnect_foreign_servers != NULL)
 		DirectFunctionCall1Coll(disconnect_foreign_servers, 0, 0);
 	if (was_pinned) {
@@ -209,7 +215,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (tag == tags.listen || ((pins & BIT(PIN_LISTEN)) && (tag == tags.unlisten || tag == tags.discard_all)))
 		stale |= BIT(PIN_LISTEN);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
-	if (tag == tags.load && !starts_with(query, "LOAD 'strata: ")) /* A LOAD of a shim command loads no library. */
+	/* A LOAD statement that carries a command for the shim ('strata: …') loads no library. */
+	if (tag == tags.load && !starts_with(query, "LOAD 'strata: "))
 		pins_set(PIN_LOAD, true);
 	if (drops_all)
 		channel_send(STATEMENTS_DROPPED, NULL, 0);
@@ -247,8 +254,8 @@ void pins_open(void)
 	next_access = object_access_hook;
 	object_access_hook = on_access;
 	/*
-	 * Check for reasons to pin the client if the database has login event triggers, because they ran before the hooks
-	 * were installed.
+	 * If the database has login event triggers, check for session state that ties the client to this backend, because
+	 * they ran before the shim's hooks were installed.
 	 */
 	if (&MyDatabaseHasLoginEventTriggers != NULL && MyDatabaseHasLoginEventTriggers)
 		stale = BIT(PIN_TEMPORARY) | BIT(PIN_PREPARE) | BIT(PIN_LISTEN);

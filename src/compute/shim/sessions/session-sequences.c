@@ -17,7 +17,10 @@
 
 #include "session.h"
 
-/* The maximum distance at which the linker is assumed to place `seqhashtab` and `last_used_seq`. */
+/*
+ * The maximum distance that the linker is assumed to put between Postgres' static variables `seqhashtab` and
+ * `last_used_seq`.
+ */
 #define DISTANCE_WORDS_MAX 512
 #define CANDIDATES_MAX 8
 
@@ -125,8 +128,8 @@ static int find_static_data(struct dl_phdr_info *object, size_t size, void *resu
 }
 
 /*
- * Tests whether ResetSequenceCaches() clears this word, and restores the word's value. While there is no sequence
- * table, that function touches nothing else.
+ * Tests whether ResetSequenceCaches() clears this word of memory, and restores the word's value. While Postgres has no
+ * sequence hash table, that function touches nothing else.
  */
 static bool is_cleared_by_reset(word *candidate)
 {
@@ -158,7 +161,10 @@ void sequences_open(void)
 	if (cleared_count != 1)
 		return;
 
-	/* Block signals, so that no handler sees a word while the test has overwritten it. */
+	/*
+	 * Block signals, so that no handler sees a word of Postgres' memory while the search for its sequence variables has
+	 * overwritten it.
+	 */
 	sigset_t all, before;
 	sigfillset(&all);
 	sigprocmask(SIG_SETMASK, &all, &before);

@@ -24,10 +24,16 @@
 enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
-/* Limits how often placeholders are removed. In Postgres 15, each removal adds to a list that never shrinks. */
+/*
+ * Limits how often the placeholders of custom settings are removed. In Postgres 15, each removal adds to a list that
+ * never shrinks.
+ */
 #define REMOVALS_MAX 1000
 
-/* Settings that are not saved, because they describe one transaction or are handled by pinning the client. */
+/*
+ * Settings that are not saved with a pooled client, because they describe one transaction or tie the client to its
+ * backend instead.
+ */
 static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only",
                                                 "transaction_deferrable"};
 /* Settings that affect how a statement is parsed. */
@@ -58,13 +64,13 @@ static config_generic *unplanned[COUNT(unplanned_names)], *search_path;
 
 static bool is_15;
 static GucRealCheckHook check_seed;
-/* The result of collect(). */
+/* The session's changed settings, as gathered by collect(). */
 static struct bytes collected;
 #define COLLECTED ((config_generic **)collected.data)
 #define COLLECTED_COUNT (collected.length / sizeof(config_generic *))
 /*
- * Used from Postgres 16 on. The cached names of the session's placeholders are valid while the settings table has
- * `listed_count` entries.
+ * Used from Postgres 16 on. The cached names of the session's custom settings (placeholders) are valid while Postgres'
+ * settings table has `listed_count` entries.
  */
 static void *table;
 static dlist_node *changed_head;
@@ -87,8 +93,8 @@ static config_generic *find(const char *name)
 static bool is_placeholder(const config_generic *setting) { return (setting->flags & GUC_CUSTOM_PLACEHOLDER()) != 0; }
 
 /*
- * Returns whether the session itself defined this placeholder. Other placeholders come from the startup message, the
- * role, the database or the configuration file.
+ * Returns whether the session itself defined this custom setting (placeholder). Others come from the startup message,
+ * the role, the database or the configuration file.
  */
 static bool is_own_placeholder(const config_generic *setting)
 {
@@ -109,7 +115,10 @@ static void add(config_generic *setting)
 		bytes_add(&collected, &setting, sizeof setting);
 }
 
-/* Returns false if a listed name is no longer a placeholder of the session, because a library has defined it. */
+/*
+ * Returns false if a cached name is no longer a custom setting (placeholder) of the session, because a loaded library
+ * has defined it.
+ */
 static bool add_listed_placeholders(void)
 {
 	for (size_t at = 0; at < placeholder_names.length; at += strlen(placeholder_names.data + at) + 1) {
@@ -186,8 +195,8 @@ bool settings_save(struct bytes *to)
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/*
-		 * A library's superuser-only setting cannot be saved. In a backend that has not loaded the library, it would
-		 * become a placeholder, which every role can read.
+		 * A library's superuser-only setting cannot move to another pooled backend. If that backend has not loaded the
+		 * library, it would become a custom setting, which every role can read.
 		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
@@ -222,8 +231,8 @@ static void apply(const char *entry)
 	Oid role;
 	memcpy(&role, entry + 2, sizeof role);
 	/*
-	 * If this backend has loaded a library that rejects a placeholder's value, the value is dropped, as it would be
-	 * when the library loads.
+	 * If this backend has loaded a library that rejects the saved value of a custom setting, the value is dropped, as
+	 * it would be when the library loads.
 	 */
 	int level = entry[0] == DEFINED ? ERROR : WARNING;
 	if (entry[0] == NAME_ONLY)
@@ -234,8 +243,8 @@ static void apply(const char *entry)
 }
 
 /*
- * Postgres has no function to remove placeholders. They have been reset and the transaction is over, so none of
- * Postgres' lists refers to them.
+ * Postgres has no function to remove the placeholders of custom settings. They have been reset and the transaction is
+ * over, so none of Postgres' lists refers to them.
  */
 static void remove_placeholders(config_generic **settings, size_t count)
 {
@@ -255,8 +264,8 @@ static void remove_placeholders(config_generic **settings, size_t count)
 	if (!is_15)
 		return;
 	/*
-	 * Reserving a prefix makes Postgres remove the placeholders under it, with a warning for each. No valid name has
-	 * the prefix "-".
+	 * Reserving a prefix makes Postgres remove the custom settings under it, with a warning for each. No valid setting
+	 * name has the prefix "-".
 	 */
 	int client_level = client_min_messages, log_level = log_min_messages;
 	client_min_messages = log_min_messages = ERROR;
@@ -269,7 +278,7 @@ static void remove_placeholders(config_generic **settings, size_t count)
 		pins_retire();
 }
 
-/* Resets all settings of the session, and removes the placeholders that the next client does not have. */
+/* Resets all settings of the pooled session, and removes the custom settings that the next client does not have. */
 static void reset_all(const char *first, const char *end)
 {
 	size_t unwanted_count = 0;
@@ -363,14 +372,17 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 	return previous;
 }
 
-/* SET seed pins the client, because it takes effect even if it is local or rolled back. */
+/* SET seed ties the client to its pooled backend, because it takes effect even if it is local or rolled back. */
 static bool on_seed(double *value, void **extra, int source)
 {
 	pins_set(PIN_SEED, true);
 	return check_seed(value, extra, source);
 }
 
-/* The list's head is private to Postgres. It can be recognized as the only link that is not part of a setting. */
+/*
+ * The head of Postgres' list of non-default settings is private. It can be recognized as the only link that is not part
+ * of a setting.
+ */
 static dlist_node *find_changed_head(void)
 {
 	for (dlist_node *link = config_generic_nondef_link(find("config_file"));; link = link->prev) {

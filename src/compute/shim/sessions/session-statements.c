@@ -115,7 +115,9 @@ static Datum list_own_statements(void *call)
 		if (count == COLUMNS_MAX && !(nulls[RESULTS_COLUMN] = *result_types == '\0'))
 			values[RESULTS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, result_types, REGTYPEOID, -1);
 		values[TEXT_COLUMN] = client_text(take_string(&at));
-		/* The two plan counters come from this backend's copy of the pool's statement. */
+		/*
+		 * The counts of generic and custom plans come from this backend's copy of the statement that the pool prepared.
+		 */
 		for (const struct row *row = rows; row != NULL; row = row->next)
 			if (strcmp(row->name, pool_name) == 0)
 				memcpy(&values[count - 2], &row->slot->tts_values[count - 2], 2 * sizeof(Datum));

@@ -51,7 +51,10 @@ static const char *find_identifier(const MemoryContextData *parent, const char *
 
 static void *find_table_within(const char *name, int depth)
 {
-	/* A hash table's name is stored directly after the table. Create a probe table to measure the offset. */
+	/*
+	 * Postgres stores a hash table's name directly after the table's header. Create a dummy table to measure that
+	 * offset.
+	 */
 	static ptrdiff_t distance;
 	if (distance == 0) {
 		char *probe = create_oid_table("strata probe", sizeof(Oid));
@@ -106,8 +109,9 @@ static void report_part(char kind, bool (*save)(struct bytes *), struct bytes *k
 }
 
 /*
- * Postgres starts the timer of idle_session_timeout before ReadyForQuery, and stops it after the next message. That may
- * be another client's, so the timer runs only for a pinned client. All other timers end with their transaction.
+ * Postgres starts the timer of idle_session_timeout before ReadyForQuery, and stops it after the next message. In a
+ * pooled backend, that message may be another client's, so the timer runs only while a client is tied to the backend.
+ * All other timers end with their transaction.
  */
 static void stop_idle_timer(void)
 {
@@ -117,8 +121,8 @@ static void stop_idle_timer(void)
 }
 
 /*
- * Reseeds random() for the next client. Seeds are fetched in batches, because one system call per seed would cost more
- * than the rest of a restore.
+ * Reseeds random() for the pooled backend's next client. Seeds are fetched in batches, because one system call per seed
+ * would cost more than the rest of switching clients.
  */
 static void reseed(void)
 {
@@ -136,8 +140,8 @@ static void reseed(void)
 }
 
 /*
- * Handles RESTORE and RESTORE_SETTINGS. This runs while Postgres is reading a message, so any error ends the session
- * (pq_is_reading_msg in PostgresMain).
+ * Handles the pool's RESTORE and RESTORE_SETTINGS messages, which install a client's session state. This runs while
+ * Postgres is reading a message, so any error ends the session (pq_is_reading_msg in PostgresMain).
  */
 static void restore(const char *payload, size_t length, bool is_whole)
 {
@@ -147,7 +151,10 @@ static void restore(const char *payload, size_t length, bool is_whole)
 	size_t settings_length = sent_length == 0 ? initial_settings.length : sent_length;
 	if (is_whole)
 		stop_idle_timer();
-	/* Always restore the settings after a pinned client, whose settings may have been too large to report. */
+	/*
+	 * Always restore the settings if the previous client was tied to this backend, because its settings may have been
+	 * too large to report to the pool.
+	 */
 	if ((is_whole && pins_clear()) || !bytes_equal(&known_settings, settings, settings_length)) {
 		settings_restore(settings, settings_length);
 		settings_save(&known_settings);
@@ -182,13 +189,16 @@ void session_open(void)
 }
 
 /*
- * Sends ENDS_IDLE before the error of an idle backend. Postgres responds to each message that it executes before it
- * reads the next, and any error during a read is fatal.
+ * Sends ENDS_IDLE to the pool before the error of an idle backend, to show that no unanswered message was executed.
+ * Postgres responds to each message that it executes before it reads the next, and any error during a read is fatal.
  */
 static void report_idle_end(char type, const char *body)
 {
 	static bool is_idle = true;
-	/* The router needs no proof, and that of release 0.3.0 would mistake the report for a reply. */
+	/*
+	 * Do not send ENDS_IDLE to the router. It does not need that message, and the router of release 0.3.0 would mistake
+	 * it for a reply.
+	 */
 	if (type == 'E' && is_idle && pq_is_reading_msg() && !guard_is_open())
 		channel_send(ENDS_IDLE, NULL, 0);
 	if (type != 'N' && type != 'A' && type != 'S')
@@ -215,8 +225,8 @@ void session_before_message(char type, const char *body)
 	shard_before_message(type, body);
 	caches_before_message(type);
 	/*
-	 * Report at CommandComplete, so that the pool learns of the changed parser settings early. ParseComplete covers
-	 * statements that send no CommandComplete.
+	 * Report changed settings that affect parsing at CommandComplete, so that the pool learns of them early.
+	 * ParseComplete covers statements that send no CommandComplete.
 	 */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {
 		is_parsing_locally = true;
@@ -233,8 +243,8 @@ void session_before_message(char type, const char *body)
 }
 
 /*
- * Handles a private message from the pool. An unexpected kind is the late response to a request whose statement was
- * canceled, and is ignored.
+ * Handles a message from the connection pool to the shim. An unexpected kind is the late response to a request whose
+ * statement was canceled, and is ignored.
  */
 void session_receive(char kind, const char *payload, size_t length)
 {

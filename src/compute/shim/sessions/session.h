@@ -5,7 +5,7 @@
 #include "channel.h"
 #include "../server.h"
 
-/* The kinds of private messages (proxy/pool/session/channel.ts). */
+/* The kinds of messages between the connection pool and the shim (proxy/pool/session/channel.ts). */
 #define RESTORE 'R'
 #define SETTINGS 'S'
 #define SEQUENCES 'Q'
@@ -18,8 +18,8 @@
 #define ENDS_IDLE 'I'
 
 /*
- * The pool stores at most this many bytes of a client's settings, and of its sequence state. Larger state pins the
- * client.
+ * The pool stores at most this many bytes of a client's settings, and of its sequence state. Larger state ties the
+ * client to its backend.
  */
 #define CARRIED_BYTES_MAX (64 * 1024)
 
@@ -40,7 +40,7 @@ bool session_has_unreported_state(void);
 /* --- session-settings.c --- */
 
 void settings_open(void);
-/* Returns false if the settings cannot be moved to another backend. */
+/* Saves the session's settings for the pool. Returns false if they cannot be moved to another backend. */
 bool settings_save(struct bytes *to);
 void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
@@ -88,7 +88,10 @@ enum pin {
 	PIN_SEED,
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
-	/* A pin of kind PIN_LOAD or later retires the backend, which can then never serve another client. */
+	/*
+	 * The reasons that tie a pooled client to its backend. After PIN_LOAD or a later reason, the backend can never
+	 * serve another client.
+	 */
 	PIN_LOAD,
 	PIN_LIBRARY,
 	PIN_ISN,
@@ -101,11 +104,17 @@ void pins_open(void);
 void pins_set(enum pin pin, bool is_set);
 /* Retires the backend, so that it will serve no other client. */
 void pins_retire(void);
-/* Returns whether the client is pinned. */
+/* Returns whether the client has session state that ties it to this pooled backend. */
 bool pins_report(void);
-/* Unlike pins_report(), this runs no query, so it works inside a transaction. */
+/*
+ * Returns whether the state that ties a pooled client to its backend may have changed. Unlike pins_report(), this runs
+ * no query, so it works inside a transaction.
+ */
 bool pins_may_have_changed(void);
-/* Releases everything that the last client left. Returns whether that client was pinned. */
+/*
+ * Releases the session state that the pooled backend's last client left. Returns whether that state had tied the client
+ * to the backend.
+ */
 bool pins_clear(void);
 
 /* --- session-statements.c --- */
@@ -121,7 +130,9 @@ void statements_filter_view(void);
 
 void shard_receive(char kind, const char *payload);
 void shard_before_message(char type, const char *body);
-/* Raises a serialization failure if a schema change has made the statement's route wrong. */
+/*
+ * Raises a serialization failure if, after a schema change, the router's choice of shards for the statement is wrong.
+ */
 void shard_check_schema(void);
 
 /* --- shard-guard.c --- */
@@ -129,23 +140,26 @@ void shard_check_schema(void);
 void guard_load(bool is_home_shard);
 /* Called for every session of a shard, before the settings of the role and the client are applied. */
 void guard_define_setting(void);
-/* Starts guarding a session. Called only for the router's sessions. */
+/* Starts checking that the session accesses only data that this shard has. Called only for the router's sessions. */
 void guard_open(void);
 void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
 void guard_end_exchange(void);
 bool guard_is_open(void);
-/* The bucket of a key that is NULL or missing. */
+/* The bucket of a shard key that is NULL or missing. */
 #define NO_BUCKET 4096
-/* The number of the key column, or 0 for anything but a sharded table that stores rows. */
+/* Returns the number of the table's shard key column, or 0 for anything but a sharded table that stores rows. */
 int guard_key_column(Oid relation);
-/* Raises an error unless a function's query may ask for the rows of this bucket. */
+/* Raises an error unless a query inside a user's function may access this bucket's rows on this shard. */
 void guard_check_scan(Oid relation, int bucket);
 bool guard_has_several_keys(void);
-/* For the duration of a trigger: allows only this bucket, or no sharded table if its table is not sharded. */
+/*
+ * While a trigger runs, limits its queries to this bucket's rows, or to no sharded table if the trigger's own table is
+ * not sharded.
+ */
 void guard_confine(Oid relation, int bucket);
 void guard_end_confinement(void);
-/* For the row that a confined trigger returns. */
+/* Checks the row that a trigger returns while the trigger is limited to one shard key. */
 void guard_check_new_row(Oid relation, int bucket);
 
 /* --- shard-keys.c --- */

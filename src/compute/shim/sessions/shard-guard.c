@@ -38,16 +38,16 @@ static int key_bucket;
 /* True if the client's statement is DDL, which runs on all shards. */
 static bool is_defining;
 static bool is_foreign_key_query;
-/* A bit for each depth of triggers at which the latest query is that of a foreign key. */
+/* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
-/* What guard_confine() has replaced, or ONE_KEY. */
+/* The shard access mode that applied before guard_confine() narrowed it for a trigger, or ONE_KEY. */
 static enum access unconfined = ONE_KEY;
-/* A parallel worker starts the leader's plan first. It does not know the statement's key. */
+/* A parallel worker starts its leader's plan first, and does not know the shard key of that statement. */
 static bool has_checked_plan, is_in_worker_function;
 static void *classes;
 /*
- * Any change of a relation invalidates the cached classes of all tables, because a partitioned table's class depends on
- * its partitions.
+ * Any change of a relation invalidates the cached sharding classes (sharded, reference or unsharded) of all tables,
+ * because a partitioned table's class depends on its partitions.
  */
 static uint64_t generation = 1;
 static permission_check next_check;
@@ -81,7 +81,10 @@ static const char *show_buckets(void)
 static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
-	/* Without the table `revision_2`, the guard triggers have not been installed in the database yet. */
+	/*
+	 * Without the marker table `revision_2`, the triggers that check rows against the shard's buckets have not been
+	 * installed in the database yet.
+	 */
 	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 ||
 	    get_rel_namespace(relation) == own_schema)
 		return UNGUARDED;
@@ -127,7 +130,7 @@ static struct classified classify(Oid relation)
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
 		return *known;
-	/* Read the cache generation before the catalog lookup, which can itself process invalidations. */
+	/* Read the table cache's invalidation counter before the catalog lookup, which can itself process invalidations. */
 	struct classified found = {.relation = relation, .generation = generation};
 	found.class = find_class(relation);
 	found.key_column = found.class == SHARDED ? find_key_column(relation) : 0;
@@ -154,8 +157,8 @@ static bool has_home_data(void)
 static void reject(const char *format, Oid relation, const char *hint)
 {
 	/*
-	 * The router may have chosen the access mode under an earlier schema. COPY reaches this point without the
-	 * executor's schema check.
+	 * The router may have decided which data the statement may access under an earlier schema. COPY reaches this point
+	 * without the executor's check of the schema version.
 	 */
 	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
@@ -196,7 +199,10 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 {
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
 	is_foreign_key_query = false;
-	/* A parallel worker does not receive the router's ACCESS message, so it knows only the default access. */
+	/*
+	 * A parallel worker does not receive the router's ACCESS message, which narrows the data that a statement may use
+	 * on this shard, so it applies the default rules.
+	 */
 	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && is_guarding();
 	is_in_worker_function = ParallelWorkerNumber >= 0 && has_checked_plan;
 	has_checked_plan = true;
@@ -234,7 +240,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
-/* Postgres reports only the creation and the removal of a large object. */
+/* Postgres' object access hook reports only the creation and the removal of a large object. */
 static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
 {
 	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())

@@ -12,18 +12,20 @@
 
 #include "session.h"
 
-/* The router has checked the client's own statement. */
+/* The router has already checked the shard keys of the client's top-level statement. */
 static bool is_planning_for_function;
 /* The function that Postgres is about to call through call_trigger(). */
 static PGFunction trigger_function;
-/* The trigger whose row decides the access. */
+/* The running trigger whose row's shard key limits the rows that its queries may access. */
 static const FmgrInfo *confined_trigger;
 static planner_hook_type next_planner;
 static set_rel_pathlist_hook_type next_paths;
 static needs_fmgr_hook_type next_needs_call;
 static fmgr_hook_type next_call;
 
-/* As in sharding/buckets.ts. This changes `text`, which is NULL for a key that is NULL. */
+/*
+ * Computes the bucket of a shard key, as sharding/buckets.ts does. This modifies `text`, which is NULL for a NULL key.
+ */
 static int bucket_of(char *text, Oid type)
 {
 	if (text == NULL)
@@ -52,7 +54,7 @@ static bool is_column(void *node, int number)
 	return is_node(node, "{VAR ") && *Var_varattno(node) == number;
 }
 
-/* Returns the value that the clause requires of the column, or NULL. */
+/* Returns the value from a clause of the form `column = value`, or NULL for any other clause. */
 static void *required_value(void *clause, int column)
 {
 	if (!is_node(clause, "{OPEXPR "))
@@ -81,7 +83,8 @@ static void add_filter(void *root, void *scan, unsigned index, void *condition)
 		of_15 process = (of_15)(void (*)(void))process_implied_equality;
 		process(root, BooleanEqualOperator, 0, condition, truth, scope, NULL, 0, true, true);
 	}
-	check_index_predicates(root, scan); /* Each index has a copy of the scan's conditions. */
+	/* In the planner, each index of a table has its own copy of the scan's conditions. */
+	check_index_predicates(root, scan);
 }
 
 static void check_scan(void *root, void *scan, unsigned index, Oid relation, int column)
@@ -91,7 +94,7 @@ static void check_scan(void *root, void *scan, unsigned index, Oid relation, int
 	for (int i = 0; value == NULL && conditions != NULL && i < conditions->length; i++) {
 		void *clause = ((RestrictInfo *)list_nth(conditions, i))->clause;
 		if (is_node(clause, "{CURRENTOFEXPR "))
-			return; /* The query of the cursor was checked. */
+			return; /* WHERE CURRENT OF needs no shard key check, because the cursor's query was already checked. */
 		value = required_value(clause, column);
 	}
 	Oid function = (Oid)DirectFunctionCall1Coll(regprocin, 0, (Datum) "strata_shards.check_key");
@@ -121,7 +124,10 @@ static void *on_planner(void *query, const char *text, int options, void *parame
 	return plan;
 }
 
-/* Replaces the body of strata_shards.check_key. A boolean instead of a key means that the scan has no key. */
+/*
+ * The shim's implementation of strata_shards.check_key. A boolean in place of a shard key means that the scan has no
+ * condition on the key.
+ */
 static Datum check_key(void *call)
 {
 	const NullableDatum *arguments = (void *)((char *)call + CALL_ARGUMENTS_OFFSET);
@@ -147,7 +153,7 @@ static Datum call_trigger(void *call)
 {
 	PGFunction function = trigger_function;
 	const TriggerData *trigger = ((FunctionCallInfoBaseData *)call)->context;
-	/* Transition tables have the rows of several keys. */
+	/* A trigger's transition tables can have rows with several shard keys. */
 	if (trigger == NULL || !guard_has_several_keys() ||
 	    (trigger->tg_trigtuple == NULL && (trigger->tg_oldtable != NULL || trigger->tg_newtable != NULL)))
 		return function(call);
@@ -169,7 +175,10 @@ static bool is_check_key(Oid function)
 	       get_func_namespace(function) == get_namespace_oid("strata_shards", true);
 }
 
-/* Postgres inlines no function that needs the hook. The query of an inlined one would pass for the client's own. */
+/*
+ * Postgres does not inline a function for which the function manager hook is requested. An inlined function's query
+ * would be mistaken for the client's own, and escape the shard key check.
+ */
 static bool needs_call(Oid function)
 {
 	if (next_needs_call != NULL && next_needs_call(function))
@@ -178,7 +187,10 @@ static bool needs_call(Oid function)
 	       (get_func_rettype(function) == TRIGGEROID || get_func_retset(function) || is_check_key(function));
 }
 
-/* Postgres keeps `original` for as long as `called`. It begins as 0. */
+/*
+ * Postgres retains the hook's private slot `original` for as long as the function's call information `called`. The slot
+ * starts as 0.
+ */
 static void on_call(int event, void *called, Datum *original)
 {
 	FmgrInfo *function = called;

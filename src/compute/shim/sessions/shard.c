@@ -51,8 +51,8 @@ struct fence {
 	_Atomic uint8_t states[BUCKETS];
 	_Atomic uint32_t slot_count, owned_end;
 	/*
-	 * Each slot has u16 first bucket, u16 end bucket, and u32 process ID, whose top bit marks a single read. An idle
-	 * slot is 0.
+	 * Each backend's slot in the shard's fence file has u16 first bucket, u16 end bucket, and u32 process ID, whose top
+	 * bit marks a single read. An idle slot is 0.
 	 */
 	_Atomic uint64_t slots[SLOTS];
 };
@@ -73,7 +73,7 @@ static struct entry entry;
 static bool is_entered, is_privileged, fires_as_client;
 /*
  * The end of the shard's bucket range when the transaction began. The transaction's snapshot may lack the rows of
- * buckets that an undo has returned since.
+ * buckets that the shard has regained since, when their move to another shard was undone.
  */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
@@ -110,7 +110,10 @@ static void enter(const char *payload)
 	memcpy(&wanted, payload, sizeof wanted);
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
-	/* Overwriting the slot is safe: once a transaction has used rows, the router only widens its range of buckets. */
+	/*
+	 * Overwriting the bucket range that this backend has published is safe: once a transaction has used rows, the
+	 * router only widens its range.
+	 */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
 	if (is_admitted) {
@@ -216,7 +219,10 @@ static void on_executor(void *query, int flags)
 	next_executor(query, flags);
 }
 
-/* A delete from a reference table fires its AFTER triggers for the client's role, as it has on the home shard. */
+/*
+ * A delete from a reference table fires its AFTER triggers as the client's role, as the same delete did on the home
+ * shard.
+ */
 static void on_finish(void *query)
 {
 	if (fires_as_client && ((QueryDesc *)query)->operation == CMD_DELETE) {
@@ -268,7 +274,10 @@ static void check_session(void)
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
-/* The first ParameterStatus follows the choice of the database, and precedes the login event triggers. */
+/*
+ * Postgres sends the first ParameterStatus message after it has chosen the session's database, and before login event
+ * triggers run.
+ */
 static int put_first_messages(char type, const char *body, size_t length)
 {
 	const PQcommMethods *output = next_output;
@@ -303,7 +312,7 @@ static void become(const char *arguments)
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
-	/* Restrict a superuser's session, because deferred triggers would run as the session's user. */
+	/* Limit the privileges of a superuser's session, because deferred triggers would run as the session's user. */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
 	fires_as_client = strcmp(rest, UNTIL_TRIGGERS) == 0;
@@ -323,7 +332,10 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 			raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "only the router can call this function");
 		return;
 	}
-	/* The transaction may have been prepared under SET LOCAL ROLE. An error restores the user too. */
+	/*
+	 * Finish a prepared transaction as the superuser, because it may have been prepared under SET LOCAL ROLE. After an
+	 * error, Postgres restores the current user itself.
+	 */
 	bool ends_prepared =
 	    was_privileged && (begins_with(query, "COMMIT PREPARED ") || begins_with(query, "ROLLBACK PREPARED "));
 	Oid user;
