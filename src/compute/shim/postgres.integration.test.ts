@@ -141,7 +141,7 @@ const MODES = [
 ];
 
 for (const { mode, filesOnFirstUse } of MODES) {
-  test(`a cold compute reads every table as its source cluster does (${mode})`, async () => {
+  test(`a compute with no cached pages reads the same rows as the original cluster (${mode})`, async () => {
     const running = await startCold({}, filesOnFirstUse);
     assert.deepEqual(await digestTables(running.client), digests);
     assert.equal(await one(running.client, 'select count(*) from passing'), '0', 'an unlogged table comes back empty');
@@ -182,7 +182,7 @@ test('the platform can prefetch pages, and other roles cannot', async () => {
   await stop(running);
 });
 
-test('dense random reads fetch their whole chunk, unless the cache is nearly full', async () => {
+test('many random reads in a block range fetch all of it, unless the cache is nearly full', async () => {
   for (const [extra, densePages] of [
     [{}, 128],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],
@@ -226,7 +226,7 @@ test('a page is fetched only once, even across a restart with the kept cache', a
 });
 
 for (const { mode, filesOnFirstUse } of MODES) {
-  test(`concurrent fetches do not undo a truncate, rewrite or drop (${mode})`, async () => {
+  test(`concurrent page fetches do not undo a table's truncate, rewrite or drop (${mode})`, async () => {
     const running = await startCold({}, filesOnFirstUse);
     const { client, cluster } = running;
     const readers = Array.from({ length: 3 }, async () => {
@@ -454,7 +454,7 @@ test("programs that the server starts inherit neither the shim nor the token's p
   await stop(running);
 });
 
-test('a corrupt or foreign page map stops the server, but not other programs', async () => {
+test('the shim stops Postgres, but not other programs, on a corrupt or foreign page map', async () => {
   const cluster = makeColdCluster(full, join(root, 'refused'));
   const env = environmentOf(cluster);
   await assert.rejects(
@@ -517,7 +517,7 @@ function stateOf(directory: string): readonly string[] {
     });
 }
 
-test('the server exits with its parent and uses the given CPUs, if so configured', async () => {
+test('the shim can make Postgres exit with its parent and run only on the given CPUs', async () => {
   const cluster = makeColdCluster(full, join(root, 'orphan'));
   const { user, installation, dataDir } = cluster;
   const parent = spawn('/bin/sh', ['-c', `'${join(installation.binDir, 'postgres')}' -D '${dataDir}' & wait`], {

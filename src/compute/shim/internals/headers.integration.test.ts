@@ -37,7 +37,7 @@ const MISTAKES: readonly (readonly [string, string, string, RegExp])[] = [
 const noGcc = gcc(['--version']).status !== 0 && 'there is no gcc: apt install gcc';
 
 for (const major of PG_VERSIONS) {
-  test(`the shim's struct layouts and symbols match the headers of Postgres ${major}`, { skip: noGcc || noHeaders(major) }, () => {
+  test(`the shim's types match the headers of Postgres ${major}`, { skip: noGcc || noHeaders(major) }, () => {
     assert.equal(compare(import.meta.dirname, major), '');
 
     const tags = readFileSync(join(headersOf(major)!, 'tcop/cmdtaglist.h'), 'utf8');
@@ -49,7 +49,7 @@ for (const major of PG_VERSIONS) {
 
 const newest = PG_VERSIONS.findLast((major) => headersOf(major) !== undefined) ?? PG_VERSIONS[0]!;
 
-test("checking the shim against Postgres' headers finds a wrong offset, field, value or type", { skip: noGcc || noHeaders(newest) }, (t) => {
+test("the shim's header check detects a wrong offset, value or type", { skip: noGcc || noHeaders(newest) }, (t) => {
   const copy = mkdtempSync(join(tmpdir(), 'strata-headers-'));
   t.after(() => rmSync(copy, { recursive: true, force: true }));
   cpSync(import.meta.dirname, copy, { recursive: true });
