@@ -34,7 +34,7 @@ test('a safekeeper with an empty disk gets a new id, and a disk is tied to one a
   assert.throws(() => enroll(applicant('safekeeper', 3, 'safekeeper 2')), /cannot move to 10.0.0.3/);
 });
 
-test('a pageserver with an empty disk replaces the node at its address, unless it is connected', () => {
+test('a pageserver with an empty disk replaces a disconnected node at the same address', () => {
   const empty = { ...applicant('pageserver', 4, 'empty'), port: 1 };
   assert.deepEqual(enroll(empty), { ...rows[4], secret_hash: 'empty' });
   assert.throws(() => enroll(empty, true), /pageserver-1 is still connected/);
