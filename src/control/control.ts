@@ -181,8 +181,8 @@ export class Control implements WakeService {
     for (const operation of unfinished) if (!isCreation(operation)) this.#closeInterrupted(operation);
     for (const operation of unfinished) {
       if (!isCreation(operation)) continue;
-      // An interrupted branch creation that fails again during recovery is removed and logged, and does not prevent the
-      // platform from starting.
+      // An interrupted creation of a branch or project that fails again during recovery is removed and logged, and does
+      // not prevent the platform from starting.
       await this.#resumeCreation(operation).catch((error: unknown) =>
         log.error({ err: error, operation: operation.id }, 'could not resume an interrupted create operation'),
       );

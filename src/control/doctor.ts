@@ -30,8 +30,8 @@ export interface DoctorParts {
 const PAGESERVER = 'pageserver';
 const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writable' } as const;
 /**
- * `strata doctor` reports an unfinished operation or a mismatched endpoint state only after this long. Starting a
- * compute or creating a branch takes less.
+ * `strata doctor` reports an unfinished operation or a state mismatch only after this long. Starting a compute or
+ * creating a branch takes less.
  */
 const GRACE_PERIOD_MS = 5 * 60_000;
 

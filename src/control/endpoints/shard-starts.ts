@@ -93,7 +93,8 @@ export class ShardStarts {
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
     if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
-    // Tolerate a failure here: the shard works without this startup step, and its next start repeats it.
+    // Only log a failure to upgrade the shard's schema: the shard works without the upgrade, and its next start repeats
+    // it.
     await computeShards
       .finishStart(endpointId)
       .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
