@@ -95,7 +95,7 @@ test('a snapshot restore with finalize_restore replaces the target branch in one
   assert.notEqual(main.id, dev.id);
 });
 
-test('finalizing a snapshot restore moves children, snapshots and pending restores to it', async () => {
+test("a branch that replaces a snapshot restore's target gets its children and snapshots", async () => {
   const { world, project, main, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const create = async (name: string, parentId: string) =>
