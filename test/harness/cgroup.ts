@@ -11,7 +11,7 @@ export interface Cgroup {
   throttledCount(): number;
   usedBytes(): number;
   memoryStatistics(): string;
-  /** The change to the cgroup lasts until the compute's next resize. */
+  /** Removes the cgroup's CPU limit until the compute's next resize. */
   liftCpuLimit(): void;
 }
 
