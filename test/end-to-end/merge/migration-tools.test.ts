@@ -48,7 +48,7 @@ function pull(from: string, into: string): void {
   cpSync(join(checkouts, from), join(checkouts, into), { recursive: true });
 }
 
-test('Django models that two developers add on branches merge, and later migrations run', { skip: noDjango }, async () => {
+test('Django models added on two branches merge, and later migrations run', { skip: noDjango }, async () => {
   const migrate = ['makemigrations shop', 'migrate'];
   await django('main', ['Item'], ...migrate, 'grant add_item');
   for (const name of ['ann', 'bob']) {

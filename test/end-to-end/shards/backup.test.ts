@@ -98,7 +98,7 @@ test('a backup waits for a pending commit decision, and has no partial cross-sha
   for (let round = 0; round < (testsAll ? 2 : 0); round++) await checkBackup(await writers.progress());
 });
 
-test('a backup during a shard split or its undo has the shard layout that matches its data', { skip: unlessAll }, async () => {
+test('a backup during a split or its undo has a consistent shard layout', { skip: unlessAll }, async () => {
   await checkBackup(await writers.progress(), () => platform.cli(['shards', 'split', '--timeout', '60']));
   // Stop the writers, because a write to a reference table would make undoing the split fail.
   await writers.stop();

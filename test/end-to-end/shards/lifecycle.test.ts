@@ -63,7 +63,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test('shards with leftover rows from a split suspend under an idle session, and wake again', { skip: unlessAll }, async () => {
+test('shards with leftover rows suspend under an idle session, and wake again', { skip: unlessAll }, async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();

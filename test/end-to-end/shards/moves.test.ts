@@ -95,7 +95,7 @@ test('DDL or a reference table delete aborts undoing a shard split, but other wr
   assert.equal(await shop.sql(joined), 'plus');
 });
 
-test('undoing a shard split gives way to DDL that waits for its transaction snapshot', { skip: unlessAll }, async () => {
+test('undoing a shard split yields to DDL that waits for its snapshot', { skip: unlessAll }, async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   let altered: Promise<unknown> | undefined;
