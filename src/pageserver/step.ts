@@ -7,7 +7,7 @@
  * A step is reported just after its action, or just before it if its name ends in "begins".
  */
 
-/** The steps of changes to the pageserver's disk. */
+/** The named crash points in changes to the pageserver's disk. */
 export const LOCAL_STEPS = [
   'import folder made',
   'imported layers written',
@@ -27,8 +27,8 @@ export const LOCAL_STEPS = [
 ] as const;
 
 /**
- * The steps of rebuilding a layer from WAL. The compaction steps from 'compacted index written' on also occur during a
- * rebuild.
+ * The named crash points in rebuilding a layer from WAL. Compaction's crash points from 'compacted index written' on
+ * also occur during a rebuild.
  */
 export const REPAIR_STEPS = [
   'shadow made',
@@ -38,7 +38,7 @@ export const REPAIR_STEPS = [
   'shadow removed',
 ] as const;
 
-/** The steps of changes to the object store, and of the related changes on disk. */
+/** The named crash points in changes to the object store, and in the related changes on disk. */
 export const REMOTE_STEPS = [
   'generation taken',
   'local timeline removed',
@@ -56,5 +56,7 @@ export const REMOTE_STEPS = [
 
 export type Step = (typeof LOCAL_STEPS | typeof REPAIR_STEPS | typeof REMOTE_STEPS)[number];
 
-/** A test hook that is called at each step. Throwing from it aborts the work, like a crash at that step. */
+/**
+ * A test hook that is called at each named crash point. Throwing from it aborts the work, like a crash at that point.
+ */
 export type OnStep = (step: Step) => void;

@@ -44,7 +44,8 @@ function source(checkPoint: Partial<CheckPoint> = {}, statuses = STATUSES): Hint
     },
   });
   return {
-    number: --sourceCount, // A negative number cannot collide with a real timeline of this process.
+    // Use a negative ID for the fake timeline, so that it cannot collide with a real timeline of this process.
+    number: --sourceCount,
     ancestor: {},
     index: { startLsn: START_LSN },
     getImage: (key) => {

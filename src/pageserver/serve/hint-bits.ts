@@ -201,8 +201,8 @@ class Outcomes {
   }
 
   /**
-   * Allows one clog page read for the next heap page. Without this limit, a table with more XIDs than the cache holds
-   * would be very slow.
+   * Allows one uncached clog page read while setting hint bits on the next heap page. Without this limit, a table with
+   * more XIDs than the clog cache holds would be very slow.
    */
   beginPage(): void {
     this.#mayRead = true;

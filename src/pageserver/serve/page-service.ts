@@ -62,7 +62,7 @@ export interface PageServiceOptions {
   readonly threads?: PageThreads;
 }
 
-/** A request that was passed to a thread. */
+/** A page request that was passed to a worker thread. */
 interface StartedRead {
   readonly request: PageRequest;
   /** Resolves to undefined if the thread could not build the response. */
@@ -75,7 +75,7 @@ const WAIT_LSN_TIMEOUT_MS = 60_000;
 const SLICE_MS = 5;
 /** The number of pages in one piece of a large response, about half a millisecond of work. */
 const PIECE_PAGES = 16;
-/** The most requests of one connection that threads may work on at once. */
+/** The most page requests of one connection that worker threads may work on at once. */
 const STARTED_READS_MAX = 4;
 /** The limit on buffered, unanswered requests, beyond which the socket is paused. */
 const PENDING_BYTES_MAX = 64 * 1024;
@@ -88,7 +88,10 @@ const readTimes = histograms(
 ).of();
 const pagesRead = counters('strata_pages_read_total', 'Pages that computes have read from the pageserver').of();
 
-/** How many requests wait for a layer. They keep waiting after their connection has closed. */
+/**
+ * The number of page requests that wait for a layer to be downloaded or repaired. They keep waiting after their
+ * connection has closed.
+ */
 const repairWaits = new WeakMap<Timeline, number>();
 
 export class PageService {
@@ -120,7 +123,7 @@ export class PageService {
     return typeof address === 'object' && address !== null ? address.port : this.#options.port;
   }
 
-  /** Frees the threads and the memory that only scans need. */
+  /** Frees the worker threads and the memory that only large sequential page reads need. */
   async rest(): Promise<void> {
     this.#memory.clear();
     await this.#options.threads?.stop();
@@ -140,11 +143,17 @@ class PageConnection {
   readonly #gone = new AbortController();
   readonly #helloTimer: NodeJS.Timeout;
   #input: Buffer = Buffer.alloc(0);
-  /** The requests that threads are working on, oldest first. They precede all requests in `#input`. */
+  /**
+   * The page requests that worker threads are working on, oldest first. They precede all requests still in the input
+   * buffer (`#input`).
+   */
   readonly #started: StartedRead[] = [];
-  /** The connection's timeline. Undefined until the hello is accepted. */
+  /** The timeline that this connection reads. Undefined until the client's opening hello message is accepted. */
   #timeline: Timeline | undefined;
-  /** True while an asynchronous step is running. The step processes the input when it finishes. */
+  /**
+   * True while the connection waits for an asynchronous operation. Buffered page requests are processed when it
+   * finishes.
+   */
   #isBusy = false;
   #loggedErrors = 0;
   /** The time at which work on the current request began. */
@@ -218,7 +227,7 @@ class PageConnection {
     );
   }
 
-  /** Passes the requests of a scan at the start of the input to threads. */
+  /** Passes the leading requests in the input buffer to worker threads, if they belong to a large sequential read. */
   #startReads(timeline: Timeline): void {
     const { threads } = this.#options;
     if (threads === undefined) return;
@@ -259,7 +268,9 @@ class PageConnection {
         }
         if (!timeline.isVisible(request.lsn)) {
           this.#waitFor(timeline, request);
-          at += PAGE_REQUEST_BYTES; // Consume the request. `#waitFor` sends its pages, or an error if the wait fails.
+          // Remove the page request from the input buffer. `#waitFor` sends its pages once its LSN is ingested, or an
+          // error if that wait fails.
+          at += PAGE_REQUEST_BYTES;
           return;
         }
         at += PAGE_REQUEST_BYTES;
@@ -313,7 +324,7 @@ class PageConnection {
     );
   }
 
-  /** Answers the request after the layer has been restored, or sends an error if that fails. */
+  /** Answers the page request after the missing or corrupt layer has been restored, or sends an error if that fails. */
   #repair(timeline: Timeline, request: PageRequest, damage: LayerCorruptError): void {
     this.#after(this.#repairNow(timeline, request, damage));
   }
@@ -388,7 +399,7 @@ class PageConnection {
     this.#gone.signal.addEventListener('abort', () => callback(), { once: true });
   }
 
-  /** Suspends input processing until the promise settles. */
+  /** Suspends the processing of this connection's page requests until the promise settles. */
   #after(promise: Promise<void>, failed?: (error: Error) => void): void {
     this.#isBusy = true;
     promise
@@ -410,6 +421,6 @@ function isScan(timeline: Timeline, request: PageRequest): boolean {
     const { count, lsn } = request;
     return count > PIECE_PAGES && timeline.isVisible(lsn) && timeline.isScan(request, count, lsn);
   } catch {
-    return false; // Leave the request to the main thread, whose read hits the same error and handles it.
+    return false; // Leave the page request to the main thread, whose read hits the same error and handles it.
   }
 }

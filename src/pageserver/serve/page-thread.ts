@@ -12,7 +12,9 @@ parentPort?.on('message', ({ plan, planBytes, out, outOffset, outBytes, versions
   try {
     runner.run(Buffer.from(plan, 0, planBytes), versions, Buffer.from(out, outOffset, outBytes));
   } catch {
-    isBuilt = false; // The main thread repeats the read, and repairs the layer or reports the error.
+    // After a failure in this worker thread, the main thread repeats the page read, and repairs the layer or reports
+    // the error.
+    isBuilt = false;
   }
   parentPort?.postMessage({ plan, out, isBuilt } satisfies PageJobResult, [plan, out]);
 });

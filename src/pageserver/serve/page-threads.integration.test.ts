@@ -24,7 +24,7 @@ const secret = Buffer.alloc(32, 7);
 const log = createLog({ name: 'test', level: 'silent' });
 
 class ObservedThreads extends PageThreads {
-  /** For each read, whether a thread built its pages. */
+  /** For each page request, whether a worker thread built its pages. */
   outcomes: boolean[] = [];
   onRead: (() => void) | undefined;
 
@@ -107,7 +107,8 @@ describe('a page service with threads', () => {
     const { path } = [...timeline.layerMap.all()][0]!;
     const intact = readFileSync(path);
     const corrupt = Buffer.from(intact);
-    // Corrupt the checksum of the block with the last pages, which has not been read since the threads started.
+    // Corrupt the checksum of the layer block that holds the last pages, which has not been read since the worker
+    // threads started.
     let lastValues = 0;
     for (let at = 16; corrupt[at + 4] === 1; at += 16 + corrupt.readUInt32LE(at + 12)) lastValues = at;
     corrupt[lastValues]! ^= 1;

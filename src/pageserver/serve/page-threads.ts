@@ -66,7 +66,7 @@ export class PageThreads {
     this.#countMax = countMax;
   }
 
-  /** Returns true if a thread is ready for `read`. Starts another thread if all are busy. */
+  /** Returns true if a worker thread is ready to build pages. Starts another thread if all are busy. */
   prepare(): boolean {
     const threads = [...this.#threads];
     const areBusy = threads.every(({ waiting }) => waiting.length > 0);
@@ -75,8 +75,8 @@ export class PageThreads {
   }
 
   /**
-   * Takes ownership of `response`. Resolves to the same memory with the pages at its end, or to undefined if they could
-   * not be built. Never rejects.
+   * Builds pages in a worker thread, and takes ownership of `response`. Resolves to the same memory with the pages at
+   * its end, or to undefined if they could not be built. Never rejects.
    */
   async read(timeline: Timeline, range: PageRange, response: Buffer): Promise<Buffer | undefined> {
     const { length } = response;

@@ -25,7 +25,10 @@ import { layerPath } from '../layers/layer-format.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { Repairs } from './repair.ts';
 
-/** The timeout for ingest to resume. It is well below the retry delay after a permanent repair failure. */
+/**
+ * The test's timeout for ingest to resume. It is well below the retry delay after a permanent failure to repair a
+ * layer.
+ */
 const RESUME_TIMEOUT_MS = 20_000;
 
 type ReadOutcome = 'serve' | 'disconnect' | 'stall';

@@ -17,7 +17,10 @@ import type { Step } from '../step.ts';
 
 const WRITER = join(import.meta.dirname, '../../../test/pageserver/repair-writer.ts');
 const REACH_MS = 60_000;
-/** The repair steps, plus the compaction steps that also install rebuilt layers and remove the old ones. */
+/**
+ * The crash points of a layer repair, plus those of compaction, whose code also installs the rebuilt layers and removes
+ * the old ones.
+ */
 const STEPS: readonly Step[] = [...REPAIR_STEPS, 'compacted index written', 'compacted layer removed'];
 
 describe('crash safety of layer repair', () => {

@@ -65,7 +65,7 @@ export class Repairs {
   readonly #options: RepairsOptions;
   /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
-  /** All rebuilds count, because they wait for each other. */
+  /** Progress in any layer rebuild counts as progress for all of them, because rebuilds wait for each other. */
   #rebuiltWalBytes = 0;
 
   constructor(options: RepairsOptions) {
@@ -90,7 +90,10 @@ export class Repairs {
     return repair;
   }
 
-  /** Forgets a timeline's failed repairs when it is loaded again, because they applied to its previous attachment. */
+  /**
+   * Forgets a timeline's failed layer repairs when it is loaded again, because they date from the last time that this
+   * pageserver served it.
+   */
   forget({ directory }: Timeline): void {
     for (const file of this.#repairs.keys()) if (dirname(file) === directory) this.#repairs.delete(file);
   }
@@ -102,8 +105,8 @@ export class Repairs {
   }
 
   /**
-   * Returns true if the store supplied the layer. Rejects if an absent layer's download fails transiently, because the
-   * store should have it and a rebuild is unnecessary.
+   * Returns true if the object store supplied the layer. Rejects if a missing layer's download fails transiently,
+   * because the object store should have it and a rebuild from WAL is unnecessary.
    */
   async #fetch(timeline: Timeline, damage: LayerCorruptError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
@@ -219,7 +222,10 @@ export class Repairs {
     }
   }
 
-  /** Ingests the timeline's WAL into the shadow up to `endLsn`, which is the end of a record. */
+  /**
+   * Ingests the timeline's WAL again, into the temporary timeline that rebuilds its layers, up to `endLsn`, which is
+   * the end of a record.
+   */
   async #ingest(
     timeline: Timeline,
     shadow: Timeline,
@@ -255,7 +261,10 @@ export class Repairs {
 /** Downloads a layer, at most once per file. Returns true if the object store had it. */
 type FetchOnce = (damage: LayerCorruptError) => Promise<boolean>;
 
-/** Durably moves the shadow's layers into the timeline's directory, under a new revision. */
+/**
+ * Durably moves the rebuilt layers from the repair's temporary timeline into the real timeline's directory, with a new
+ * revision number in their names.
+ */
 async function takeOver(
   shadow: Timeline,
   timeline: Timeline,

@@ -35,7 +35,10 @@ export function startupSegments(checkPoint: CheckPoint, version: PgVersion): Rea
   return new Set(startupPages(checkPoint, version).map((started) => segmentOf(started, version)));
 }
 
-/** Returns `files`, extended with zero pages so that they include the pages of the checkpoint's next IDs. */
+/**
+ * Returns the basebackup's `files`, extended with zero SLRU pages so that the pages for the checkpoint's next xid and
+ * multixact exist.
+ */
 export function withStartupPages(
   files: readonly BasebackupFile[],
   checkPoint: CheckPoint,

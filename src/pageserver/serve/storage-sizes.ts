@@ -75,7 +75,8 @@ export class StorageSizes {
   }
 
   /**
-   * Updates the cached count to `lsn`. Returns undefined if there is no cached count, or its LSN is no longer retained.
+   * Updates the timeline's cached count of relation blocks to `lsn`. Returns undefined if there is no cached count, or
+   * its LSN is no longer retained.
    */
   async #countOn(timeline: Timeline, lsn: Lsn): Promise<number | undefined> {
     const counted = this.#counted.get(timeline);

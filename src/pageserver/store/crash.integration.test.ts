@@ -20,7 +20,7 @@ const WRITER = join(import.meta.dirname, '../../../test/pageserver/crash-writer.
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const randomRounds = rounds(2, 6);
 const REACH_MS = 60_000;
-/** Steps that occur only once, during the import. */
+/** The crash points that are reached only once, during the initial import. */
 const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
 /** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;

@@ -27,7 +27,10 @@ export interface EvictionOptions {
 }
 
 const PERIOD_MS = 2_000;
-/** Eviction reduces the cache to this fraction of its limit, so that not every check has to evict. */
+/**
+ * Eviction reduces the local layers to this fraction of their size limit, so that not every periodic check has to
+ * evict.
+ */
 const LOW_WATER = 0.9;
 
 export class Eviction {
@@ -104,7 +107,7 @@ export class Eviction {
       }
       layer.isShared = statSync(layer.path).nlink > 1;
       if (layer.isShared) return true;
-      // The store may have lost the object, which would make this file the last copy.
+      // The object store may have lost this layer, which would make the local file the last copy.
       if (!(await remote.isThere(timeline, layer.description))) {
         await this.#options.restore(timeline);
         return false;

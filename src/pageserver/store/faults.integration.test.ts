@@ -19,10 +19,10 @@ import type { Fault } from '../../../test/pageserver/faulty-disk.ts';
 const WRITER = join(import.meta.dirname, '../../../test/pageserver/crash-writer.ts');
 const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const RECOVERY_MS = 30_000;
-/** The faults during which no flush can complete. */
+/** The injected disk faults during which no layer flush can complete. */
 const BLOCKING: readonly Fault[] = ['no space', 'write errors', 'failing fsync', 'failing rename', 'no new files'];
 
-/** A writer process on the faulty disk. It must never exit by itself. */
+/** A child process that writes to timelines on the faulty disk. It must never exit by itself. */
 class Writer {
   readonly #child;
   readonly #exited: Promise<void>;
@@ -57,7 +57,7 @@ class Writer {
     }
   }
 
-  /** Waits until one of the writer's system calls has failed. */
+  /** Waits until an injected disk fault has failed a system call of the child process that writes timelines. */
   async meets(disk: FaultyDisk): Promise<void> {
     const deadlineMs = performance.now() + RECOVERY_MS;
     while (disk.failedCount === 0) {
@@ -68,8 +68,8 @@ class Writer {
   }
 
   /**
-   * Waits until the writer has confirmed nothing for `ms`. It may first still confirm data that was already durable:
-   * one flush, and any output not yet read.
+   * Waits until the child process that writes timelines has reported no durable data for `ms`. It may first still
+   * report data that was already durable: one flush, and any output not yet read.
    */
   async confirmsNothingFor(ms: number): Promise<void> {
     let known = this.confirmedLsn;

@@ -29,7 +29,7 @@ export class ImportTarget {
     return new ImportTarget(directory, index, await nextWriter(directory, index, ALL_KEYS.start));
   }
 
-  /** Adds a key with a copy of its value. */
+  /** Adds a key of the imported cluster, with a copy of its value. */
   put(key: Key, image: Uint8Array): void {
     this.#add(key, encodeImage(image));
   }

@@ -12,7 +12,7 @@ import { CACHED_INDEX_NAME } from '../remote/cached-index.ts';
 import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
-/** The suffix of a repair's shadow directory (repair.ts). */
+/** The suffix of the directory of the temporary timeline in which a repair rebuilds layers (repair.ts). */
 export const SHADOW_SUFFIX = '.repair';
 const ID = /^[0-9a-f]{32}$/;
 

@@ -46,23 +46,26 @@ import type { Remote, Remotes } from '../remote/remote.ts';
 import type { Repair } from '../timeline/repairing-reads.ts';
 
 export interface StoreLimits {
-  /** An open memory layer is flushed at this size. */
+  /** The in-memory layer that receives new WAL is flushed at this size. */
   readonly flushBytes: number;
   /**
-   * An open layer is also flushed after this much WAL, so that unflushed WAL does not cause backpressure
+   * An in-memory layer is also flushed after this much WAL, so that unflushed WAL does not cause backpressure
    * (api/settings/backpressure-limits.ts).
    */
   readonly flushWalBytes: number;
-  /** An open layer is also flushed at this age. */
+  /** An in-memory layer is flushed at this age, even if it is not full. */
   readonly flushAgeMs: number;
-  /** The limit on all memory layers together. Beyond it, the largest open layer is flushed, whatever its size. */
+  /**
+   * The size limit on all in-memory layers together. Beyond it, the largest one that still receives WAL is flushed,
+   * whatever its size.
+   */
   readonly memoryBytesMax: number;
-  /** The most frozen layers of one timeline that may await their flush before its ingest pauses. */
+  /** The most full in-memory layers of one timeline that may await their flush before its ingest pauses. */
   readonly frozenLayersMax: number;
   readonly blockCacheBytes: number;
   readonly pageCacheBytes: number;
   readonly openFilesMax: number;
-  /** Layers below the horizon are rewritten once this many bytes have newly fallen below it. */
+  /** Layers below the garbage collection horizon are rewritten once this many bytes have newly fallen below it. */
   readonly collectBytesMin: number;
   /** A compaction above this size runs alongside smaller ones instead of blocking them. */
   readonly largeMergeBytes: number;
@@ -91,7 +94,7 @@ export interface TimelinesOptions {
   readonly replay: Replay;
   readonly log: Logger;
   readonly limits?: Partial<StoreLimits>;
-  /** Runs compactions, by default on this thread. It is closed with the store. */
+  /** Runs compactions, by default on this thread. It is closed together with the set of timelines. */
   readonly compactor?: Compactor;
   /** Returns a timeline's LSN at a time in milliseconds since 1970. If absent, no garbage is collected. */
   readonly lsnAt?: (timeline: Timeline, timeMs: number) => Lsn | undefined;
@@ -147,8 +150,8 @@ export class Timelines {
   /** Timelines being created, imported or deleted, by id. */
   readonly #busy = new Map<string, { readonly tenantId: string; readonly done: Promise<void> }>();
   /**
-   * The timelines deleted since startup. Their IDs must not be reused, because the tombstone and queued deletions would
-   * destroy the new timeline.
+   * The timelines deleted since startup. Their IDs must not be reused, because the deletion marker in the object store
+   * and the queued object deletions would destroy the new timeline.
    */
   readonly #deleted = new Set<string>();
   /** The branch points of each timeline's children, by parent ID and then child ID. */
@@ -162,12 +165,15 @@ export class Timelines {
   readonly garbage: GarbageCollection;
   readonly retention: RetentionPeriods;
   readonly #remote: Remotes | undefined;
-  /** Restores a corrupt or missing layer. It always fails until the owner installs an implementation. */
+  /**
+   * Restores a corrupt or missing layer. It always fails until the pageserver's startup code assigns the real
+   * implementation.
+   */
   repair: Repair = (damage) => Promise.reject(damage);
-  /** Like `repair`, but uses only the object store. */
+  /** Restores a corrupt or missing layer from the object store only, never by rebuilding it from WAL. */
   fetch: Repair = (damage) => Promise.reject(damage);
 
-  /** The store has no timelines until `load` is called. */
+  /** Creates an empty set of timelines. Call `load` to read those on disk. */
   constructor(dataDir: string, options: TimelinesOptions) {
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
     this.#directory = join(dataDir, 'timelines');
@@ -270,7 +276,7 @@ export class Timelines {
   async unload(tenantId: string, knownIds: readonly string[]): Promise<string[]> {
     const ids = new Set(knownIds);
     for (const timelineId of ids) this.#broken.delete(timelineId);
-    // Loop, because a creation in progress can still add a timeline.
+    // Loop, because a timeline creation in progress can still add a timeline to the project being unloaded.
     for (;;) {
       const own = this.ofTenant(tenantId);
       const changes = [...this.#busy.values()].filter((change) => change.tenantId === tenantId);
@@ -302,7 +308,7 @@ export class Timelines {
 
   /**
    * Keeps `lsn` readable through this timeline, or throws `history-gone`. The ancestor retains a branch point, so a
-   * base can be leased there even after the branch's own horizon has passed it.
+   * base (shared page cache) can be leased there even after the branch's own garbage collection has passed it.
    */
   lease(timeline: Timeline, holder: string, lsn: Lsn): void {
     const owner = timeline.ownerOf(lsn);
@@ -365,7 +371,10 @@ export class Timelines {
     await this.#remote?.of(timeline).stored(timeline);
   }
 
-  /** Resolves when the store has the new timeline, and an index of its ancestor that this pageserver owns. */
+  /**
+   * Resolves when the object store has the new timeline, and an index of its ancestor that was written from this
+   * pageserver's disk.
+   */
   async #storedWith(timeline: Timeline, ancestor: Timeline): Promise<void> {
     if (this.#remote === undefined) return;
     const [own, ofAncestor] = [this.#remote.of(timeline), this.#remote.of(ancestor)];
@@ -409,7 +418,8 @@ export class Timelines {
       // only in the store, which is harmless because the caller repeats the request.
       remote?.created(timeline);
       const stored = this.#storedWith(timeline, ancestor);
-      stored.catch(() => {}); // The caller handles a rejection when it awaits `stored`.
+      // Ignore an upload failure here. The caller handles it when it awaits the upload promise, `stored`.
+      stored.catch(() => {});
       try {
         await this.#install(timeline);
         return { timeline, stored };
@@ -436,7 +446,8 @@ export class Timelines {
   }
 
   /**
-   * Removes a timeline whose local creation failed. Otherwise its unknown remains would pin the branch point forever.
+   * Removes a timeline whose local creation failed. Otherwise any files left of it would keep its branch point from
+   * being garbage-collected forever.
    */
   async #undoCreation(timeline: Timeline, remote: Remote | undefined): Promise<void> {
     const { timelineId, directory } = timeline;
@@ -534,7 +545,8 @@ export class Timelines {
   }
 
   /**
-   * Creates an unregistered shadow timeline for a repair. It has its own directory, and branches from `of` at `lsn`.
+   * Creates a temporary, unregistered timeline in which a repair rebuilds layers from WAL. It has its own directory,
+   * and branches from `of` at `lsn`.
    */
   async makeShadow(of: Timeline, lsn: Lsn): Promise<Timeline> {
     const directory = `${of.directory}${SHADOW_SUFFIX}`;
@@ -556,7 +568,7 @@ export class Timelines {
     return new Timeline(directory, index, of, { ...this.#options, ...hooks });
   }
 
-  /** Flushes open layers that are older than `flushAgeMs`. Call periodically. */
+  /** Flushes in-memory layers that are older than `flushAgeMs`. Call periodically. */
   flushAged(): void {
     const now = this.#options.now();
     for (const timeline of this.#timelines.values()) {
@@ -590,7 +602,7 @@ export class Timelines {
       openBytes += timeline.openBytes;
       if (timeline.openBytes > (largest?.openBytes ?? 0)) largest = timeline;
     }
-    // Count only open layers, because frozen layers are already being flushed.
+    // Count only the in-memory layers that still receive WAL, because the others are already being flushed.
     if (openBytes > memoryBytesMax / 2) largest?.freeze();
   }
 
@@ -671,7 +683,8 @@ export class Timelines {
   }
 
   /**
-   * Reports a horizon change for the timeline, and for descendants that have no horizon of their own and so inherit it.
+   * Reports that the timeline's garbage collection horizon has moved, also for descendants that have no horizon of
+   * their own and so inherit it.
    */
   #horizonMoved(timeline: Timeline): void {
     const left = [timeline];

@@ -17,7 +17,10 @@ import type { Timelines } from '../store/timelines.ts';
 const WARM_UP_MS = 30_000;
 const CONCURRENCY = 4;
 const HOT_BYTES_MAX = 2 * 1024 ** 3;
-/** A layer is hot if it was used within this many ticks of store/eviction.ts, which is five minutes. */
+/**
+ * A layer counts as recently used if it was read within this many eviction checks (store/eviction.ts), which is five
+ * minutes.
+ */
 const HOT_TICKS = 150;
 
 export async function prepareHandover(
@@ -31,10 +34,11 @@ export async function prepareHandover(
   const own = timelines.ofTenant(tenantId);
   const indexes = await listIndexes(store, tenantId);
   await forEachLimited(own, CONCURRENCY, async (timeline) => {
-    // Ignore flush errors, so that a full disk cannot block the move. The next pageserver ingests the missing WAL
-    // again.
+    // Ignore flush errors, so that a full disk cannot block the project's move to another pageserver. That pageserver
+    // ingests the missing WAL again.
     await timeline.flush().catch(() => {});
-    // Check the object store for lost objects first. The move deletes the local files, which may be their last copies.
+    // Check the object store for lost objects first. Moving the project to another pageserver deletes the local files,
+    // which may be their last copies.
     const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
     if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
     if (!timeline.isStopped) await timelines.stored(timeline).catch(unlessDeleted);

@@ -1,4 +1,7 @@
-/** The connections of a cluster's pageserver to the object store: one for each attachment, under its generation. */
+/**
+ * A cluster pageserver's interfaces to the object store: one for each attached project, which writes under that
+ * attachment's generation.
+ */
 import { type Attachment, notAttached, TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 import { combinedStatus } from '../../api/pageserver.ts';
 import { Remote, type RemoteOptions, type Remotes, Transfers } from '../remote/remote.ts';

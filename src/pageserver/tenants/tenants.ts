@@ -49,8 +49,8 @@ interface Tenant extends Attachment {
 }
 
 /**
- * The attachment that the router (cluster/pageservers/) adds to a call's parameters, and the parameters that name
- * timelines.
+ * The RPC parameters that identify a project's attachment to this pageserver, which the caller (cluster/pageservers/)
+ * adds to each call, and those that name timelines.
  */
 interface RoutedParams {
   readonly attachment?: Attachment;
@@ -59,7 +59,10 @@ interface RoutedParams {
   readonly otherTimelineId?: string;
 }
 
-/** The time that compute agents need after the warm-up to switch away from the previous pageserver. */
+/**
+ * The time that compute agents need to switch away from a project's previous pageserver, after the new one has warmed
+ * its caches.
+ */
 const SWITCH_MS = 3_000;
 
 export class Tenants implements TenantService {
@@ -67,7 +70,8 @@ export class Tenants implements TenantService {
   readonly #directory: string;
   readonly #attached = new Map<string, Tenant>();
   /**
-   * The timelines that may have a directory, by tenant. Timelines created during an attachment are added when it ends.
+   * The timelines that may have a local directory, by tenant. Timelines created while a project is attached to this
+   * pageserver are added when it is detached.
    */
   readonly #onDisk = new Map<string, string[]>();
   readonly #locks = new KeyedMutex();
@@ -95,7 +99,8 @@ export class Tenants implements TenantService {
     return this.#locks.run(tenantId, async () => {
       if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
       if (this.#attached.has(tenantId)) {
-        // Contact the object store before unloading, so that the old attachment keeps serving if the store is down.
+        // Contact the object store before unloading the project's timelines, so that they are still served if the store
+        // is down.
         await this.#newestIndexes(tenantId);
         await this.#unload(tenantId);
       }
@@ -141,8 +146,8 @@ export class Tenants implements TenantService {
   }
 
   /**
-   * Wraps RPC methods so that a call that names an attachment succeeds only if that attachment lasts for the whole
-   * call.
+   * Wraps RPC methods so that a call for a project succeeds only if the project stays attached to this pageserver,
+   * under the generation named in the call, until the call ends.
    */
   guard(methods: Readonly<Record<string, RpcMethod>>): Record<string, RpcMethod> {
     const guarded = (method: RpcMethod): RpcMethod => ({
@@ -152,7 +157,10 @@ export class Tenants implements TenantService {
     return Object.fromEntries(Object.entries(methods).map(([name, method]) => [name, guarded(method)]));
   }
 
-  /** Rejects all further attachments. The caller closes the timelines and their uploads. */
+  /**
+   * Rejects all further requests to attach a project to this pageserver. The caller closes the timelines and their
+   * uploads.
+   */
   close(): void {
     this.#isClosed = true;
   }

@@ -18,10 +18,10 @@ const SLICE_MS = 2;
 export interface BulkOptions {
   readonly directory: string;
   readonly timelineId: string;
-  /** The run's LSN range. All values are stored at its last LSN. */
+  /** The LSN range of the layers to write for one very large record. All values are stored at the range's last LSN. */
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** Called periodically. An exception from it aborts the writing. */
+  /** Called periodically while the layers are written. An exception from it aborts the writing. */
   readonly check: () => void;
 }
 

@@ -11,7 +11,10 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 
 export interface FrozenLayer {
   readonly layer: MemoryLayer;
-  /** The bulk layers of the single record in this memory layer, if any. */
+  /**
+   * If this in-memory layer holds one record too large for memory: the layer files to which that record's pages were
+   * written directly.
+   */
   readonly bulk: readonly LayerDescription[];
   readonly lastRecordLsn: Lsn;
   readonly lastRecordStartLsn: Lsn;
@@ -22,7 +25,7 @@ export interface FlushQueueOptions {
   readonly write: (frozen: FrozenLayer) => Promise<void>;
   /** Called after each flush, with the error if it failed. */
   readonly onFlush: (error: unknown) => void;
-  /** The most layers that may be queued before `room` blocks. */
+  /** The most in-memory layers that may await their flush before ingest must wait (`room`). */
   readonly layersMax: number;
 }
 
@@ -45,7 +48,7 @@ export class FlushQueue {
     this.#options = options;
   }
 
-  /** The queued layers, oldest first. */
+  /** The in-memory layers that await their flush, oldest first. */
   get layers(): readonly FrozenLayer[] {
     return this.#layers;
   }
@@ -64,7 +67,7 @@ export class FlushQueue {
     this.#flushes.start();
   }
 
-  /** Removes the oldest layer. `write` calls this once reads use the layer's file. */
+  /** Removes the oldest in-memory layer from the flush queue. `write` calls this once reads use the layer's file. */
   shift(): void {
     this.#layers.shift();
   }
@@ -80,7 +83,7 @@ export class FlushQueue {
     }
   }
 
-  /** Resolves when the queue has room or is stopped. */
+  /** Resolves when the flush queue has room for another layer, or is stopped. */
   async room(): Promise<void> {
     while (this.isFull) await (this.#flushes.current ?? this.#retry ?? sleep(RETRY_DELAY_MS));
   }

@@ -25,7 +25,8 @@ export interface FlushOptions {
   /** The end of the LSN range of the layers to write. */
   readonly lsnEnd: Lsn;
   /**
-   * Bulk layers with the same LSN range. They cover a contiguous key range, which the flushed layers must not overlap.
+   * The layer files that were written directly for one very large record, with the same LSN range. They cover a
+   * contiguous key range, which the flushed layers must not overlap.
    */
   readonly bulk: readonly LayerDescription[];
 }

@@ -8,7 +8,7 @@ import type { TimelineReader } from './timeline-access.ts';
 import type { WalIndexChunk } from './wal-index.ts';
 import { type IndexedTimeline, stateOfTime } from './wal-search.ts';
 
-/** The parts of a `Timeline` that a search reads. */
+/** The parts of a `Timeline` that a lookup of a record by LSN or by time reads. */
 interface SearchableTimeline extends TimelineReader {
   readonly branchLsn: Lsn;
   readonly horizon: { readonly lsn: Lsn } | undefined;

@@ -29,11 +29,14 @@ const NO_GROUPS: LineageStep['groups'] = [];
 
 export interface Ancestor {
   readonly history: History;
-  /** The LSN up to which the history is inherited. */
+  /** The LSN up to which this ancestor's history is inherited. */
   readonly endLsn: Lsn;
 }
 
-/** Builds a lineage. `ancestors` must be ordered nearest first. */
+/**
+ * Builds the list of timelines that a read searches: this one, then its ancestors. `ancestors` must be ordered nearest
+ * first.
+ */
 export function makeLineage(own: History, ancestors: readonly Ancestor[]): LineageStep[] {
   const steps: LineageStep[] = [{ history: own, endLsn: Infinity, filter: undefined, groups: NO_GROUPS }];
   // Skip an ancestor that has reached the branch point without storing any value.
@@ -48,8 +51,8 @@ export function makeLineage(own: History, ancestors: readonly Ancestor[]): Linea
 }
 
 /**
- * Adds the lineage steps for `ancestors`. The nearest ancestor is at `depth`, counting the root as 1. Ancestors are
- * grouped by `size`, and each group recursively by the `smaller` sizes.
+ * Appends `ancestors` to the list of timelines that a read searches. The nearest is at `depth`, counting the root as 1.
+ * Groups of `size` ancestors share a Bloom filter, and each group is divided recursively by the `smaller` sizes.
  */
 function addSteps(
   steps: LineageStep[],
@@ -87,10 +90,16 @@ function oldestValueLsn({ memoryLayers, layerMap }: History): Lsn {
   return Math.min(layerMap.oldestLsn, oldest?.lsnStart ?? Infinity);
 }
 
-/** The cache of filters, keyed by history (for a group, its nearest member) and then by group size and end LSN. */
+/**
+ * The cached Bloom filters of ancestors' keys, by timeline (for a group of ancestors, its nearest member) and then by
+ * group size and end LSN.
+ */
 const made = new WeakMap<History, Map<string, KeyFilter>>();
 
-/** Returns the combined filter of these ancestors, or undefined if they have too many keys or are still ingesting. */
+/**
+ * Returns one Bloom filter of the keys of all these ancestors, or undefined if they have too many keys or are still
+ * ingesting.
+ */
 function filterOf(members: readonly Ancestor[], size: number): KeyFilter | undefined {
   const { history, endLsn } = members[0]!;
   const id = `${size} ${endLsn}`;

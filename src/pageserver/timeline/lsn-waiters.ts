@@ -17,7 +17,7 @@ export class LsnWaiters {
   readonly #waiters = new Set<Waiter>();
   #lowestLsn: Lsn = Infinity;
   #reachedLsn: Lsn = 0;
-  /** Called with the LSN whenever a wait begins. */
+  /** Called with the awaited LSN whenever a request begins to wait for ingest. */
   onWait: ((lsn: Lsn) => void) | undefined;
 
   constructor(name: string) {
@@ -70,7 +70,10 @@ export class LsnWaiters {
     return highest;
   }
 
-  /** Call with every new LSN. It is cheap unless a waiter is due. */
+  /**
+   * Wakes the requests that wait for this LSN or an earlier one. Call whenever ingest advances; it is cheap if there
+   * are none.
+   */
   reached(lsn: Lsn): void {
     this.#reachedLsn = lsn;
     if (lsn < this.#lowestLsn) return;

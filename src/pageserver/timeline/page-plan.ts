@@ -32,7 +32,10 @@ import type { PageCollector, Replay } from './read.ts';
 const ITEM = { end: 0, value: 1, block: 2, storedValue: 3 } as const;
 const BYTES_HEADER_BYTES = 1 + 8 + 4;
 const STORED_VALUE_BYTES = 1 + 8 + 8 + 4 + 4 + 1;
-/** The runner's block cache size. Only the quarter that `BlockCache` reserves for scans is used. */
+/**
+ * The size of a worker thread's cache of decoded layer blocks. Only the quarter that `BlockCache` reserves for scans is
+ * used.
+ */
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 
 export class PlanWriter implements PageCollector {
@@ -109,7 +112,7 @@ export class PlanWriter implements PageCollector {
 
 export class PlanRunner {
   readonly #replay: Replay;
-  /** A cache of decoded blocks, because consecutive plans of a scan share blocks. */
+  /** A cache of decoded layer blocks, because consecutive page requests of a sequential scan need the same blocks. */
   readonly #blocks = new BlockCache(BLOCK_CACHE_BYTES);
   readonly #chain = new Chain();
 
@@ -118,8 +121,8 @@ export class PlanRunner {
   }
 
   /**
-   * Fills `out` with the plan's pages. Throws if a block is corrupt or a record cannot be replayed, and `out` is then
-   * invalid.
+   * Builds pages into `out` from the images and WAL records that the main thread collected in `plan`. Throws if a block
+   * is corrupt or a record cannot be replayed, and `out` is then invalid.
    */
   run(plan: Buffer, versions: WalVersions, out: Buffer): void {
     const view = viewOf(plan);

@@ -41,18 +41,18 @@ export interface History {
 }
 
 /**
- * One history in a lineage, with the LSN up to which it applies. Steps must all have the same fields in the same order,
- * because a read may iterate over hundreds of them.
+ * One timeline that a read searches (the timeline itself or an ancestor), with the LSN up to which it applies. These
+ * objects must all have the same fields in the same order, because a read may iterate over hundreds of them.
  */
 export interface LineageStep {
   readonly history: History;
   /** The LSN up to which this history is inherited, or Infinity for the timeline being read. */
   readonly endLsn: Lsn;
-  /** A filter of the history's keys up to `endLsn`. If undefined, the history may have any key. */
+  /** A Bloom filter of this timeline's keys up to `endLsn`. If undefined, the timeline may have any key. */
   readonly filter: KeyFilter | undefined;
   /**
-   * Combined filters, each covering the steps from this one up to but excluding step `next`. The largest group is
-   * first.
+   * Bloom filters for groups of ancestors, each covering the list entries from this one up to but excluding entry
+   * `next`. The largest group is first.
    */
   readonly groups: readonly { readonly filter: KeyFilter; readonly next: number }[];
 }
@@ -69,9 +69,9 @@ export type Replay = (page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersio
 /** A scan result: an existing key and the image of its value. */
 export type KeyImage = [key: Key, image: Buffer];
 
-/** Receives the values of consecutive pages. */
+/** Receives the stored images and WAL records from which each of a range of pages is built. */
 export interface PageCollector extends Collector {
-  /** Ends the current page. Its values apply on top of `base`, if given. */
+  /** Marks the end of the current page's WAL records. They are to be replayed on the page image `base`, if given. */
   endPage(base: Buffer | undefined): void;
 }
 
@@ -82,16 +82,19 @@ interface KnownSize extends RelationFork {
   readonly blocks: number;
 }
 
-/** A page is cached if at least this many values were needed to build it. */
+/** A page is cached if at least this many stored images and WAL records were needed to build it. */
 const CACHED_CHANGES_MIN = 8;
-/** The fewest pages in one request that can count as a scan. */
+/**
+ * The fewest pages in one request for it to count as part of a sequential scan, which bypasses the main block cache.
+ */
 const SCAN_COUNT_MIN = 16;
 
 export class HistoryReader {
   readonly #cache: PageCache;
   readonly #blocks: BlockCache;
   readonly #replay: Replay;
-  // The results of `#find`: the values to replay, and their base. Reads are synchronous, so these fields can be shared.
+  // The results of the last search for a key (`#find`): the changes to replay, and the image to replay them on. Reads
+  // are synchronous, so all reads can share these fields.
   readonly #chain = new Chain();
   #base: Buffer | undefined;
   #owner: History | undefined;
@@ -127,8 +130,8 @@ export class HistoryReader {
   }
 
   /**
-   * Searches for the key's values. Returns true if `chain` has values to replay, on `#base` or on the chain's own
-   * oldest value. Returns false if the value is just `#base`, which is undefined for a missing key.
+   * Searches for the key's values. Returns true if `chain` has changes to replay, on the image `#base` or on its own
+   * oldest value. Returns false if the result is just `#base`, which is undefined for a missing key.
    */
   #find(lineage: Lineage, key: Key, lsn: Lsn, chain: Collector): boolean {
     chain.clear();
@@ -182,18 +185,21 @@ export class HistoryReader {
     return owner !== undefined;
   }
 
-  /** Returns the payload of the chain's oldest value, if that value is an image. */
+  /** Returns the payload of the oldest value found for the key, if that value is an image. */
   #oldestImage(): Buffer | undefined {
     const oldest = this.#chain.values.at(-1);
     return oldest?.[0] === VALUE_KIND.image ? oldest.subarray(IMAGE_HEADER_BYTES) : undefined;
   }
 
-  /** Returns true if the chain's newest value is a tombstone. */
+  /** Returns true if the newest value found for the key is a tombstone. */
   #isGone(): boolean {
     return this.#chain.values[0]![0] === VALUE_KIND.tombstone;
   }
 
-  /** Caches the value that was just built, if it is visible. `image` must never be modified afterwards. */
+  /**
+   * Caches the value that was just rebuilt, if its LSN is already visible to readers. `image` must never be modified
+   * afterwards.
+   */
   #keep(key: Key, image: Buffer): void {
     const owner = this.#owner!;
     const fromLsn = this.#chain.lsns[0]!;
@@ -293,7 +299,10 @@ export class HistoryReader {
   }
 }
 
-/** Replays the chain on `base`, or on the chain's own oldest value. A page that was never written is all zeros. */
+/**
+ * Replays the key's collected changes on the image `base`, or on the oldest collected value. A page that was never
+ * written is all zeros.
+ */
 export function buildPage(
   page: Buffer,
   { values, lsns }: Chain,
@@ -316,7 +325,10 @@ export function buildPage(
   for (; next >= 0; next--) replay(page, values[next]!, lsns[next]!, versionAt(versions, lsns[next]!));
 }
 
-/** Returns the step after the largest group that lacks the key, or `step` if every group may have it. */
+/**
+ * Skips the largest group of ancestors whose Bloom filter rules out the key, and returns the position of the next
+ * ancestor to search. Returns `step` if every group may have the key.
+ */
 function skipGroups(groups: LineageStep['groups'], step: number, first: number, second: number): number {
   for (let i = 0; i < groups.length; i++) {
     const { filter, next } = groups[i]!;

@@ -1,6 +1,6 @@
 /** Whether this process is advancing a download or a rebuild of a layer. Readers of pages then keep waiting. */
 
-/** A compute asks after a minute without a page. */
+/** A compute asks whether a layer repair is progressing after it has waited a minute for a page. */
 const RECENT_MS = 30_000;
 
 let advancedAtMs = -Infinity;

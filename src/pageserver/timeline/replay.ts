@@ -8,8 +8,8 @@ import { applyRecord } from '../redo/redo.ts';
 import { decodeValue, RECORD_HEADER_BYTES, VALUE_KIND } from '../value.ts';
 
 /**
- * Cached views of the last value's memory. Consecutive values usually share a buffer, and creating a view costs as much
- * as decoding a record.
+ * Cached views of the buffer that held the last replayed WAL record. Consecutive records usually share a buffer, and
+ * creating a view costs as much as decoding a record.
  */
 let memory: Memory = makeMemory(new ArrayBuffer(0));
 
@@ -19,7 +19,7 @@ interface Memory {
   readonly view: DataView;
 }
 
-/** Implements the `Replay` type of read.ts. */
+/** Applies one stored WAL record or derived change to a page (the `Replay` type of read.ts). */
 export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion): void {
   const kind = value[0];
   if (kind === VALUE_KIND.record || kind === VALUE_KIND.initRecord) {

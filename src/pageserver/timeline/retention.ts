@@ -19,7 +19,7 @@ export const LEASE_MS = 10 * 60_000;
 /** The garbage collection horizon. History below it is unreadable, except at branch points and leased LSNs. */
 export interface Horizon {
   readonly lsn: Lsn;
-  /** The time that the horizon corresponds to, by commit timestamps, in milliseconds since 1970. */
+  /** The time that the garbage collection horizon corresponds to, by commit timestamps, in milliseconds since 1970. */
   readonly timeMs: number;
   /** The oldest WAL that a replication slot needs, if it is below `lsn`. That WAL is kept, but its pages are not. */
   readonly slotLsn?: Lsn | undefined;
@@ -33,7 +33,7 @@ interface Lease {
 export class Leases {
   readonly durationMs: number;
   readonly #now: () => number;
-  /** The leases, by timeline and then by holder. */
+  /** The leases that protect LSNs from garbage collection, by timeline and then by holder. */
   readonly #leases = new Map<string, Map<string, Lease>>();
 
   /** `now` must be a monotonic clock in milliseconds, so that setting the system clock cannot expire leases. */

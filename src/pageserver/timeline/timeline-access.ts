@@ -49,13 +49,13 @@ export interface TimelineWriter extends Pick<TimelineReader, 'pgVersion' | 'last
   /** Discards the puts since the last `advance`, after a record has failed to ingest. */
   discard(): void;
   /**
-   * Set by ingest, and called between records before a flush. Ingest then puts the tail of the WAL index, which it
-   * holds in memory, at `lastRecordLsn`, so that the layer is self-contained.
+   * Set by ingest, and called between records before a flush. Ingest then stores the in-memory end of the WAL index
+   * (record boundaries and commit times) at `lastRecordLsn`, so that the flushed layer is self-contained.
    */
   beforeFlush?: () => void;
   /**
-   * Set by ingest. Returns the tail of the WAL index that it holds in memory. The next record changes it, so use it
-   * immediately.
+   * Set by ingest. Returns the end of the WAL index (record boundaries and commit times) that is still only in memory.
+   * The next record changes it, so use it immediately.
    */
   indexTail?: () => WalIndexChunk | undefined;
   /**

@@ -50,7 +50,10 @@ export interface TimelineIndex {
   readonly diskConsistentRecordLsn: Lsn;
   /** The garbage collection horizon. History below it is unreadable, except at retained points (retention.ts). */
   readonly horizon?: Horizon | undefined;
-  /** Set before any file is removed. The timeline then no longer exists, whatever files remain. */
+  /**
+   * Marks the timeline as deleted. It is set before any file is removed, and the timeline then no longer exists,
+   * whatever files remain.
+   */
   readonly isDeleted: boolean;
   readonly layers: readonly LayerDescription[];
 }

@@ -64,26 +64,26 @@ export interface TimelineOptions {
   readonly memory: { bytes: number };
   /** Called after each flush, with the error if it failed. A failed flush is retried. */
   readonly onFlush: (timeline: Timeline, error: unknown) => void;
-  /** Returns the LSNs below a timeline's horizon that must stay readable. */
+  /** Returns the LSNs below a timeline's garbage collection horizon that must stay readable. */
   readonly retainedLsns: (timeline: Timeline) => readonly Lsn[];
-  /** Called after each change of the index. */
+  /** Called after each change of the timeline's index file, which lists its layers. */
   readonly onIndex?: (timeline: Timeline) => void;
   /** Called when more of the timeline is confirmed durable in the object store. */
   readonly onRemote?: (timeline: Timeline) => void;
-  /** Called when the horizon has moved. */
+  /** Called when the timeline's garbage collection horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
   readonly onStep?: OnStep;
 }
 
 export interface TimelineLimits {
-  /** The open layer is frozen and flushed when it holds this much. */
+  /** The in-memory layer that receives new WAL is flushed when it holds this many bytes. */
   readonly flushBytes: number;
   /**
-   * The open layer is also flushed after this much WAL, however few values it produced, because safekeepers retain WAL
-   * until it is flushed.
+   * The in-memory layer is also flushed after this much WAL, however few values it produced, because safekeepers retain
+   * WAL until it is flushed.
    */
   readonly flushWalBytes: number;
-  /** The most frozen layers that may await their flush before ingest pauses. */
+  /** The most full in-memory layers that may await their flush before ingest pauses. */
   readonly frozenLayersMax: number;
 }
 
@@ -106,9 +106,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #lastRecordStartLsn: Lsn;
   #open: MemoryLayer;
   readonly #frozen: FlushQueue;
-  /** The open layer and the frozen ones, newest first. */
+  /** The in-memory layers, newest first: the one that receives new WAL, then those that await their flush. */
   #memoryLayers: MemoryLayer[];
-  /** The bulk layers written for the next record. */
+  /** The layer files written in advance for the next record, whose pages are too large for memory. */
   #bulk: { readonly endLsn: Lsn; readonly layers: readonly LayerDescription[] } | undefined;
   #bulkWriting: Promise<void> | undefined;
   #lineage: Lineage | undefined;
@@ -119,7 +119,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #ingestError: Error | undefined;
   #background: { readonly done: Promise<void>; readonly cancel: () => void } | undefined;
   #stopped: 'closed' | 'detached' | 'deleted' | undefined;
-  /** The horizon in effect. It applies immediately, and is written to the index shortly afterwards. */
+  /**
+   * The current garbage collection horizon. It applies immediately, and is written to the timeline's index shortly
+   * afterwards.
+   */
   #horizon: Horizon | undefined;
   #remoteConsistentLsn: Lsn;
   #remoteOldestLsn: Lsn;
@@ -196,8 +199,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * The LSN of the oldest WAL that the last confirmed index needs. Until the first confirmation, the value comes from
-   * the loaded index. No WAL is released by that, because `remoteConsistentLsn` is still the timeline's start.
+   * The LSN of the oldest WAL that the timeline's uploaded index needs, as of the last confirmation of the generation.
+   * Before the first confirmation, it comes from the local index. That releases no WAL, because `remoteConsistentLsn`
+   * is still the timeline's start.
    */
   get remoteOldestLsn(): Lsn {
     return this.#remoteOldestLsn;
@@ -224,7 +228,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#open.sizeBytes;
   }
 
-  /** The creation time of the open layer, or undefined if it is empty. */
+  /** The creation time of the in-memory layer that receives new WAL, or undefined if it is empty. */
   get openSinceMs(): number | undefined {
     return this.#open.isEmpty ? undefined : this.#open.createdAtMs;
   }
@@ -262,7 +266,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return oldestLsn;
   }
 
-  /** The horizon that determines `oldestLsn`, if any. */
+  /** The garbage collection horizon, this timeline's or an ancestor's, that determines `oldestLsn`, if any. */
   get oldestHorizon(): Horizon | undefined {
     const { oldestLsn } = this;
     return [this, ...this.ancestors()].find((timeline) => timeline.horizon?.lsn === oldestLsn)?.horizon;
@@ -275,7 +279,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   /** Throws `history-gone` if the state at `lsn` may have been garbage-collected. */
   assertReadable(lsn: Lsn): void {
-    if (this.#stopped === 'detached') throw this.#stoppedError(); // A detached timeline has dropped its memory layers.
+    // A timeline that was detached from this pageserver has dropped its in-memory layers, so it cannot be read.
+    if (this.#stopped === 'detached') throw this.#stoppedError();
     if (lsn >= (this.#horizon?.lsn ?? this.#index.startLsn)) return;
     const timeline = this.ownerOf(lsn);
     if (lsn >= timeline.#index.startLsn) {
@@ -294,7 +299,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return ancestors.find((ancestor) => lsn >= ancestor.#index.startLsn) ?? ancestors.at(-1) ?? this;
   }
 
-  /** Advances the horizon. It takes effect immediately, and is durable when the promise resolves. */
+  /** Advances the garbage collection horizon. It takes effect immediately, and is durable when the promise resolves. */
   async setHorizon(horizon: Horizon): Promise<void> {
     assert(horizon.lsn >= (this.#horizon?.lsn ?? 0), 'the horizon never goes back');
     assert(horizon.lsn <= this.diskConsistentLsn, 'the horizon is in layers');
@@ -344,8 +349,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Writes bulk layers. The index lists them together with the record's other values. A crash before that leaves only
-   * unreferenced files.
+   * Writes the pages of a record that is too large for memory directly to layer files. The index lists them together
+   * with the record's other values. A crash before that leaves only unreferenced files.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void> {
     const done = this.#writeBulk(pieces, endLsn, signal);
@@ -359,8 +364,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // A repair's shadow timeline inherits no WAL index chunk: it begins where a flush ended, and that flush stored the
-    // complete chunk.
+    // The temporary timeline of a layer repair does not continue its ancestor's last WAL index chunk. It begins where a
+    // flush ended, and that flush stored the complete chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
@@ -375,7 +380,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.waiters.reached(endLsn);
   }
 
-  /** Freezes the open layer if it has reached its size or WAL limit. Call between records. */
+  /** Queues the current in-memory layer for flushing if it has reached its size or WAL limit. Call between records. */
   freezeIfFull(): void {
     const { flushBytes, flushWalBytes } = this.#options.limits;
     const isMuchWal = this.#lastRecordLsn - this.#open.lsnStart >= flushWalBytes;
@@ -461,7 +466,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     await this.#waitOwn(lsn, timeoutMs, signal);
   }
 
-  /** The lineage for reads: this timeline's own history, followed by the inherited ones. */
+  /** The timelines that a read searches: this one, followed by its ancestors. */
   get lineage(): Lineage {
     this.#lineage ??= makeLineage(
       this,
@@ -478,7 +483,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     if (error !== undefined) this.waiters.fail(this.#stoppedError());
   }
 
-  /** Starts a new open layer, and queues the old one for flushing. Call between records. */
+  /** Starts a new in-memory layer, and queues the old one for flushing. Call between records. */
   freeze(): void {
     this.#freeze([]);
   }
@@ -558,7 +563,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     }
   }
 
-  /** Stops without a flush, because another attachment takes over. Afterwards it writes nothing to its directory. */
+  /**
+   * Stops the timeline without a flush, because its project is being attached anew, here or on another pageserver.
+   * Afterwards it writes nothing to its directory.
+   */
   async detach(): Promise<void> {
     if (this.#stopped === undefined) await this.#stop('detached');
     await this.#indexWritten;
@@ -594,7 +602,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     signal: AbortSignal | undefined,
   ): Promise<void> {
     this.assertRunning();
-    // Flush first. Reads search memory before layer files, so older values in memory would hide the bulk values.
+    // Flush first. Reads search memory before layer files, so older values in memory would hide the values that are
+    // about to be written directly to files.
     await this.flush();
     const layers = await writeBulkLayers(pieces, {
       directory: this.directory,
@@ -611,8 +620,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Adopts the bulk layers once their record is ingested. They become visible, and enter the index, together with the
-   * record.
+   * Adds the layer files that were written in advance for a very large record, once that record is ingested. They
+   * become visible, and enter the index, together with the record.
    */
   #takeBulk(endLsn: Lsn, layers: readonly LayerDescription[]): void {
     assert(endLsn === this.#lastRecordLsn, 'what was put in bulk belongs to the record that comes next');

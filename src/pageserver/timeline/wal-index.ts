@@ -58,7 +58,9 @@ import type { Key } from '../key.ts';
 const BUCKET_SIZE = 65536;
 const CHUNK_VERSION = 2;
 const CHUNK_HEADER_SIZE = 21;
-/** The header size in version 1, which lacked the LSN of the last clock step. */
+/**
+ * The header size of a WAL index chunk in format version 1, which lacked the LSN at which the clock was last set back.
+ */
 const CHUNK_HEADER_SIZE_1 = 15;
 /**
  * The backward step in commit times that counts as a clock change. It is far above a backend's delay between reading
@@ -72,11 +74,14 @@ export class WalIndexError extends Error {
   override name = 'WalIndexError';
 }
 
-/** A decoded chunk. Record i starts at `starts[i]` and ends at `ends[i]`. */
+/** A decoded chunk of the WAL index. WAL record i starts at LSN `starts[i]` and ends at `ends[i]`. */
 export interface WalIndexChunk {
-  /** The latest commit time before the chunk and since the clock was last set back, or NO_TIME. */
+  /** The latest commit time before this chunk of the WAL index and since the clock was last set back, or NO_TIME. */
   readonly timeBefore: number;
-  /** The start of the last commit before the chunk at which the clock was set back, or 0 if there is none. */
+  /**
+   * The start LSN of the last commit before this WAL index chunk whose timestamp shows that the clock was set back, or
+   * 0 if there is none.
+   */
   readonly setBackLsn: Lsn;
   readonly starts: readonly Lsn[];
   readonly ends: readonly Lsn[];
@@ -96,7 +101,10 @@ export function bucketOfChunkKey(key: Key): number {
   return key.spc * 2 ** 32 + key.db;
 }
 
-/** The state of the commit clock at a position in the WAL. */
+/**
+ * What commit timestamps show about the clock at a position in the WAL: the latest time, and where the clock was last
+ * set back.
+ */
 export interface ClockState {
   /** The latest commit time since the clock was last set back; NO_TIME before any commit. */
   readonly latestUs: number;
@@ -108,7 +116,10 @@ export function isSetBack(latestUs: number, commitTimeUs: number): boolean {
   return commitTimeUs <= latestUs - SET_BACK_US;
 }
 
-/** Returns the clock state after the chunk's first `recordCount` records. */
+/**
+ * Returns the latest commit time, and where the clock was last set back, after the first `recordCount` records of a WAL
+ * index chunk.
+ */
 export function clockAfter(chunk: WalIndexChunk, recordCount = chunk.ends.length): ClockState {
   let { timeBefore: latestUs, setBackLsn } = chunk;
   for (const { record, timeUs } of chunk.commits) {
@@ -120,7 +131,7 @@ export function clockAfter(chunk: WalIndexChunk, recordCount = chunk.ends.length
   return { latestUs, setBackLsn };
 }
 
-/** Returns the chunk truncated to the records that end at or before `lsn`, or undefined if there are none. */
+/** Returns the WAL index chunk truncated to the records that end at or before `lsn`, or undefined if there are none. */
 export function chunkUpTo(chunk: WalIndexChunk, lsn: Lsn): WalIndexChunk | undefined {
   const count = chunk.ends.findLastIndex((end) => end <= lsn) + 1;
   if (count === 0) return undefined;
@@ -132,14 +143,17 @@ export function chunkUpTo(chunk: WalIndexChunk, lsn: Lsn): WalIndexChunk | undef
   };
 }
 
-/** Collects the records of the last bucket in their encoded form, which is one or two bytes for most records. */
+/**
+ * Collects the WAL index entries for the newest 64 KiB of WAL in their encoded form, which is one or two bytes for most
+ * records.
+ */
 export class WalIndexTail {
   #before: ClockState;
   #now: ClockState;
   #bucketEnd: Lsn = 0;
   readonly #chunk = new ChunkEncoder();
 
-  /** Continues from `chunk`, the last chunk that was written. */
+  /** Continues the WAL index from `chunk`, its last stored chunk. */
   constructor(chunk: WalIndexChunk | undefined) {
     this.#before = { latestUs: chunk?.timeBefore ?? NO_TIME, setBackLsn: chunk?.setBackLsn ?? 0 };
     this.#now = chunk === undefined ? this.#before : clockAfter(chunk);
@@ -150,8 +164,8 @@ export class WalIndexTail {
   }
 
   /**
-   * Adds a record; pass `commitTimeUs` if it is a commit. If the record starts a new bucket, returns the completed
-   * chunk and its bucket.
+   * Adds a record to the WAL index; pass `commitTimeUs` if it is a commit. If the record starts a new bucket (64 KiB of
+   * WAL), returns the completed chunk and its bucket number.
    */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs?: number): { bucket: number; bytes: Buffer } | undefined {
     let complete: { bucket: number; bytes: Buffer } | undefined;
@@ -173,18 +187,18 @@ export class WalIndexTail {
     return complete;
   }
 
-  /** The end of the last record, or undefined if the tail is empty. */
+  /** The end LSN of the last record in the WAL index's in-memory chunk, or undefined if that chunk is empty. */
   get lastEnd(): Lsn | undefined {
     return this.#chunk.count === 0 ? undefined : this.#chunk.lastEnd;
   }
 
-  /** The tail as a decoded chunk, or undefined if it is empty. */
+  /** The WAL index's newest, in-memory chunk in decoded form, or undefined if it is empty. */
   get chunk(): WalIndexChunk | undefined {
     const encoded = this.encode();
     return encoded && decodeChunk(encoded.bytes);
   }
 
-  /** Encodes the records so far as a chunk. Returns undefined if the tail is empty. */
+  /** Encodes the WAL index's newest, in-memory chunk. Returns undefined if it has no records. */
   encode(): { bucket: number; bytes: Buffer } | undefined {
     if (this.#chunk.count === 0) return undefined;
     const { latestUs, setBackLsn } = this.#before;
@@ -198,7 +212,7 @@ export function encodeChunk(chunk: WalIndexChunk): Buffer {
   return encoder.encode(chunk.timeBefore, chunk.setBackLsn);
 }
 
-/** Encodes a chunk incrementally, one record at a time. */
+/** Encodes a chunk of the WAL index incrementally, one record at a time. */
 class ChunkEncoder {
   count = 0;
   firstStart: Lsn = 0;
@@ -209,7 +223,7 @@ class ChunkEncoder {
   #lastCommit = 0;
   #lastTimeUs = 0;
 
-  /** Resets the encoder for the next chunk. */
+  /** Resets the encoder for the next chunk of the WAL index. */
   begin(): void {
     this.count = 0;
     this.#records.at = 0;

@@ -19,12 +19,12 @@ import {
 } from './wal-index.ts';
 import type { ClockState, WalIndexChunk } from './wal-index.ts';
 
-/** The parts of a timeline and its ancestors that searches need. */
+/** The parts of a timeline and its ancestors that lookups of records by LSN or by time need. */
 export interface IndexedTimeline {
   readonly reader: TimelineReader;
   /** The start of the timeline's own history: the branch point or, without an ancestor, the LSN of the import. */
   readonly startLsn: Lsn;
-  /** The tail of the index, which ingest has not stored yet (`Ingest.indexTail`). */
+  /** The newest chunk of the WAL index, which ingest still holds only in memory (`Ingest.indexTail`). */
   readonly tail?: WalIndexChunk | undefined;
   readonly ancestor?: IndexedTimeline | undefined;
   /** The garbage collection horizon, if any. The index may lack entries below it. */
@@ -123,8 +123,8 @@ export function lastCommitEnd(timeline: IndexedTimeline, lsn: Lsn): Lsn {
 }
 
 /**
- * Returns the chunk of the last record at `lsn`, truncated after that record. Ingest of a branch at `lsn` continues
- * from it.
+ * Returns the WAL index chunk with the last record at `lsn`, truncated after that record. A branch at `lsn` continues
+ * its own WAL index from it.
  */
 export function chunkAt(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | undefined {
   const owner = ownerOf(timeline, lsn);
@@ -163,7 +163,7 @@ function lastRecord(timeline: IndexedTimeline, lsn: Lsn): RecordPosition | undef
   return { startLsn: found.starts[index]!, endLsn: found.ends[index]! };
 }
 
-/** The last chunk that has a record that ends at or before `lsn`. */
+/** Returns the last WAL index chunk that has a record that ends at or before `lsn`. */
 function lastChunkWithEndAtMost(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | undefined {
   for (let bucket = walIndexBucket(lsn); ; bucket--) {
     const found = chunkAtOrBefore(timeline, bucket);
@@ -193,8 +193,8 @@ function firstLater(
     endLsn = at.startLsn;
     if (fromLsn >= at.startLsn || at.ancestor === undefined || clockAt(at.ancestor, endLsn).latestUs <= timeUs) break;
   }
-  // Binary search for the first commit later than `timeUs`. Buckets up to `low` have none, and buckets up to `high`
-  // include one.
+  // Binary search the WAL index's buckets (64 KiB of WAL each) for the first commit later than `timeUs`. Buckets up to
+  // `low` have none, and buckets up to `high` include one.
   let low = walIndexBucket(Math.max(owner.startLsn, owner.horizonLsn ?? 0, fromLsn)) - 1;
   let high = Math.max(low + 1, walIndexBucket(ownEndLsn));
   while (high - low > 1) {
@@ -207,7 +207,8 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // The time before a chunk can exceed `timeUs` only at the beginning of the index: after an import, or at the horizon.
+  // The latest commit time before a WAL index chunk can exceed `timeUs` only at the beginning of the index: after an
+  // import, or at the garbage collection horizon.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;
@@ -222,7 +223,10 @@ function firstLater(
   );
 }
 
-/** Returns the latest commit time up to the end of the chunk, among the commits between `fromLsn` and `endLsn`. */
+/**
+ * Returns the latest commit time up to the end of the WAL index chunk, among the commits between `fromLsn` and
+ * `endLsn`.
+ */
 function latestIn(chunk: WalIndexChunk, fromLsn: Lsn, endLsn: Lsn): number {
   let latest = chunk.starts[0]! > fromLsn ? chunk.timeBefore : NO_TIME;
   for (const { record, timeUs } of chunk.commits) {
@@ -243,7 +247,8 @@ function chunkAtOrBefore(
   const lsn = reader.lastRecordLsn;
   const direct = reader.getImage(walIndexChunkKey(bucket), lsn);
   if (direct !== undefined) return { bucket, chunk: decodeChunk(direct) };
-  // Buckets inside a large record have no chunk, so search backwards in growing steps.
+  // The WAL index has no chunk for a 64 KiB range that lies inside one large record, so search backwards in growing
+  // steps.
   for (let end = bucket, width = 16; end > 0; width *= 16) {
     const start = Math.max(0, end - width);
     const last = reader.scan({ start: walIndexChunkKey(start), end: walIndexChunkKey(end) }, lsn).at(-1);

@@ -8,7 +8,10 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import type { TimelineIndex } from './timeline-index.ts';
 
-/** The major versions along a lineage. It is plain data, so that it can be sent to another thread. */
+/**
+ * The Postgres major versions of a timeline and its ancestors, by LSN. It is plain data, so that it can be sent to
+ * another thread.
+ */
 export interface WalVersions {
   readonly pgVersion: PgVersion;
   /** The LSN of the first state of this major version, or 0 if there was no upgrade. */

@@ -16,13 +16,13 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { LayerDescription, LayerKind } from '../layers/layer-format.ts';
 
-/** The fewest runs that are worth merging. */
+/** The fewest sorted runs of layers that are worth compacting. */
 export const RUNS_TO_MERGE = 4;
-/** A merge of this many runs starts without waiting for a pause. */
+/** A compaction of this many sorted runs of layers starts without waiting for a pause in ingest. */
 export const RUNS_TO_HURRY = 12;
-/** A newest run that covers at least this much WAL indicates heavy ingest. */
+/** If the newest sorted run of layers covers at least this much WAL, ingest counts as heavy. */
 export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
-/** Smaller runs are treated as having this size. */
+/** When planning a compaction, smaller sorted runs of layers are treated as having this size. */
 export const RUN_BYTES_MIN = 1024 * 1024;
 
 export interface LayerRun {
@@ -32,12 +32,15 @@ export interface LayerRun {
   readonly layers: readonly LayerDescription[];
 }
 
-/** The runs of the delta layers, oldest first. */
+/** Groups the delta layers into sorted runs (layers with the same LSN range), oldest first. */
 export function deltaRuns(layers: readonly LayerDescription[]): LayerRun[] {
   return runsOf(layers, 'delta');
 }
 
-/** Returns the runs of image layers, which imports create. A merge can treat them as deltas of a single LSN. */
+/**
+ * Returns the sorted runs of image layers, which imports create. Compaction can treat them as delta layers of a single
+ * LSN.
+ */
 export function imageRuns(layers: readonly LayerDescription[]): LayerRun[] {
   return runsOf(layers, 'image');
 }
@@ -60,7 +63,7 @@ function runsOf(layers: readonly LayerDescription[], kind: LayerKind): LayerRun[
     .sort((a, b) => a.lsnStart - b.lsnStart);
 }
 
-/** Returns the runs to merge, oldest first, or undefined if there are too few to be worth it. */
+/** Returns the sorted runs of layers to compact, oldest first, or undefined if there are too few to be worth it. */
 export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | undefined {
   let newerBytes = 0;
   let first = runs.length;
@@ -72,13 +75,13 @@ export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | unde
   return runs.length - first >= RUNS_TO_MERGE ? runs.slice(first) : undefined;
 }
 
-/** Returns true if merging these runs should wait until the timeline's ingest slows down. */
+/** Returns true if compacting these sorted runs of layers should wait until the timeline's ingest slows down. */
 export function mayWait(runs: readonly LayerRun[]): boolean {
   const { lsnStart, lsnEnd } = runs.at(-1)!;
   return runs.length < RUNS_TO_HURRY && lsnEnd - lsnStart >= BUSY_RUN_BYTES;
 }
 
-/** Returns the most runs that can exist when no merge is pending. */
+/** Returns the most sorted runs of layers that can exist when no compaction is pending. */
 export function runCountMax(deltaBytes: number): number {
   return RUNS_TO_MERGE + Math.ceil(Math.log2(Math.max(1, deltaBytes / RUN_BYTES_MIN)));
 }

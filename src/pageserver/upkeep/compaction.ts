@@ -40,12 +40,12 @@ export interface CompactionOptions {
   readonly retentionOf: (timeline: Timeline) => Retention | undefined;
   /** Downloads a layer that is not on disk. */
   readonly fetch: Repair;
-  /** Repairs a corrupt layer that a merge has found. */
+  /** Repairs a corrupt layer that a compaction has found. */
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
   readonly onStep?: OnStep;
-  /** The input size above which a merge counts as large. */
+  /** The input size above which a compaction counts as large, so that small ones may run alongside it. */
   readonly largeBytes: number;
-  /** How long a timeline must receive little WAL to count as paused. */
+  /** How long a timeline must receive little WAL before a compaction that was deferred by heavy ingest starts. */
   readonly pauseMs: number;
 }
 
@@ -55,21 +55,21 @@ export class Compaction {
   readonly #options: CompactionOptions;
   readonly #largeBytes: number;
   readonly #waiting = new Set<Timeline>();
-  /** The timelines whose merge is deferred until their next pause. */
+  /** The timelines whose compaction is deferred until their ingest next pauses. */
   readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
   readonly #runs = new SingleRun(
     () => this.#run(),
     () => this.#waiting.size > 0,
   );
   /**
-   * The timeline with a running large merge. `#small` tracks the small merges that started alongside it. The next
-   * exclusive task waits for them.
+   * The timeline with a running large compaction. `#small` tracks the small compactions that started alongside it. The
+   * next queued task that replaces layers waits for them.
    */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;
-  /** The most recently queued exclusive task. */
+  /** The most recently queued task that replaces layers. Such tasks run one at a time. */
   #last: Promise<unknown> = Promise.resolve();
-  /** The highest revision that a merge of each timeline has used. */
+  /** For each timeline, the highest revision number that a compaction has used in layer file names. */
   readonly #revisions = new WeakMap<Timeline, number>();
   #isClosed = false;
 
@@ -78,7 +78,7 @@ export class Compaction {
     this.#largeBytes = options.largeBytes;
   }
 
-  /** Schedules a merge of the timeline if it needs one: soon, or at its next pause. */
+  /** Schedules a compaction of the timeline if it needs one: soon, or when its ingest next pauses. */
   request(timeline: Timeline): void {
     const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
     if (runs === undefined) return;
@@ -103,7 +103,7 @@ export class Compaction {
     this.#startSmall();
   }
 
-  /** Resolves when no merge is running or pending. Starts deferred merges immediately. */
+  /** Resolves when no compaction is running or pending. Starts deferred compactions immediately. */
   async settled(): Promise<void> {
     do {
       for (const timeline of this.#putOff.keys()) this.#hurry(timeline);
@@ -113,7 +113,7 @@ export class Compaction {
     } while (this.#putOff.size > 0);
   }
 
-  /** Prevents new merges. A running merge is cancelled when its timeline closes. */
+  /** Prevents new compactions. A running compaction is cancelled when its timeline closes. */
   close(): void {
     this.#isClosed = true;
     this.#waiting.clear();
@@ -122,8 +122,8 @@ export class Compaction {
   }
 
   /**
-   * Queues a merge of the runs that `choose` selects when its turn comes. `choose` gets all runs, oldest first.
-   * Resolves to false if it selects none.
+   * Queues a compaction of the sorted runs of layers that `choose` selects when its turn comes. `choose` gets all runs,
+   * oldest first. Resolves to false if it selects none.
    */
   merge(timeline: Timeline, choose: (runs: readonly LayerRun[]) => readonly LayerRun[] | undefined): Promise<boolean> {
     return this.exclusively(async () => {
@@ -150,7 +150,7 @@ export class Compaction {
   async #run(): Promise<void> {
     for (const timeline of this.#waiting) {
       this.#waiting.delete(timeline);
-      // If the timeline needs another merge, it is queued behind the other timelines.
+      // If the timeline needs another compaction, it is queued behind the other timelines.
       await this.merge(timeline, planMerge)
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
@@ -162,7 +162,7 @@ export class Compaction {
     this.#small = this.#runSmall().finally(() => (this.#small = undefined));
   }
 
-  /** Runs small merges alongside the large one. Never rejects. */
+  /** Runs small compactions alongside the running large one. Never rejects. */
   async #runSmall(): Promise<void> {
     for (let next = this.#nextSmall(); next !== undefined; next = this.#nextSmall()) {
       const { timeline, runs } = next;
@@ -174,8 +174,8 @@ export class Compaction {
   }
 
   /**
-   * Picks the next small merge. A merge reads inherited layers, so it must not run alongside a merge of an ancestor or
-   * descendant.
+   * Picks the next small compaction. A compaction reads inherited layers, so it must not run alongside that of an
+   * ancestor or descendant.
    */
   #nextSmall(): { readonly timeline: Timeline; readonly runs: readonly LayerRun[] } | undefined {
     const large = this.#large;
@@ -206,18 +206,21 @@ export class Compaction {
     this.#options.log.error({ timelineId: timeline.timelineId, err: error }, 'compaction failed');
   }
 
-  /** Starts a repair without awaiting it, because it is queued behind this merge. The merge is retried afterwards. */
+  /**
+   * Starts the repair of a corrupt layer without awaiting it, because the repair is queued behind this compaction. The
+   * compaction is retried afterwards.
+   */
   #repair(timeline: Timeline, damage: LayerCorruptError): void {
     this.#options.repair?.(damage).then(
       () => this.request(timeline),
-      () => {}, // The repair has already logged its error.
+      () => {}, // The layer repair has already logged its error.
     );
   }
 
   async #merge(timeline: Timeline, runs: readonly LayerRun[], cancel: Int32Array): Promise<void> {
     const { log, retentionOf, onStep } = this.#options;
     const startMs = performance.now();
-    // The merge reads only files, so ancestors must flush the inherited history first.
+    // Compaction reads only layer files, so ancestors must first flush the history that this timeline inherits.
     for (const { timeline: ancestor, endLsn } of timeline.ancestry()) {
       if (ancestor.diskConsistentLsn < endLsn) await ancestor.flush();
     }
@@ -258,8 +261,9 @@ export class Compaction {
   }
 
   /**
-   * Returns a unique revision for a merge. After an index write with an unknown outcome, the index on disk may list an
-   * earlier merge's layers, which the next merge must not overwrite or remove.
+   * Returns a unique revision number for the file names of a compaction's layers. After an index write with an unknown
+   * outcome, the index on disk may list an earlier compaction's layers, which the next one must not overwrite or
+   * remove.
    */
   #nextRevision(timeline: Timeline, runs: readonly LayerRun[]): number {
     const revisions = runs.flatMap((run) => run.layers.map((layer) => layer.revision ?? 0));
@@ -269,7 +273,7 @@ export class Compaction {
   }
 
   /**
-   * Runs the merge. Evicted input layers are downloaded first, and other layers when the merge needs them. Nothing is
+   * Runs the compaction. Evicted input layers are downloaded first, and other layers when they are needed. Nothing is
    * evicted meanwhile.
    */
   async #mergeWhole(timeline: Timeline, job: MergeJob): Promise<LayerDescription[]> {

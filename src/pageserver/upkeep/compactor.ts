@@ -29,12 +29,12 @@ export type MergeReply =
   | { readonly kind: 'damaged'; readonly file: string; readonly offset: number; readonly reason: string }
   | { readonly kind: 'failed'; readonly message: string };
 
-/** Merges in this thread, a few milliseconds at a time. */
+/** Compacts layers in this thread, a few milliseconds at a time. */
 export function inlineCompactor(replay: Replay): Compactor {
   return { merge: (job) => mergeLayers(job, replay), close: () => Promise.resolve() };
 }
 
-/** A message to the merge thread. Its reply has the same `id`. */
+/** A message to the compaction thread. Its reply has the same `id`. */
 export interface MergeRequest {
   readonly id: number;
   readonly job: MergeJob;
@@ -65,7 +65,7 @@ export class ThreadCompactor implements Compactor {
     return promise;
   }
 
-  /** Stops the thread if no merge is running. */
+  /** Stops the compaction thread if no compaction is running. */
   async rest(): Promise<void> {
     if (this.#running.size > 0) return;
     const worker = this.#worker;

@@ -142,7 +142,8 @@ describe('garbage collection', () => {
             const size = model.read(SIZE, model.lastRecordLsn)?.readUInt32LE(0) ?? 0;
             if (what < 8) {
               const next = a % 4;
-              // As in ingest, each block that a fork grows over is reset with a tombstone.
+              // As in ingest, each block that is added when a relation fork grows gets a tombstone, which hides its
+              // older contents.
               for (let blk = size; blk < next; blk++) put(BLOCKS[blk]!, encodeTombstone());
               put(SIZE, next === 0 ? encodeTombstone() : encodeCountImage(next));
             } else if (what < 15) {
@@ -279,7 +280,7 @@ describe('garbage collection', () => {
     const ends: number[] = [];
     const add = (timeline: Timeline, writer: WalIndexWriter, i: number): void => {
       const startLsn = timeline.lastRecordLsn;
-      // Vary the record size from many per bucket to larger than a bucket.
+      // Vary the record size from far below to above the 64 KiB of WAL that one WAL index chunk covers.
       const lsn = startLsn + 8 * (i % 50 === 7 ? 20_000 : 20 + ((i * 37) % 3000));
       writer.append(startLsn, lsn, i % 3 === 0 ? i * 1000 : undefined);
       timeline.put(OTHERS[0]!, lsn, encodeImage(Buffer.from([i])));

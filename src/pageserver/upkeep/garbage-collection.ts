@@ -44,24 +44,27 @@ export interface GarbageCollectionOptions {
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
   /**
-   * Layers are rewritten once the uncollected bytes below the horizon reach this size, and half the size of the already
-   * collected runs.
+   * Garbage collection rewrites layers once the uncollected bytes below its horizon reach this size, and half the size
+   * of the layers that it has already rewritten.
    */
   readonly collectBytesMin: number;
 }
 
 /** How far the wall clock may jump ahead of the elapsed time before garbage collection stops following it. */
 const CLOCK_AHEAD_MAX_MS = 10 * 60_000;
-/** The time slice after which a run yields, so that checking thousands of timelines does not delay reads. */
+/**
+ * How long a garbage collection pass works before it yields to the event loop, so that checking thousands of timelines
+ * does not delay reads.
+ */
 const SLICE_MS = 5;
 
 export class GarbageCollection {
   readonly #options: GarbageCollectionOptions;
   readonly #startedAtMs: number;
   readonly #steadyStartMs: number;
-  /** The horizon up to which each timeline's layers have been collected. */
+  /** For each timeline, the LSN up to which its layers have been garbage-collected. */
   readonly #collectedLsns = new WeakMap<Timeline, Lsn>();
-  /** When each tenant's collection was last paused, in milliseconds since startup. */
+  /** When each tenant's garbage collection was last paused, in milliseconds since startup. */
   readonly #pausedAtMs = new Map<string, number>();
 
   constructor(options: GarbageCollectionOptions) {
@@ -76,8 +79,8 @@ export class GarbageCollection {
   }
 
   /**
-   * Returns the time until the project may be collected. It is positive while holders may not have renewed their leases
-   * yet.
+   * Returns the time until the project may be garbage-collected. It is positive while readers may not have renewed
+   * their LSN leases yet.
    */
   allowedInMs(tenantId: string): number {
     return (this.#pausedAtMs.get(tenantId) ?? 0) + this.#options.leaseMs - this.#elapsedMs;
@@ -91,9 +94,10 @@ export class GarbageCollection {
     return this.#options.steadyNow() - this.#steadyStartMs;
   }
 
-  /** Returns the history that a merge of the timeline must keep readable, or undefined for all of it. */
+  /** Returns the history that a compaction of the timeline must keep readable, or undefined for all of it. */
   retentionOf(timeline: Timeline): Retention | undefined {
-    // Use the durable horizon, so that a merge never drops history that would be readable again after a restart.
+    // Use the garbage collection horizon that is on disk, so that a compaction never drops history that would be
+    // readable again after a restart.
     const { horizon } = timeline.index;
     if (horizon === undefined || !this.#isAllowed(timeline)) return undefined;
     const lsns = [...new Set(timeline.retainedLsns())].filter((lsn) => lsn < horizon.lsn);
@@ -105,7 +109,7 @@ export class GarbageCollection {
     this.#collectedLsns.delete(timeline);
   }
 
-  /** Collects each timeline once. With `isForced`, all garbage is removed, however little there is. */
+  /** Garbage-collects each timeline once. With `isForced`, all garbage is removed, however little there is. */
   async run(timelines: Iterable<Timeline>, isForced = false): Promise<void> {
     let sliceStartMs = performance.now();
     for (const timeline of [...timelines]) {
@@ -124,7 +128,8 @@ export class GarbageCollection {
 
   async #collect(timeline: Timeline, isForced: boolean): Promise<void> {
     const { now, retentionMsOf, lsnAt, compaction, collectBytesMin, repair, log } = this.#options;
-    // Cap the time, because a clock that is set forward by mistake would destroy history.
+    // Limit the wall-clock time by the time that has really elapsed, because a clock that is set forward by mistake
+    // would make garbage collection destroy history.
     const nowMs = Math.min(now(), this.#startedAtMs + this.#elapsedMs + CLOCK_AHEAD_MAX_MS);
     const timeMs = nowMs - retentionMsOf(timeline);
     const found = await readWithRepair(() => lsnAt(timeline, timeMs), repair);
@@ -142,7 +147,10 @@ export class GarbageCollection {
     this.#collectedLsns.set(timeline, horizon.lsn);
   }
 
-  /** Advances the horizon to `wanted`, updates the WAL that is retained for slots, and makes both durable. */
+  /**
+   * Advances the garbage collection horizon to `wanted`, updates the WAL that is retained for replication slots, and
+   * makes both durable.
+   */
   async #moveHorizon(timeline: Timeline, wanted: Horizon): Promise<void> {
     const { slotLsnsOf, repair } = this.#options;
     const isMoving = (): boolean => wanted.lsn > (timeline.horizon?.lsn ?? timeline.index.startLsn);
@@ -153,9 +161,9 @@ export class GarbageCollection {
       // WAL is removed in whole segments. A replication slot that needs WAL before the oldest retained segment is
       // already lost.
       const retainedLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
-      // Ignore replication slots that lag by more than twice the limit. A slot that was invalidated at a compute's
-      // start still looks valid here until that compute stops cleanly. The factor of two lets Postgres enforce the
-      // limit first, at a checkpoint.
+      // Do not retain WAL for replication slots that lag by more than twice the limit on slot WAL. A slot that was
+      // invalidated at a compute's start still looks valid here until that compute stops cleanly. The factor of two
+      // lets Postgres enforce the limit first, at a checkpoint.
       const oldestLsn = Math.max(retainedLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
       const needed = slotLsns.filter((each) => each > 0 && each >= oldestLsn && each < lsn);
       const next = { lsn, timeMs, ...(needed.length === 0 ? {} : { slotLsn: Math.min(...needed) }) };
@@ -166,9 +174,9 @@ export class GarbageCollection {
 }
 
 /**
- * Returns the runs at or below the horizon if they are worth rewriting. Imported image layers are included once those
- * runs reach half their size. An import whose layers have overlapping key ranges (a multi-part import) is never
- * included.
+ * Returns the sorted runs of layers at or below the garbage collection horizon if they are worth rewriting. Imported
+ * image layers are included once those runs reach half their size. An import whose layers have overlapping key ranges
+ * (a multi-part import) is never included.
  */
 export function runsToCollect(
   runs: readonly LayerRun[],

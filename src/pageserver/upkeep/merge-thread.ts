@@ -1,4 +1,4 @@
-/** The worker thread of `ThreadCompactor` (compactor.ts). It runs merges concurrently, and replies to each. */
+/** The worker thread of `ThreadCompactor` (compactor.ts). It runs compactions concurrently, and replies to each. */
 
 import { parentPort } from 'node:worker_threads';
 import type { MergeAnswer, MergeReply, MergeRequest } from './compactor.ts';

@@ -51,22 +51,22 @@ const SLICE_MS = 5;
 const MEMORY_STEP_BYTES = 16 * 1024;
 const FREE_COUNT_MAX = 4;
 
-/** The description of a merge. It is plain data, so that it can be sent to another thread. */
+/** The description of a compaction job. It is plain data, so that it can be sent to another thread. */
 export interface MergeJob {
   readonly directory: string;
   readonly timelineId: string;
   readonly versions: WalVersions;
-  /** The runs to merge, oldest first, each sorted by key. */
+  /** The sorted runs of layers to compact, oldest first, each in key order. */
   readonly runs: readonly (readonly LayerDescription[])[];
   /**
-   * All layers of the timeline and then of its ancestors, each with its end LSN. They are needed for pages whose
-   * history begins before these runs.
+   * All layers of the timeline and then of its ancestors, each with its end LSN. Compaction needs them to build pages
+   * whose history begins before its input layers.
    */
   readonly lineage: readonly MergeLineageStep[];
   readonly retention: Retention | undefined;
-  /** The revision of the new layers, which is above that of every input layer. */
+  /** The revision number in the new layers' file names, which is above that of every input layer. */
   readonly revision: number;
-  /** Shared memory whose first element is set to 1 to cancel the merge. */
+  /** Shared memory whose first element is set to 1 to cancel the compaction. */
   readonly cancel: Int32Array;
 }
 
@@ -86,7 +86,7 @@ export class MergeCancelled extends Error {
   override name = 'MergeCancelled';
 }
 
-/** Runs a merge and returns the new layers, which are durable. */
+/** Runs a compaction and returns the new layers, which are durable. */
 export async function mergeLayers(job: MergeJob, replay: Replay): Promise<LayerDescription[]> {
   const merge = new Merge(job, replay);
   try {
@@ -109,10 +109,16 @@ class Merge {
   #writer: LayerWriter | undefined;
   /** A reusable buffer for the latest image, because allocating one per image costs more than building it. */
   readonly image = newImage();
-  /** The most recently used fork. `#sizes` caches its sizes at the retained LSNs and at the horizon. */
+  /**
+   * The relation fork that compaction handled last. `#sizes` caches its sizes at the retained LSNs and at the garbage
+   * collection horizon.
+   */
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
-  /** The oldest WAL index bucket that the horizon needs. `#retainedBuckets` has those that the retained LSNs need. */
+  /**
+   * The oldest bucket (64 KiB of WAL) of the WAL index that lookups at the garbage collection horizon need.
+   * `#retainedBuckets` has those that branch points and leased LSNs need.
+   */
   #oldestBucket: number | undefined;
   #retainedBuckets: ReadonlySet<number> | undefined;
 
@@ -156,7 +162,7 @@ class Merge {
       return this.#written;
     } catch (error) {
       await this.#writer?.abort();
-      // Remove the unreferenced output, which would block the next attempt on a full disk.
+      // Remove the failed compaction's output files, which would block the next attempt on a full disk.
       for (const layer of this.#written) await rm(layerPath(directory, layer), { force: true });
       throw error;
     }
@@ -182,7 +188,7 @@ class Merge {
     for (let i = 0; i < entries.length; i++) {
       const { lsn, value } = entries[i]!;
       const nextLsn = entries[i + 1]?.lsn;
-      // Put a page's newest image into the newest section, because most reads need it.
+      // Put a page's newest image into the layer file's separate section for such images, because most reads need it.
       const isNewest = chain !== undefined && nextLsn === undefined;
       if (isNewest && value[0] === VALUE_KIND.image) writer.addNewest(key, lsn, value);
       else writer.add(key, lsn, value);
@@ -211,7 +217,7 @@ class Merge {
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
     let lastOfHorizon: LayerEntry | undefined;
-    /** The LSN of the next newer self-contained value. */
+    /** The LSN of the key's next newer value that can be read without older ones, such as a page image. */
     let nextBaseLsn: Lsn = Infinity;
     for (let i = entries.length - 1; i >= 0; i--) {
       const entry = entries[i]!;
@@ -220,7 +226,8 @@ class Merge {
       for (let point = 0; !isNeeded && point < lsns.length; point++) {
         isNeeded = lsn <= lsns[point]! && lsns[point]! < nextBaseLsn && isVisibleAt(point);
       }
-      // If any read from the horizon on needs a value below the horizon, a read at the horizon itself needs it.
+      // If any read at or after the garbage collection horizon needs a value below the horizon, a read exactly at the
+      // horizon needs it too.
       if (lsn <= horizonLsn && nextBaseLsn > horizonLsn && isVisibleAt(lsns.length)) {
         lastOfHorizon ??= entry;
         if (!isNeeded) {
@@ -238,7 +245,10 @@ class Merge {
     return this.#endAtHorizon(key, retained, ofHorizon, lastOfHorizon);
   }
 
-  /** Replaces the entries that only the horizon needs with an image of the page at the horizon. */
+  /**
+   * Replaces the page's changes that only a read at the garbage collection horizon needs with one image of the page at
+   * that LSN.
+   */
   #endAtHorizon(
     key: Key,
     retained: readonly LayerEntry[],
@@ -260,7 +270,10 @@ class Merge {
     });
   }
 
-  /** Returns the size of the block's fork at each retained LSN, and last at the horizon. A missing fork has size 0. */
+  /**
+   * Returns the size of the block's fork at each retained LSN, and last at the garbage collection horizon. A missing
+   * fork has size 0.
+   */
   #sizesAt(key: Key, { horizonLsn, lsns }: Retention): readonly number[] {
     const of = this.#sizesOf;
     if (of?.rel === key.rel && of.fork === key.fork && of.db === key.db && of.spc === key.spc) return this.#sizes;
@@ -278,8 +291,8 @@ class Merge {
   }
 
   /**
-   * Returns the newest bucket before that of `lsn` that has a chunk, and so a record that ends at or before `lsn`.
-   * Returns the bucket of `lsn` if there is none.
+   * Returns the newest WAL index bucket (64 KiB of WAL) before that of `lsn` in which a record starts, and so has a
+   * record that ends at or before `lsn`. Returns the bucket of `lsn` if there is none.
    */
   #bucketBefore(lsn: Lsn): number {
     const { versions } = this.#job;
@@ -313,12 +326,13 @@ class Merge {
   }
 }
 
-/** Follows one page's values during a merge, and builds an image when the chain gets too long. */
+/** Follows one page's changes during a compaction, and builds a page image when too many would have to be replayed. */
 class ImageChain {
   readonly #merge: Merge;
   readonly #key: Key;
   /**
-   * The page before `#values`. If undefined, the base is either the page before the run or, if `#isBaseKnown`, zeros.
+   * The page image on which `#values` are replayed. If undefined, that image is the page from before the compacted
+   * layers or, if `#isBaseKnown`, zeros.
    */
   #page: Buffer | undefined;
   #isBaseKnown = false;
@@ -332,8 +346,8 @@ class ImageChain {
   }
 
   /**
-   * Adds the next value. Returns an image value to store after it, which the caller must copy immediately, or
-   * undefined. `nextLsn` is the LSN of the following value.
+   * Adds the page's next stored value. Returns a page image to store after it, which the caller must copy immediately,
+   * or undefined. `nextLsn` is the LSN of the following value.
    */
   add(value: Buffer, lsn: Lsn, nextLsn: Lsn | undefined): Buffer | undefined {
     const kind = value[0]!;
@@ -375,12 +389,15 @@ class ImageChain {
   }
 }
 
-/** Iterates over a run's entries in order, reusing block memory. Returned entries are valid until `recycle`. */
+/**
+ * Iterates in order over the entries of a sorted run of layers, reusing block memory. Returned entries are valid until
+ * `recycle`.
+ */
 class RunCursor {
   readonly #entries: Iterator<KeyEntries, undefined>;
   /** Reusable block memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
-  /** Block memory whose values have all been returned. */
+  /** The buffers of decoded layer blocks whose values the iterator has all returned. */
   readonly #left: ArrayBufferLike[] = [];
   current: KeyEntries | undefined;
 

@@ -44,7 +44,7 @@ const WAL_LEVELS = ['minimal', 'replica', 'logical'];
 const COMPLETION_APPLY_FEEDBACK = 2 ** 29;
 const COMPLETION_FORCE_SYNC = 2 ** 31;
 
-/** The descriptions that are nearly the same in all Postgres versions. */
+/** Describes the WAL record types whose pg_waldump text is nearly the same in all Postgres versions. */
 const WORDS: Readonly<Record<string, Describe>> = {
   'XLOG/CHECKPOINT_SHUTDOWN': (main, version) => describeCheckpoint(main, version, 'shutdown'),
   'XLOG/CHECKPOINT_ONLINE': (main, version) => describeCheckpoint(main, version, 'online'),
@@ -68,7 +68,7 @@ const WORDS: Readonly<Record<string, Describe>> = {
   'Standby/RUNNING_XACTS': describeRunning,
 };
 
-/** The descriptions of Postgres 15, which ends flag lists with a space. */
+/** Describes WAL records as pg_waldump 15 does, which ends flag lists with a space. */
 const WORDS_15: Readonly<Record<string, Describe>> = {
   'Heap/INSERT': (main) => `off ${u16(main, 0)} flags ${hex(main, 2)}`,
   'Heap/DELETE': (main) => `off ${u16(main, 4)} flags ${hex(main, 7)} ${infobits15(main, 6)}`,

@@ -18,11 +18,17 @@ import { RECORD_HEADER_SIZE } from '../../postgres/wal/record.ts';
 export interface WalStop {
   /** The end of the last complete, valid record. */
   readonly goodUntil: Lsn;
-  /** The position of the reader's error. It may be after `goodUntil`, because a record can span pages. */
+  /**
+   * The LSN at which the WAL reader failed. It may be after the last valid record's end (`goodUntil`), because a record
+   * can span pages.
+   */
   readonly errorLsn: Lsn;
 }
 
-/** Searches `bytes`, which begin at `lsn`, for valid WAL after the stop. Returns its position, if any. */
+/**
+ * Searches `bytes`, which begin at `lsn`, for valid WAL after the point where reading failed. Returns its position, if
+ * any.
+ */
 export function findWalAfter(stop: WalStop, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   return findRecord(stop.goodUntil, lsn, bytes) ?? findPage(stop.errorLsn, lsn, bytes, version);
 }
@@ -44,8 +50,8 @@ function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
 }
 
 /**
- * Finds a page whose header has the correct address. The page with the error counts only if the error is at its very
- * start.
+ * Finds a WAL page whose header has the correct address. The page on which reading failed counts only if it failed at
+ * the page's very start.
  */
 function findPage(errorLsn: Lsn, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   const first = Math.max(nextPage(errorLsn), nextPage(lsn));

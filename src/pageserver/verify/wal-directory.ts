@@ -40,7 +40,7 @@ const CHECKPOINT_ONLINE = 0x10;
 
 export interface WalChunk {
   readonly lsn: Lsn;
-  /** The chunk's bytes, which are never modified or reused. */
+  /** The bytes of this chunk of WAL, which are never modified or reused. */
   readonly bytes: Buffer;
 }
 
@@ -114,7 +114,7 @@ export async function openWalDirectoryAtCheckpoint(directory: string): Promise<W
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
-      break; // Stop searching. The caller hits the same error when it reads from the first record.
+      break; // Stop searching for a checkpoint. The caller hits the same WAL error when it reads from the first record.
     }
   }
   return openWalDirectory(directory);

@@ -29,7 +29,7 @@ interface Slot {
 
 export class VerifyPages {
   readonly #forks = new Map<ForkName, Map<number, Slot>>();
-  /** The slots in memory, least recently used first. */
+  /** The entries of the pages that are in memory rather than spilled to disk, least recently used first. */
   readonly #inMemory = new Set<Slot>();
   readonly #limit: number;
   readonly #freePlaces: number[] = [];

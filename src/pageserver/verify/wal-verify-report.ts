@@ -7,9 +7,12 @@ import type { WalBlock } from '../../postgres/wal/record.ts';
 export interface Mismatch {
   /** The start LSN of the record. */
   readonly lsn: Lsn;
-  /** The affected block. Absent if the problem is in the record's implied changes. */
+  /**
+   * The block on which redo differed from Postgres. Absent if the problem is in the record's effects on pages that it
+   * does not reference.
+   */
   readonly block?: Pick<WalBlock, 'id' | 'spc' | 'db' | 'rel' | 'fork' | 'blk'>;
-  /** The error, or a description of the difference. */
+  /** The redo error, or a description of how the replayed page differs from Postgres' page. */
   readonly reason: string;
   /**
    * The page offset of the first differing byte. `expected` and `found` show some bytes from there in hex. Absent if
@@ -24,11 +27,14 @@ export interface TypeReport {
   readonly rmgr: string;
   readonly type: string;
   records: number;
-  /** The number of pages that were compared with their images. */
+  /** The number of replayed pages that were compared with the page image in their WAL record. */
   compared: number;
   /** The number of pages that were restored from an image marked for applying. */
   restored: number;
-  /** The number of pages that were first seen without a restorable image, and were copied from the expected image. */
+  /**
+   * The number of pages whose earlier contents were unknown, so that they were copied from the record's
+   * consistency-check image instead of being verified.
+   */
   trusted: number;
   /** The number of pages for which the record has no image. They were replayed if known, and otherwise stay unknown. */
   unchecked: number;
@@ -74,7 +80,10 @@ export function newType(rmgr: string, type: string): TypeReport {
   return { rmgr, type, ...counts, firstMismatch: undefined };
 }
 
-/** Adds one report to another. Some types have several info values, which share one line of the report. */
+/**
+ * Adds the counts of one record type's verification report to another. Some record types have several xl_info values,
+ * which share one line of the report.
+ */
 export function addType(to: TypeReport, from: TypeReport): void {
   to.records += from.records;
   to.compared += from.compared;

@@ -29,8 +29,8 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         if (bytes === undefined) return null;
         const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
         if (checkpointLsn < startLsn) return null; // A standby cannot start from a checkpoint in an ancestor's WAL.
-        // A shutdown checkpoint changes nothing, so the state at its end can be used. An online checkpoint began at its
-        // redo LSN.
+        // A shutdown checkpoint changes no data, so a standby can start from the state at its end. For an online
+        // checkpoint, the standby starts from the redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
         // WAL is retained from the start of the segment in which the readable history begins.
         const isRetained =
