@@ -86,7 +86,7 @@ function infomasks(page: Buffer): number[] {
   return Array.from({ length: pageMaxOffset(page) }, (_, index) => pageItem(page, index + 1).readUInt16LE(20));
 }
 
-test('only a committed or aborted XID gets a hint, and no other bit changes', () => {
+test('only a committed or aborted XID gets a hint bit, and no other bit changes', () => {
   const cases: readonly (readonly [...Tuple, added: number])[] = [
     [COMMITTED, 0, 0x0800, 0x0100],
     [ABORTED, 0, 0x0800, 0x0200],
@@ -117,7 +117,7 @@ test("`hints: 'old'` sets no hint bits for transactions that may still count as 
   assert.deepEqual(old(RUNNING), [0x0900, 0x0a00]);
 });
 
-test('XIDs get hints across a wraparound, but not outside the range of clog', () => {
+test('XIDs get hint bits across a wraparound, but not outside the range of clog', () => {
   const xids = [2 ** 32 - 11, 2 ** 32 - 10, 1, 3, 127, 128];
   const timeline = source(
     { oldestXid: 2 ** 32 - 10, nextXid: 2 ** 32 + 128 },
@@ -132,7 +132,7 @@ test('XIDs get hints across a wraparound, but not outside the range of clog', ()
   assert.deepEqual(infomasks(served(page, timeline)), [0x800, 0x900, 0x800, 0x900, 0x900, 0x800]);
 });
 
-test('a page is unchanged if the client wants no hints, or if it is not a heap page', () => {
+test('a page gets no hint bits if the compute asks for none, or it is not a heap page', () => {
   const tuples: Tuple[] = [
     [COMMITTED, 0, 0x0800],
     [COMMITTED, 0, 0x0800],
@@ -151,7 +151,7 @@ test('a page is unchanged if the client wants no hints, or if it is not a heap p
   assert.deepEqual(served(broken), broken);
 });
 
-test('a page is served without hints if clog is unreadable', () => {
+test('a page is served without hint bits if clog is unreadable', () => {
   const page = pageOf([[COMMITTED, 0, 0x0800]]);
   const getImage = (): never => {
     throw new LayerCorruptError('layer', 0, 'checksum mismatch');
@@ -159,7 +159,7 @@ test('a page is served without hints if clog is unreadable', () => {
   assert.deepEqual(served(page, { ...source(), getImage }), page);
 });
 
-test("pd_prune_xid is kept only on the timeline's own pages that may have dead tuples", () => {
+test('a served page keeps pd_prune_xid only if it is not inherited and may have dead tuples', () => {
   const pruneXid = (xmax: number, lsn: number, timeline = source()): number => {
     const page = pageOf([[COMMITTED, xmax, 0]]);
     setPageLsn(page, lsn);

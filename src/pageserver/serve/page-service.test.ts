@@ -27,7 +27,7 @@ const host = '127.0.0.1';
 const secret = Buffer.alloc(32, 7);
 const runs = rounds(20, 60);
 
-describe('the page service', () => {
+describe("the pageserver's service that sends pages to computes", () => {
   let directory: string;
   let timelines: Timelines;
   let service: PageService;

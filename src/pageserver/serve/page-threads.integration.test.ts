@@ -37,7 +37,7 @@ class ObservedThreads extends PageThreads {
   }
 }
 
-describe('a page service with threads', () => {
+describe('a pageserver that builds pages in worker threads', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-page-threads-'));
   const threads = new ObservedThreads(log, 2);
   let timelines: Timelines;
@@ -88,14 +88,14 @@ describe('a page service with threads', () => {
     rmSync(directory, { recursive: true });
   });
 
-  test('scans and single-page requests are answered in order', async () => {
+  test('large sequential reads and single-page requests are answered in order', async () => {
     await restartThreads();
     const counts = [64, 128, 17, 256, 40, 33, 1, 64, 1, 1, 128, 16];
     await Promise.all(counts.map((count, i) => check(i * 13, count)));
     assert(threads.outcomes.length >= 6 && threads.outcomes.every(Boolean));
   });
 
-  test('a scan is answered even if its thread exits while building the pages', async () => {
+  test('a large page request is answered even if its worker thread exits while building it', async () => {
     threads.onRead = () => void threads.stop();
     await check(5, 100);
     threads.onRead = undefined;
@@ -123,7 +123,7 @@ describe('a page service with threads', () => {
     assert.deepEqual([threads.outcomes, repairCount], [[false], 1]);
   });
 
-  test('a record that cannot be replayed fails its scan, but not the next request', async () => {
+  test('a WAL record that fails redo fails its page request, but not the next one', async () => {
     const lsn = timeline.lastRecordLsn + 8;
     timeline.put(relationBlockKey(1663, 5, 100, 0, 150), lsn, encodeRecord(Buffer.alloc(3), lsn - 8, 0, false));
     timeline.advance(lsn, lsn - 8);

@@ -38,7 +38,7 @@ describe('crash safety of layer repair', () => {
 
   for (const [number, step] of STEPS.entries()) {
     const count = 1 + (number % 3);
-    test(`a repair survives a crash at "${step}", occurrence ${count}`, { timeout: 2 * REACH_MS }, async () => {
+    test(`a layer repair survives a crash at "${step}", occurrence ${count}`, { timeout: 2 * REACH_MS }, async () => {
       const directory = join(scratch, 'damaged');
       const { lines, wasItself } = await runUntilKilled(WRITER, [directory, step, count], REACH_MS);
       assert(wasItself, `it never came to "${step}"`);

@@ -76,7 +76,7 @@ describe('storage sizes of timelines', () => {
     return { logicalBytes: logical * BLOCK_SIZE, sharedBytes: (logical - changed) * BLOCK_SIZE };
   }
 
-  test('incrementally computed sizes match a full count', async () => {
+  test('incrementally computed timeline sizes match a count of all relation blocks', async () => {
     const step = fc.record({
       kind: fc.constantFrom('write', 'write', 'write', 'branch', 'flush', 'ask', 'forget'),
       pick: fc.nat(100),

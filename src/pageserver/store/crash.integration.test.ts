@@ -25,7 +25,7 @@ const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
 /** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;
 
-describe(`crash safety of the local store (seed ${seed})`, () => {
+describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
   const model = newModel();
   let scratch: string;
   let directory: string;
@@ -63,5 +63,5 @@ describe(`crash safety of the local store (seed ${seed})`, () => {
     });
   }
 
-  test('the killed writers still made progress', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the killed pageservers still stored new data', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });

@@ -95,7 +95,7 @@ class Writer {
 }
 
 // Run the tests concurrently, because they mostly wait for flush retries.
-describe(`a store on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
+describe(`pageserver storage on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
     test(`the store survives a brief and a lasting disk fault: ${fault}`, async (context) => {
       const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));

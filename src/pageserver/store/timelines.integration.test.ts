@@ -35,7 +35,7 @@ function id(n: number): string {
   return n.toString(16).padStart(32, '0');
 }
 
-describe('timelines', () => {
+describe("a pageserver's set of timelines", () => {
   let directory: string;
   let timelines: Timelines;
 
@@ -120,7 +120,7 @@ describe('timelines', () => {
     assert.deepEqual([...timelines.all()], []);
   });
 
-  test('startup removes stray files, and a corrupt index affects only its own lineage', async () => {
+  test("startup removes stray files; a corrupt index breaks only its timeline's subtree", async () => {
     await importRoot(1);
     await importRoot(2);
     await branch(3, 2, LSN);
@@ -160,7 +160,7 @@ describe('timelines', () => {
     assert.deepEqual(root.index.layers, []);
   });
 
-  test('waitLsn ends on visibility in all ancestors, timeout, abort or stopped ingest', async () => {
+  test('an LSN wait ends when all ancestors have it, or on timeout, abort or ingest error', async () => {
     const root = await importRoot();
     root.advance(LSN + 8, LSN);
     await root.flush();
@@ -195,7 +195,7 @@ describe('timelines', () => {
     assert.equal(root.getImage(key, LSN + 8)?.[5], 1);
   });
 
-  test('when idle, a large open layer is flushed but a small one is not', async () => {
+  test('an idle pageserver flushes a large in-memory layer, but not a small one', async () => {
     const [large, small] = [await importRoot(1), await importRoot(2)];
     for (const [timeline, count] of [
       [large, 1000],
@@ -233,7 +233,7 @@ describe('timelines', () => {
     assert.equal(replayed.length, 50);
   });
 
-  test('the store matches the model across puts, flushes, branches and restarts', async () => {
+  test('timelines match a reference model across writes, flushes, branches and restarts', async () => {
     const keys = [
       relationSizeKey(1663, 5, 100, 0),
       relationBlockKey(1663, 5, 100, 0, 0),

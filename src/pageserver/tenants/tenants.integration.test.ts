@@ -118,7 +118,7 @@ describe('a project that moves between pageservers', () => {
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
   });
 
-  test('WAL is released only up to a confirmed horizon, also when idle or after a move', async () => {
+  test('WAL is released only up to an uploaded, confirmed GC horizon, even after a move', async () => {
     const [retained, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
     for (const lsn of [retained, end]) {

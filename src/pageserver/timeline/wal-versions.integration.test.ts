@@ -21,7 +21,7 @@ const SEGMENT_BYTES = 0x1000000;
 /** A fake redo that appends the major version to the page, so that the page shows how each record was replayed. */
 const replay: Replay = (page, _value, _lsn, pgVersion) => void (page[page.indexOf(0)] = pgVersion);
 
-test("each record is replayed by its own major's rules, across upgrades and compaction", async (t) => {
+test("each record is replayed by its own Postgres version's rules after major upgrades", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-wal-versions-'));
   const log = createLog({ name: 'test', level: 'silent' });
   const open = () => Timelines.open(directory, { replay, log, limits: { pageCacheBytes: 0 } });

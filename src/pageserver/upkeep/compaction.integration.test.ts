@@ -34,7 +34,7 @@ const LSN = 0x1000000;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('the run count stays logarithmic in the total size, for any sequence of flushes', () => {
+test('compaction keeps the number of sorted runs logarithmic in the total layer size', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 64 * RUN_BYTES_MIN }), { maxLength: 300 }), (sizes) => {
       let runs: LayerRun[] = [];
@@ -53,7 +53,7 @@ test('the run count stays logarithmic in the total size, for any sequence of flu
   );
 });
 
-describe('compaction', () => {
+describe("compaction of a timeline's layers", () => {
   let directory: string;
   let timelines: Timelines;
   let replayCount = 0;
@@ -136,7 +136,7 @@ describe('compaction', () => {
     },
   );
 
-  test('under heavy ingest, a merge waits for many runs or for a pause', async () => {
+  test('under heavy ingest, compaction waits for many sorted runs or a pause in WAL', async () => {
     const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
     const writeRuns = async (count: number): Promise<void> => {
       const root = timelines.get(ID);
@@ -160,7 +160,7 @@ describe('compaction', () => {
     while (runCount() > 1) await sleep(5);
   });
 
-  test('a page that changes in every layer gets an image, which bounds its chain', async () => {
+  test('compaction stores an image of a page that changes in every layer, to bound redo', async () => {
     await open();
     const root = await importRoot();
     const key = relationBlockKey(1663, 5, 100, 0, 0);
@@ -177,7 +177,7 @@ describe('compaction', () => {
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test('a large merge blocks small merges only on its ancestors and descendants', { timeout: 60_000 }, async () => {
+  test('a large compaction blocks small ones only on ancestor and descendant timelines', { timeout: 60_000 }, async () => {
     const gate = Promise.withResolvers<void>();
     const begun = Promise.withResolvers<void>();
     const inline = inlineCompactor(replayPoke);
@@ -225,7 +225,7 @@ describe('compaction', () => {
     }
   });
 
-  test("a merge's output survives the next merge if the index on disk may reference it", async () => {
+  test("a compaction's layers survive the next one if the index on disk may list them", async () => {
     await open();
     const root = await importRoot();
     const write = async (): Promise<void> => {
@@ -259,7 +259,7 @@ describe('compaction', () => {
     assert(!root.index.layers.some((layer) => layerFileName(layer) === written[0]));
   });
 
-  test('merges run in a thread, and leave only the files that the index lists', async () => {
+  test('compaction runs in a thread, and leaves only the files that the index lists', async () => {
     await open(new ThreadCompactor());
     const root = await importRoot();
     for (let i = 0; i < 9; i++) {

@@ -25,7 +25,7 @@ const OTHERS = [databaseKey(1663, 5), slruPageKey(0, 0, 3)];
 const log = createLog({ name: 'test', level: 'silent' });
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('garbage collection', () => {
+describe('garbage collection of page history', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);
@@ -84,7 +84,7 @@ describe('garbage collection', () => {
     return page;
   }
 
-  test('retained LSNs read unchanged and all others are rejected, in random histories', async () => {
+  test('after garbage collection, retained LSNs read unchanged and others are rejected', async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 90 }), async (steps) => {
@@ -272,7 +272,7 @@ describe('garbage collection', () => {
     assert.equal(again.getImage(BLOCKS[1]!, again.lastRecordLsn), undefined);
   });
 
-  test('the WAL index is trimmed below the horizon, without changing retained lookups', async () => {
+  test('garbage collection trims the WAL index without changing lookups of retained LSNs', async () => {
     const root = await importRoot();
     const index = new WalIndexWriter(root);
     root.beforeFlush = () => index.flush();
@@ -323,7 +323,7 @@ describe('garbage collection', () => {
     assert.deepEqual(resolveLsn(new Indexed(root), ends[120]!), atChild);
   });
 
-  test('an error below the horizon names the oldest LSN and its time', async () => {
+  test('a read of garbage-collected history fails with the oldest readable LSN and time', async () => {
     timelines.retention.set(TENANT, RETENTION_MS.default);
     const root = await importRoot();
     write(root, 5);
@@ -341,7 +341,7 @@ describe('garbage collection', () => {
     assert.throws(() => timelines.get(id(1)).getImage(SIZE, LSN + 16), expected);
   });
 
-  test('the horizon records the WAL that replication slots need, durably, until they advance', async () => {
+  test("garbage collection retains a replication slot's WAL until the slot advances", async () => {
     const root = await importRoot();
     write(root, 5);
     await root.flush();
@@ -365,7 +365,7 @@ describe('garbage collection', () => {
     assert.equal(await keptFor([LSN + 40]), undefined, 'a slot that lags beyond the limit keeps nothing');
   });
 
-  test('after a start, nothing is collected until holders could renew their leases', async () => {
+  test('after a restart, garbage collection waits until LSN leases can be renewed', async () => {
     const root = await importRoot();
     write(root, 50);
     await root.flush();
@@ -385,7 +385,7 @@ describe('garbage collection', () => {
     assert.throws(() => root.getImage(BLOCKS[0]!, LSN + 80), { code: 'history-gone' }, 'the lease has expired');
   });
 
-  test('no history is dropped before the horizon is durable, even after a failed write', async () => {
+  test('no history is dropped before the GC horizon is durable, even after a failed write', async () => {
     const root = await importRoot();
     write(root, 50);
     await root.flush();

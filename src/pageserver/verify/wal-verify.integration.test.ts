@@ -47,7 +47,7 @@ async function copyDatabase(client: pg.Client): Promise<void> {
   await copied.end();
 }
 
-test('every page of a real workload matches, even when pages are spilled to disk', async () => {
+test('redo verification passes on a real workload, even when pages are spilled to disk', async () => {
   const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn));
   assert.equal(report.mismatches, 0);
   assert(report.compared > 2000, `${report.compared} pages compared`);
@@ -57,7 +57,7 @@ test('every page of a real workload matches, even when pages are spilled to disk
   assert.deepEqual(spilled, report);
 });
 
-test('without a start LSN, a directory is read from its first record', async () => {
+test('without a start LSN, verification reads a WAL directory from its first record', async () => {
   const source = await openWalDirectory(wal.directory);
   const report = await verifyWal(source);
   assert(report.startLsn < wal.startLsn);
@@ -131,7 +131,7 @@ test("an extension's record is reported as unsupported, not as a mismatch", asyn
   assert.deepEqual([custom?.records, custom?.refused], [1, 1]);
 });
 
-test('one wrong byte gives one mismatch, with its position and both values', async () => {
+test('redo verification reports one wrong byte once, with its position and both values', async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => {
     const block = each.blocks[0];
