@@ -9,8 +9,8 @@ import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg'
 import { type DatabaseForm, type DatabaseProperties, propertiesOf } from './database-properties.ts';
 
 /**
- * Returns the form itself, followed by fallbacks for servers that lack its locale, best first. The last fallback is
- * available everywhere. The encoding never changes, because the data is stored in it.
+ * Returns the given encoding and locale, followed by fallbacks for servers that lack that locale, best first. The last
+ * fallback is available everywhere. The encoding never changes, because the data is stored in it.
  */
 export function nearestForms(form: DatabaseForm): DatabaseForm[] {
   const { encoding, provider, collate, ctype, locale, icuRules } = form;
@@ -88,8 +88,8 @@ export async function recreateLike(source: DatabaseProperties, database: EmptyDa
 }
 
 /**
- * Describes a form, for display and comparison. LC_COLLATE is included only for the libc provider, because others do
- * not use it.
+ * Describes a database's encoding and locale, for display and comparison. LC_COLLATE is included only for the libc
+ * provider, because others do not use it.
  */
 function describeForm({ encoding, provider, collate, ctype, locale, icuRules }: DatabaseForm): string {
   const name = provider === 'libc' ? collate : `${provider} ${locale}`;
@@ -165,7 +165,7 @@ function commonCharacters(a: DatabaseProperties, b: DatabaseProperties): (code: 
   return a.encoding === b.encoding ? () => true : (code) => code < 127;
 }
 
-/** Returns the sample string that a number in `order` stands for. */
+/** Returns the collation test string that a number in a database's sort order (`order`) stands for. */
 function textOf({ encoding }: DatabaseProperties, number: number): string {
   const code = Math.floor(number / 2);
   const character = encoding === 'UTF8' || code < 127 ? String.fromCodePoint(code) : `chr(${code})`;

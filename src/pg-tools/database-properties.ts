@@ -20,7 +20,7 @@ export interface DatabaseForm {
 }
 
 export interface DatabaseProperties extends DatabaseForm {
-  /** The numbers of the sample strings (see `textOf`), in this database's sort order. */
+  /** The numbers of the strings that test the collation (see `textOf`), in this database's sort order. */
   readonly order: readonly number[];
   /** For each sample character, its code and the codes of its upper and lower case, separated by spaces. */
   readonly folding: readonly string[];

@@ -8,7 +8,7 @@ export interface ImportSource {
   readonly major: number | undefined;
   readonly database: string | undefined;
   readonly tables: number;
-  /** The approximate size of the script. */
+  /** The approximate size of the source database's dump as a SQL script. */
   readonly bytes: number;
   /** The source database's properties, if known. */
   readonly properties?: DatabaseProperties;

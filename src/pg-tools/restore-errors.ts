@@ -19,7 +19,7 @@ export interface RestoreError {
 export interface RestoredStatement {
   /** The beginning of the statement, without leading comments. */
   readonly sql: string;
-  /** The entry that pg_dump's last comment announced. */
+  /** The dump entry (a database object or its data) named by the last header comment that pg_dump wrote. */
   readonly entry: DumpEntry | undefined;
   /**
    * True if pg_dump wrote the statement. It is then valid, so a definition fails only for lack of a privilege, a role
@@ -38,15 +38,15 @@ const REMOVAL = new RegExp(
   `^(?:DROP\\s|${ALTER_DROP.source}|SELECT pg_catalog\\.lo_unlink\\(|${VIEW_OF_NULLS.source})`,
   'i',
 );
-/** Statements whose failure is not fatal in any script. */
+/** Matches statements whose failure does not stop a restore, whether or not pg_dump wrote the script. */
 const OPTIONAL = new RegExp(
   '^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|COMMENT|SECURITY LABEL|' +
     'CREATE EXTENSION|CREATE EVENT TRIGGER|CREATE PUBLICATION)(?=\\s)',
   'i',
 );
 /**
- * Definitions, whose failure is not fatal if pg_dump wrote them. The same applies to `STORAGE_SETTING` and
- * `STATISTICS`.
+ * Matches statements that define objects. Their failure does not stop a restore if pg_dump wrote them. The same applies
+ * to `STORAGE_SETTING` and `STATISTICS`.
  */
 const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOGGED|MATERIALIZED|FOREIGN))* \w+/i;
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;

@@ -10,7 +10,10 @@ const ALL_OPTIONS = "array_to_string(a.attoptions, ', ')";
 const USER_OPTIONS = "array_to_string(ARRAY(SELECT o FROM unnest(a.attoptions) o WHERE o !~ '^pg_attver='), ', ')";
 const SETS_OPTIONS = /^(ALTER (?:FOREIGN )?TABLE .* ALTER COLUMN .* SET )\(([\w=.', -]*pg_attver=[\w=.', -]*)\)$/;
 
-/** Forwards pg_dump's protocol messages, and rewrites its query for column options to omit the version. */
+/**
+ * Forwards pg_dump's protocol messages, and rewrites its query for column options to omit the internal option
+ * `pg_attver`.
+ */
 export function hidingColumnVersions(): Transform {
   const reader = new MessageReader(Infinity);
   return new Transform({
@@ -25,7 +28,10 @@ export function hidingColumnVersions(): Transform {
   });
 }
 
-/** Removes the column version from a dump statement. Returns undefined if the statement sets nothing else. */
+/**
+ * Removes the internal column option `pg_attver` from a dump statement. Returns undefined if the statement sets nothing
+ * else.
+ */
 export function withoutColumnVersion(sql: Buffer): Buffer | undefined {
   const [, start, list] = (sql.includes('pg_attver=') && SETS_OPTIONS.exec(sql.toString('latin1'))) || [];
   if (list === undefined) return sql;

@@ -1,4 +1,7 @@
-/** Runs pg_dump, usually over a session that is lent to it, so that it needs neither a password nor network access. */
+/**
+ * Runs pg_dump, usually relayed over a database session that is already open, so that it needs neither a password nor
+ * network access.
+ */
 import { type ChildProcess, spawn, type SpawnOptions } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:net';

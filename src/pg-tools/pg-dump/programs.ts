@@ -18,9 +18,9 @@ export interface PgDumpProgram {
 export const BUNDLED: PgDumpProgram = { major: 19 };
 /** The directories in which distributions and installers put each Postgres version. */
 const VERSION_DIRECTORIES = [
-  { parent: '/usr/lib/postgresql', name: /^\d+$/ }, // Debian
-  { parent: '/usr', name: /^pgsql-\d+$/ }, // Red Hat
-  { parent: '/usr/libexec', name: /^postgresql\d+$/ }, // Alpine
+  { parent: '/usr/lib/postgresql', name: /^\d+$/ }, // Debian's directory for Postgres programs.
+  { parent: '/usr', name: /^pgsql-\d+$/ }, // Red Hat's directory for Postgres programs.
+  { parent: '/usr/libexec', name: /^postgresql\d+$/ }, // Alpine's directory for Postgres programs.
   { parent: '/opt/homebrew/opt', name: /^(?:postgresql@\d+|libpq)$/ },
   { parent: '/home/linuxbrew/.linuxbrew/opt', name: /^(?:postgresql@\d+|libpq)$/ },
 ];

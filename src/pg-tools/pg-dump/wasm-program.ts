@@ -110,7 +110,7 @@ function receive(at: number, size: number): number {
   return length;
 }
 
-/** Returns a new view of the memory each time, because growing the memory replaces its buffer. */
+/** Returns a new view of the WebAssembly memory each time, because growing the memory replaces its buffer. */
 function bytes(): Buffer {
   return Buffer.from(memory.buffer);
 }

@@ -87,11 +87,11 @@ export async function readContents(reader: ByteReader): Promise<ArchiveContents>
   for (let count = await readNumber(); count > 0; count--) {
     const id = await readNumber();
     const hasData = (await readNumber()) !== 0;
-    await readText(); // Skip the catalog's OID.
+    await readText(); // Skip the OID of the system catalog that lists the dumped object.
     await readText(); // Skip the object's OID.
     const name = await readText();
     const kind = await readText();
-    await readNumber(); // Skip the section.
+    await readNumber(); // Skip the archive entry's section (pre-data, data or post-data).
     const definition = await readText();
     await readText(); // Skip the DROP statement.
     const copyStatement = await readText();

@@ -84,7 +84,7 @@ function isOfDatabase({ kind, name }: ArchiveEntry): boolean {
 }
 
 /**
- * Returns the pass in which an entry is restored: privileges after all data, and event triggers, view refreshes and
+ * Returns the restore phase of a dump entry: privileges come after all data, and event triggers, view refreshes and
  * statistics last.
  */
 function passOf({ kind, name }: ArchiveEntry): number {

@@ -36,7 +36,8 @@ export class DumpBounds {
    * with a semicolon, which pg_dump always writes.
    */
   noteStatement(beginning: string, isTerminated: boolean, line: number): void {
-    // If the dump has a header, leave the error to `assertComplete`, which has the clearer message.
+    // If the dump starts with pg_dump's header, leave the truncation error to `assertComplete`, which has the clearer
+    // message.
     if (!isTerminated && this.#isInDump && !this.#isHeaderOpen)
       throw incomplete(`unexpected end of file in the statement at line ${line}`);
     this.#isInDump ||= PG_DUMP_PREAMBLE.test(beginning);

@@ -23,20 +23,22 @@ export interface Restored {
   readonly subscriptions: readonly string[];
   /** The roles that owned objects in the source. */
   readonly owners: readonly string[];
-  /** The non-fatal errors. */
+  /** The errors that did not stop the restore. */
   readonly errors: readonly RestoreError[];
 }
 
 type OnTable = (name: string, tableCount: number) => void;
 
 /**
- * Overrides the database's own settings. `lc_monetary` is fixed because a money value such as `1.234,50` means a
- * different amount in another locale.
+ * The session settings for a restore, which override the database's own. `lc_monetary` is fixed because a money value
+ * such as `1.234,50` means a different amount in another locale.
  */
 const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0;
   SET lc_monetary = 'C'`;
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
-/** Statements that are skipped, because the database already exists and its owner owns everything. */
+/**
+ * Matches the dump statements that a restore skips, because the database already exists and its owner owns everything.
+ */
 const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;
 const CHANGES_OWNER = new RegExp(`^ALTER ([^]*)\\sOWNER TO ${NAME}$`, 'i');
 const ON_DATABASE = new RegExp(
@@ -150,8 +152,8 @@ class Restoration {
   }
 
   /**
-   * Skips statements on the source database if the target has another name, because the branch may have a different
-   * database with the source's name.
+   * Skips dump statements that name the source database if the target database has another name, because the branch may
+   * have a different database with the source's name.
    */
   #skipsSourceDatabase(sql: string): boolean {
     const name = ON_DATABASE.exec(sql)?.[1];

@@ -17,7 +17,10 @@ import { choosePgDump, installedPgDumps } from '../pg-dump/programs.ts';
 import type { ConnectionParameters } from './connection-parameters.ts';
 import { NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
 
-/** The parameters that only libpq supports, each with the values that need no such support. */
+/**
+ * The connection parameters that libpq supports but the `pg` package does not, each with the values that work without
+ * libpq.
+ */
 const LIBPQ_ONLY_PARAMETERS: Readonly<Record<string, RegExp>> = {
   ...{ require_auth: /^$/, requirepeer: /^$/, sslcrldir: /^$/, scram_client_key: /^$/, scram_server_key: /^$/ },
   ...{ gssencmode: /^(?:|disable|allow|prefer)$/, sslcertmode: /^(?:|disable|allow)$/ },

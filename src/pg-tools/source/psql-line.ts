@@ -6,7 +6,9 @@ import { CliError } from '../../base/cli-error.ts';
 import { parameterOfVariable } from './connection-parameters.ts';
 
 export interface PsqlLine {
-  /** The parameters from environment variables that precede the command. */
+  /**
+   * The connection parameters from environment variables that are assigned before `psql` on the pasted command line.
+   */
   readonly parameters: (readonly [name: string, value: string])[];
   /** A connection string that was given in place of the database name. */
   readonly connection?: string;

@@ -41,7 +41,10 @@ const SOURCE_QUERY = `
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
     'properties', (${PROPERTIES_QUERY}))`;
-/** Matches the error with which the router of a sharded database rejects `SOURCE_QUERY`. */
+/**
+ * Matches the error with which the router of a sharded database rejects the import's initial query about its source
+ * (`SOURCE_QUERY`).
+ */
 const ROUTER_REJECTION = /\bST-S\d{3}: /;
 const DATABASES_QUERY = `
   SELECT coalesce(json_agg(d), '[]') FROM (

@@ -24,8 +24,8 @@ import {
 } from './source-access.ts';
 
 /**
- * The dump can take long and must write nothing. `lc_monetary` is fixed because a money value such as `1.234,50` means
- * a different amount in another locale.
+ * The session settings for the source of an import. The dump can take long and must write nothing. `lc_monetary` is
+ * fixed because a money value such as `1.234,50` means a different amount in another locale.
  */
 const SETTINGS = `SET statement_timeout = 0; SET default_transaction_read_only = on; SET lc_monetary = 'C'`;
 const CONNECT_TIMEOUT_MS = 30_000;
