@@ -12,7 +12,7 @@ function refused(kind: string, name: string, message: string, code = '42501', sq
   return restoreError({ sql, entry: { kind, name, owner: 'me' }, isFromPgDump: true }, failure(message, code))!;
 }
 
-test('lost data and violated constraints are fatal, but missing owner privileges are not', () => {
+test('a restore fails on lost data or violated constraints, but not on missing privileges', () => {
   for (const [kind, sql, code] of [
     ['TABLE DATA', 'COPY t FROM stdin', '22021'],
     ['SEQUENCE SET', "SELECT pg_catalog.setval('s', 1, true)", '42501'],
@@ -34,7 +34,7 @@ test('lost data and violated constraints are fatal, but missing owner privileges
   assert.equal(restoreError(grant, new Error('read ECONNRESET'))?.isFatal, true);
 });
 
-test("in a script not written by pg_dump, the statement's kind decides if it may fail", () => {
+test("when restoring a script not from pg_dump, a statement's kind decides if it may fail", () => {
   const failed = (sql: string) => restoreError({ sql, entry: undefined, isFromPgDump: false }, failure('no', '42704'));
   const { kind, name, isFatal } = failed('grant SELECT ON t TO app')!;
   assert.deepEqual([kind, name, isFatal], ['GRANT', 'grant SELECT ON t TO app', false]);
@@ -46,7 +46,7 @@ test("in a script not written by pg_dump, the statement's kind decides if it may
   assert.equal(failed('DROP TYPE existing, no_such_type')?.isFatal, true);
 });
 
-test('the cause of a missing table is found even after many unrelated errors', () => {
+test('a restore error names the cause of a missing table, even after many unrelated errors', () => {
   const message = describeFailure([
     refused('EXTENSION', 'postgis', 'extension "postgis" is not available'),
     ...['a', 'b', 'c', 'd', 'e'].map((name) => refused('TABLE', name, 'type "public.geometry" does not exist')),

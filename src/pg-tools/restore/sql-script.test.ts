@@ -84,7 +84,7 @@ COPY t FROM stdin;
   assert.equal((await all(readScript(chunks()))).length, 6);
 });
 
-test('psql commands that reach outside the database are rejected by name', async () => {
+test('a restore rejects psql meta-commands that reach outside the database, and names them', async () => {
   for (const command of [
     '\\! touch /tmp/x',
     '\\i other.sql',
