@@ -65,7 +65,10 @@ export class Repairs {
   readonly #options: RepairsOptions;
   /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
-  /** Progress in any layer rebuild counts as progress for all of them, because rebuilds wait for each other. */
+  /**
+   * The WAL bytes ingested by all layer rebuilds together, as a measure of progress. All rebuilds count, because they
+   * wait for each other.
+   */
   #rebuiltWalBytes = 0;
 
   constructor(options: RepairsOptions) {
