@@ -63,5 +63,5 @@ describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
     });
   }
 
-  test('the killed pageservers still stored new data', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('killed pageservers still stored data', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
