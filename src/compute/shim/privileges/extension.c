@@ -12,7 +12,7 @@
 #define SUFFIX ".control"
 #define MAX_CONTROL_BYTES 16384
 
-static char trusted[4096];  /* extension names, each enclosed in colons */
+static char trusted[4096]; /* extension names, each enclosed in colons */
 /* why extensions are rejected, as lines of name=reason; the last line has no name and is the default */
 static char refusals[4096];
 
